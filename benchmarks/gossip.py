@@ -26,7 +26,7 @@ DOCS = Path(__file__).resolve().parents[1] / "docs"
 COMMAND = "Simulated in virtual time, with 256 partitions: python benchmarks/gossip.py"
 MEMBERS = (2, 3, 5, 10, 30, 100, 300, 1000)
 MEMBERS_WITH_SLOW = (10, 30, 100)
-PULSES_PER_SECOND = 10
+PULSES_PER_SECOND = 5
 BOX_SECONDS = 25e-6
 """An estimate: the processor time to send or to read a small box."""
 SERIES = {"lifeguard": "SWIM with Lifeguard", "swim": "SWIM alone"}

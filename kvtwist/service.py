@@ -390,7 +390,7 @@ class Node(Service):
             elapsed_seconds,
             random,
         )
-        transport = RaftTransport(config.name, self.peers, self.events, liveness)
+        transport = RaftTransport(config.name, self.peers, self.events, liveness, elapsed_seconds)
         self._records = None
         if self._engine is not None:
             grouped = GroupedEngine(self._engine)

@@ -3,7 +3,7 @@
 There are two questions, and each has one answer:
 
 * **Does this node hear a member?** `NodeLiveness.is_alive` decides about elections and requests. A
-  member is *silent* after half a second without a Raft message or heartbeat, or when its port
+  member is *silent* after half a second without a Raft message or pulse, or when its port
   refuses connections.
 * **What do the members say together?** `NodeLiveness.view` is for people. A member can be suspect
   or dead (`kvtwist.core.swim`).
@@ -117,11 +117,8 @@ class NodeLiveness:
         """50 milliseconds have passed, or more if this node was frozen or busy."""
         before, self._tick_seconds = self._tick_seconds, self._seconds()
         missed = round((self._tick_seconds - before) / TICK_SECONDS) - 1
-        alive = [name for name in self._members if self.is_alive(name)]
-        self._swim.tick(max(0, missed))
-        for name in alive:
-            if not self.is_alive(name):
-                self._report_silent(name)
+        for identity in self._swim.tick(max(0, missed)):
+            self._report_silent(self._names[identity])
         self._send_messages()
         for change in self._swim.take_changes():
             self._report_accusation(change)
@@ -146,7 +143,7 @@ class NodeLiveness:
                 self._swim.receive(self._members[name].identity, message)
 
     def heard(self, name: str, is_willing: bool | None) -> bool:
-        """A Raft message or a heartbeat of a member has come. Return whether the member is willing
+        """A Raft message or a pulse of a member has come. Return whether the member is willing
         to lead again.
 
         :param is_willing: ``None`` if it does not say that.

@@ -94,7 +94,7 @@ class WrongReportTests(MembershipCase):
             stopped=tuple((id, 1) for id in groups),
         )
         partitions: Any = self.cluster.nodes[4]._partitions
-        partitions._gossip._report = lambda: report
+        partitions._report = lambda: report
         self.cluster.run(5.0)
         self.assertEqual(self.map.groups, groups)
         others: Any = self.cluster.nodes[1]._partitions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import ExitStack
-from itertools import product
+from itertools import pairwise, product
 
 from kvtwist.core.swim import State
 from kvtwist.node.liveness import MemberView, NodeLiveness
@@ -139,3 +139,23 @@ class FiveMembersTests(LivenessCase):
             self.cluster.run(0.3)
             for number in self.cluster.nodes:
                 self.assertNotIn(DEAD, self.states(number))
+
+
+class IdleTests(LivenessCase):
+    size = 5
+
+    def test_members_send_together(self) -> None:
+        """Idle members soon send their pulses together, even if they started at different
+        moments. Each member sends all its pings and gossip at one other moment."""
+        self.result(self.client.close())  # it sends pings, too
+        for number in range(1, self.size + 1):
+            self.cluster.crash(number)
+            self.cluster.start_node(number)
+            self.cluster.run(1.037)
+        self.cluster.run(20.0)
+        network, times = self.cluster.network, []
+        network.overhear = lambda transport, data: times.append(network.clock.now)
+        self.cluster.run(10.0)
+        pauses = sum(after - before > 0.005 for before, after in pairwise(times))
+        self.assertLessEqual(round(pauses / 10), 5 + self.size)
+        self.assert_all_alive()

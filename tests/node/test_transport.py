@@ -23,7 +23,6 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.replication.transport import (
     BULK_TICKS,
-    HEARTBEAT_TICKS,
     HOSTS_MAX,
     LARGE_BOX_CONNECTIONS_MAX,
     LARGE_BYTES,
@@ -95,13 +94,16 @@ class TransportCase(SynchronousTestCase):
     """The transport of node-1."""
 
     def setUp(self) -> None:
+        self.clock = Clock()
         self.peers = FakePeers()
         self.events = NodeEvents(Clock(), "node-1", lambda: 0.0)
         identity = TOPOLOGY.member("node-1").identity
         self.liveness = NodeLiveness(
             "node-1", identity, 1, self.events, lambda: 0.0, Random(1).random
         )
-        self.transport = RaftTransport("node-1", cast(Any, self.peers), self.events, self.liveness)
+        self.transport = RaftTransport(
+            "node-1", cast(Any, self.peers), self.events, self.liveness, self.clock.seconds
+        )
         self.came: list[tuple[int, Message]] = []
         self.silent: list[str] = []
         self.liveness.start(self.silent.append, lambda name, messages: None)
@@ -324,6 +326,7 @@ class SendingTests(TransportCase):
 class SilenceTests(TransportCase):
     def ticks(self, count: int) -> None:
         for _ in range(count):
+            self.clock.advance(0.05)
             self.transport.tick()
 
     def hear(self, *names: str, willing: bool | None = True) -> None:
@@ -332,14 +335,33 @@ class SilenceTests(TransportCase):
                 self.add_connection(name), {"cluster": CLUSTER, "messages": b"", "willing": willing}
             )
 
-    def test_heartbeats(self) -> None:
-        """A node whose groups are all quiescent sends heartbeats. A busy node sends none."""
-        self.ticks(3 * HEARTBEAT_TICKS)
-        self.assertEqual([each["messages"] for each in self.control().told], [b""] * 3)
-        self.transport.send(self.group.id, Heartbeat(self.me, self.other, 1, 0))
-        self.transport.flush()
-        self.ticks(HEARTBEAT_TICKS - 1)
-        self.assertEqual(len(self.control().told), 4)
+    def test_pulses(self) -> None:
+        """A node whose groups are all quiescent sends five pulses a second."""
+        self.ticks(20)
+        self.assertEqual([each["messages"] for each in self.control().told], [b""] * 5)
+
+    def test_pulses_of_a_busy_node(self) -> None:
+        """A node that misses ticks sends its pulses as often as other nodes."""
+        for _ in range(5):
+            self.clock.advance(0.2)
+            self.transport.tick()
+        self.assertEqual(len(self.control().told), 5)
+
+    def test_pulses_leave_together(self) -> None:
+        """A pulse of one member makes this node send its own early, once, to all members."""
+        self.ticks(1)
+        self.hear("node-3")
+        self.assertEqual(self.control().told, [])
+        self.ticks(1)
+        self.hear("node-3", "node-3", "node-4")
+        self.assertEqual(len(self.control().told), 1)
+        self.ticks(3)
+        self.assertEqual(len(self.control().told), 1)
+
+    def test_pulse_on_a_new_connection(self) -> None:
+        """A member gets a pulse as soon as it is connected."""
+        self.peers.changed(self.control())
+        self.assertEqual([each["messages"] for each in self.control().told], [b""])
 
     def test_a_silent_node(self) -> None:
         """A node is reported as silent once, after an election timeout. If it returns and becomes

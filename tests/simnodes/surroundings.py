@@ -14,7 +14,6 @@ from kvtwist.core import planner, rows
 from kvtwist.core.state import changes
 from kvtwist.core.topology import FoundingRecord, Topology
 from kvtwist.node import scans
-from kvtwist.node.membership import gossip
 from kvtwist.node.replication import compaction, raft_partitions, reconfiguration, recovery
 from kvtwist.node.snapshots import reader, receiver
 from kvtwist.storage import record_cache
@@ -47,7 +46,6 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(FoundingRecord, "topology", _made_topology)
         patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
-        patch.replace(gossip, "GOSSIP_SECONDS", instead(0.1 * plan.look_ticks))
         patch.replace(raft_partitions, "BALANCE_TICKS", instead(plan.look_ticks))
         patch.replace(reconfiguration, "STABLE_TICKS", instead(4 * plan.look_ticks))
         patch.replace(compaction, "LOG_ENTRIES_MAX", instead(plan.log_entries_max))

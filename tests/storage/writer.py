@@ -100,7 +100,7 @@ class Writer:
             NAME,
             directory,
             store,
-            RaftTransport(NAME, peers, events, liveness),
+            RaftTransport(NAME, peers, events, liveness, time.monotonic),
             liveness,
             WriteBatch(),
             self._failed,

@@ -16,7 +16,7 @@ from kvtwist.core.swim.rumours import RumourQueue, first_incarnation, merge
 from kvtwist.core.swim.suspicion import suspicion_ticks
 
 SILENT_TICKS: Final = 10
-"""0.5 seconds, or five pulses."""
+"""0.5 seconds: two pulses are missing then."""
 
 
 @dataclass(slots=True, eq=False)

@@ -145,8 +145,8 @@ class Swim:
             self._members.silence(identity)
             self._probe(identity)
 
-    def tick(self, missed: int = 0) -> None:
-        """50 milliseconds have passed.
+    def tick(self, missed: int = 0) -> list[str]:
+        """50 milliseconds have passed. Return the members whose pulses have ended now.
 
         :param missed: how many more ticks should have come since the last one. If there are many,
             this one does not count. Answers have perhaps arrived, and nobody has read them yet
@@ -154,9 +154,10 @@ class Swim:
         """
         if missed >= LATE_TICKS:
             self._change_score(+1)
-            return
+            return []
         self._members.now_tick += 1
-        for identity in self._members.newly_silent():
+        silent = [*self._members.newly_silent()]
+        for identity in silent:
             self._probe(identity)
         self._end_probes()
         self._end_requests()
@@ -166,6 +167,7 @@ class Swim:
         if self.now_tick % SPREAD_TICKS == 0 and self._members.news:
             for identity in self._to_tell.pick(SPREAD_TO, self._is_not_dead):
                 self._send(identity, Kind.RUMOURS, self._me)
+        return silent
 
     def receive(self, sender: str, message: Message) -> None:
         """A message has come. The caller has checked that it is from *sender*."""

@@ -1,8 +1,8 @@
 """Tells the other nodes which map this node has, and fetches later maps from them.
 
 Each node sends `Gossip` to every node that it is connected to: once a second, and at once after a
-new connection or a new map. So a change reaches all nodes, also those without a replica of the meta
-group. Any node may hand on a map that the meta group has committed, so no majority is needed.
+new connection, a new map or a new report. So a change reaches all nodes, also those without a
+replica of the meta group. Any node may hand on a committed map, so no majority is needed.
 
 `Gossip` also carries the messages with which the members find out who is alive
 (`kvtwist.node.liveness`). These are sent at once.
@@ -16,9 +16,8 @@ A cluster in memory needs none of this: its members and their addresses are fixe
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
@@ -36,7 +35,6 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.swim_codec import MESSAGES_MAX, read_swim, write_swim
 
-GOSSIP_SECONDS: Final = 1.0
 QUIET_ROUNDS_MAX: Final = 3
 """After so many rounds without a `Gossip` from any member, a node asks for the map."""
 ANSWER_TIMEOUT_SECONDS: Final = 5.0
@@ -57,7 +55,6 @@ class MapGossip:
 
     :param follow: called with maps that other nodes have sent. It ignores those that are not later
         than the map of this node.
-    :param report: returns what this node has to report.
     :param on_liveness: called with the name of a member, and with its messages about who is alive.
 
     :ivar reports: what each other member has reported last.
@@ -65,15 +62,13 @@ class MapGossip:
 
     def __init__(
         self,
-        reactor: Any,
         cluster: Cluster,
         peers: Peers,
         follow: Callable[[Topology], None],
-        report: Callable[[], Report],
         on_liveness: Callable[[str, Sequence[Message]], None],
     ) -> None:
         self._on_liveness = on_liveness
-        self._report = report
+        self._report = Report()
         self._quiet_rounds = 0
         self.reports: dict[str, Report] = {}
         self._cluster = cluster
@@ -82,20 +77,25 @@ class MapGossip:
         self._logged_trouble = ""
         self._encoded: tuple[Topology, bytes] | None = None
         self._is_fetching = False
-        self._telling = LoopingCall(self._look)
-        self._telling.clock = reactor
 
     def start(self) -> None:
         """The cluster is founded."""
         self._peers.on_change(self._tell)
         self._cluster.when_changed(self._map_changed)
-        self._telling.start(GOSSIP_SECONDS)
+        self._peers.ticker.add(self._look)
+        self._look()
 
     def stop(self) -> None:
-        self._telling.stop()
+        self._peers.ticker.remove(self._look)
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
         return {Gossip: self._heard, ReadTopology: lambda _, __: self._read()}
+
+    def report(self, report: Report) -> None:
+        """Report this from now on. The controller waits for changes, so they are sent at once."""
+        if report != self._report:
+            self._report = report
+            self._tell_all()
 
     def _look(self) -> None:
         """If other nodes answer, but none sends `Gossip`, this node may have been removed."""
@@ -113,8 +113,9 @@ class MapGossip:
         self._tell_all()
 
     def _tell_all(self) -> None:
+        arguments = self._arguments()
         for link in self._peers.control():
-            self._tell(link)
+            link.send_one_way(Gossip, arguments)
 
     def send(self, name: str, messages: Sequence[Message]) -> None:
         """Send messages about who is alive to a member. They are lost if there is no connection."""
@@ -123,16 +124,18 @@ class MapGossip:
             self._tell(link, write_swim(messages[:MESSAGES_MAX]))
 
     def _tell(self, link: Link, liveness: bytes = b"") -> None:
+        link.send_one_way(Gossip, self._arguments(liveness))
+
+    def _arguments(self, liveness: bytes = b"") -> Arguments:
         assert self._cluster.saved is not None
-        report = self._report()
-        arguments = {
+        report = self._report
+        return {
             "epoch": self._cluster.saved.epoch,
             "reached": [number for pair in report.reached for number in pair],
             "voters": [number for pair in report.voters for number in pair],
             "stopped": [number for pair in report.stopped for number in pair],
             "liveness": liveness,
         }
-        link.send_one_way(Gossip, arguments)
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
         theirs, saved = connection.handshake, self._cluster.saved
@@ -192,6 +195,8 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     Otherwise a wrong report could make the controller drop replicas that are needed. And so a
     report is never larger than the map.
     """
+    if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
+        return Report()  # as always while no replica moves
 
     def pairs(field: str) -> Iterator[tuple[Group, int]]:
         numbers = arguments[field]

@@ -12,7 +12,8 @@ from twisted.internet.defer import Deferred, DeferredList
 from kvtwist.core.address import Address
 from kvtwist.errors import HelloRefused
 from kvtwist.wire.connection.limits import ConnectionLimits
-from kvtwist.wire.connection.link import Link
+from kvtwist.wire.connection.link import DEFAULT_TIMES, Link
+from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import Handshake
@@ -26,6 +27,8 @@ class Peers:
     :param check_peer: given the address and the `Hello` of another node, returns the reason to
         refuse it (`Link`).
     :param tls: the certificate of this node, if it has one.
+
+    :ivar ticker: sends the pings of all links once a second. Other messages can go with them.
 
     The *control* link carries short and urgent messages: the founding, heartbeats, most Raft
     messages. The *bulk* link carries what may be large: forwarded requests and long Raft entries.
@@ -44,6 +47,7 @@ class Peers:
         check_peer: Callable[[Address, Handshake], HelloRefused | None] = lambda _, __: None,
         tls: Tls | None = None,
     ) -> None:
+        self.ticker = SharedTicker(reactor, DEFAULT_TIMES.ping_interval_seconds, write_batch)
         self._make_link = partial(
             Link,
             reactor,
@@ -53,6 +57,7 @@ class Peers:
             limits=limits,
             write_batch=write_batch,
             tls=tls,
+            ticker=self.ticker,
         )
         self._check_peer = check_peer
         self._control: dict[Address, Link] = {}

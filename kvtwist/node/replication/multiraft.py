@@ -229,7 +229,7 @@ class MultiRaft:
 
     def _tick(self) -> None:
         self._ticks += 1
-        self._transport.tick()
+        self._write_batch.run(self._transport.tick)
         is_open = self._store.condition is StoreCondition.OPEN
         for replica in list(self._replicas.values()):
             try:
@@ -283,10 +283,10 @@ class MultiRaft:
                 is_urgent = is_urgent or receipt.sync
             self._is_save_due = self._is_save_due or replica.must_save_now
         # Messages leave now, and do not wait for the answers to clients.
-        self._in_one_write(self._transport.flush)
+        self._write_batch.run(self._transport.flush)
         if is_urgent or self._is_save_due or self._batch.size_bytes >= UNSYNCED_BYTES_MAX:
             self._commit()
-        self._in_one_write(lambda: self._apply_all(changed.values()))
+        self._write_batch.run(lambda: self._apply_all(changed.values()))
 
     @property
     def _must_wait_for_commit(self) -> bool:
@@ -342,15 +342,6 @@ class MultiRaft:
                 self._batch.extend(batch)
                 if receipt is not None:
                     self._receipts.append((replica, receipt))
-
-    def _in_one_write(self, act: Callable[[], None]) -> None:
-        """Send everything that *act* sends on a connection in one write."""
-        is_opened_here = self._write_batch.open()
-        try:
-            act()
-        finally:
-            if is_opened_here:
-                self._write_batch.close()
 
     def _written(self, written: list[tuple[Replica, BatchReceipt]], sync: bool) -> None:
         if sync:
@@ -420,7 +411,7 @@ class MultiRaft:
                 replica.add_fetched(fetched)
             except Exception:
                 self._stop_replica(replica, Failure())
-            self._in_one_write(lambda: self._apply(replica))
+            self._write_batch.run(lambda: self._apply(replica))
 
     def _not_fetched(self, failure: Failure, replica: Replica) -> None:
         self._fetching.discard(replica)
@@ -472,7 +463,7 @@ class MultiRaft:
         """
         for group in self._leaderless:
             self._stopped[group].ask_for_election(self._ticks // BALANCE_TICKS)
-        self._in_one_write(self._transport.flush)
+        self._write_batch.run(self._transport.flush)
 
     # -- failures of the store ------------------------------------------------------------------
 

@@ -123,9 +123,7 @@ class RaftPartitions:
             events,
         )
         self._reconfiguration = Reconfiguration(liveness, events)
-        self._gossip = MapGossip(
-            reactor, cluster, peers, self.follow, self._report, liveness.receive
-        )
+        self._gossip = MapGossip(cluster, peers, self.follow, liveness.receive)
         self._meta_group = MetaGroup(
             cluster,
             lambda: self._multiraft.all().get(META),
@@ -336,6 +334,7 @@ class RaftPartitions:
         if self._store.condition is StoreCondition.OPEN:
             self._meta_group.check()
         self._reconfiguration.look(self._led_groups())
+        self._gossip.report(self._report())
         if self._transport.is_willing:
             # Nobody else hands over a group while its replicas change.
             changing = self._reconfiguration.changing

@@ -3,9 +3,12 @@
 All messages of one turn for the same node go into one box, from all groups. That makes many groups
 cheap.
 
-If there are no messages for a while, this node sends an empty box as a heartbeat. So a node that
+Five times a second, this node sends an empty box to each member as a pulse. So a node that
 sends nothing is stopped, frozen or cut off, whatever its groups are doing. Quiescent groups rely on
 that: when the node of their leader is silent, they elect another leader.
+
+A node that gets a pulse sends its own at once, if half of its interval is over. So all members
+soon send at the same moment, and an idle node wakes up once for all of them.
 
 A message is accepted only from the member that has the sending replica (R11). All others are
 dropped. Messages may get lost: a message that cannot be sent now is not kept.
@@ -35,9 +38,11 @@ from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.raft_codec import read_messages, write_messages
 
-HEARTBEAT_TICKS: Final = 2
+PULSE_SECONDS: Final = 0.195
+"""Pulses leave with every fourth tick, even if that comes a little early. A busy node misses
+ticks, so this is not a number of ticks."""
 LARGE_BYTES: Final = 64 << 10
-"""Messages with more bytes of entries use the bulk link, so that no heartbeat waits for them."""
+"""Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
 """So many connections of one member accept large boxes: its two links, and earlier connections that
 are not closed yet."""
@@ -55,7 +60,6 @@ _log = Logger(namespace="kvtwist.node")
 class _Peer:
     """Another node.
 
-    :ivar last_sent_tick: when this node last sent something to it.
     :ivar failed_dials: how often the link to it has failed since it was last connected.
     :ivar connections: the connections that it has opened, the latest one last.
     :ivar hosts: the IP addresses of these connections.
@@ -66,7 +70,6 @@ class _Peer:
     bulk: Link
     small: list[tuple[int, Message]] = field(default_factory=list)
     large: list[tuple[int, Message]] = field(default_factory=list)
-    last_sent_tick: int = 0
     failed_dials: int = 0
     connections: list[Connection] = field(default_factory=list)
     hosts: set[str] = field(default_factory=set)
@@ -76,6 +79,7 @@ class RaftTransport:
     """The Raft messages of one node.
 
     :param name: of this node.
+    :param seconds: a monotonic clock.
 
     :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
         it is stopping.
@@ -83,7 +87,15 @@ class RaftTransport:
         sender does not have.
     """
 
-    def __init__(self, name: str, peers: Peers, events: NodeEvents, liveness: NodeLiveness) -> None:
+    def __init__(
+        self,
+        name: str,
+        peers: Peers,
+        events: NodeEvents,
+        liveness: NodeLiveness,
+        seconds: Callable[[], float],
+    ) -> None:
+        self._seconds = seconds
         self._name = name
         self._events = events
         self._liveness = liveness
@@ -96,6 +108,7 @@ class RaftTransport:
         self._raft_connections: set[Connection] = set()
         self._bulk_until: dict[tuple[int, int], int] = {}
         self._tick = 0
+        self._pulses_at = seconds()
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
         self._on_return: Callable[[str], None] = lambda name: None
         self.is_willing = True
@@ -184,7 +197,6 @@ class RaftTransport:
             if peer.small:
                 small, peer.small = peer.small, []
                 self._send(peer, peer.control, small)
-                peer.last_sent_tick = self._tick
             if peer.large:
                 large, peer.large = peer.large, []
                 self._send(peer, peer.bulk, large)
@@ -192,7 +204,7 @@ class RaftTransport:
     def _send(self, peer: _Peer, link: Link, items: list[tuple[int, Message]]) -> None:
         if not leads_to(link, peer.member.name):
             return
-        for payload in write_messages(items) or (b"",):
+        for payload in write_messages(items) if items else (b"",):
             arguments = {
                 "cluster": self._cluster_id,
                 "messages": payload,
@@ -223,6 +235,9 @@ class RaftTransport:
             return {}
         self._raft_connections.add(connection)
         self._message_received(self._peers[name], arguments["willing"])
+        if not arguments["messages"]:
+            self._send_pulses(PULSE_SECONDS / 2)
+            return {}
         groups, me = self._groups, self._name
         for id, message in read_messages(arguments["messages"]):
             group = groups.get(id)
@@ -343,13 +358,18 @@ class RaftTransport:
     # -- signs of life --------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Send heartbeats, and notice members that have become silent."""
+        """Send pulses, and notice members that have become silent."""
         self._tick += 1
-        for peer in self._peers.values():
-            if self._tick - peer.last_sent_tick >= HEARTBEAT_TICKS:
-                peer.last_sent_tick = self._tick
-                self._send(peer, peer.control, [])
+        self._send_pulses(PULSE_SECONDS)
         self._liveness.tick()
+
+    def _send_pulses(self, after_seconds: float) -> None:
+        """Send a pulse to each member, if the last ones are at least so old."""
+        now = self._seconds()
+        if now - self._pulses_at >= after_seconds:
+            self._pulses_at = now
+            for peer in self._peers.values():
+                self._send(peer, peer.control, [])
 
     def _message_received(self, peer: _Peer, is_willing: bool | None) -> None:
         if self._liveness.heard(peer.member.name, is_willing):
@@ -358,11 +378,12 @@ class RaftTransport:
     def _link_changed(self, link: Link) -> None:
         """Report a node as silent when its connection is lost and the first new attempt fails too.
 
-        Then no program listens there, and waiting for missing heartbeats would only cost time.
+        Then no program listens there, and waiting for missing pulses would only cost time.
         """
         for peer in [each for each in self._peers.values() if each.control is link]:
             if leads_to(link, peer.member.name):
                 peer.failed_dials = 0
+                self._send(peer, link, [])  # the member need not wait for the next pulse
                 self._on_return(peer.member.name)
             elif link.connection is None:
                 peer.failed_dials += 1

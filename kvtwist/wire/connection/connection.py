@@ -269,12 +269,7 @@ class Connection(Protocol):
     def _resume_reading(self) -> None:
         dispatcher, writer = self._dispatcher, self._writer
         while dispatcher.has_waiting and not writer.is_full:
-            is_opener = self._write_batch.open()
-            try:
-                dispatcher.take_waiting()
-            finally:
-                if is_opener:
-                    self._write_batch.close()
+            self._write_batch.run(dispatcher.take_waiting)
         if not writer.is_full and self.transport is not None:
             self.transport.resumeProducing()
             self._close_if_done()

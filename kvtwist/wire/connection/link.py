@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from twisted.application.internet import ClientService, backoffPolicy
@@ -36,13 +37,13 @@ from zope.interface import implementer
 
 from kvtwist.core.address import Address
 from kvtwist.errors import HelloRefused, KvtwistError, NotSent
-from kvtwist.wire.clock import Ticker
 from kvtwist.wire.commands import Hello, Ping
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.endpoint import endpoint
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
+from kvtwist.wire.connection.shared_ticker import SharedTicker
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import Handshake, incompatibility
@@ -86,6 +87,7 @@ class Link:
     :param check_peer: checks the peer's handshake. It returns the reason to refuse the peer, or
         ``None``. Nodes check the name and identity of other members.
     :param tls: the certificate of this process; ``None`` to connect without TLS.
+    :param ticker: the timer for pings, if several links share one.
 
     :ivar connection: the connection, from the end of its handshake until it is lost.
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
@@ -106,6 +108,7 @@ class Link:
         write_batch: WriteBatch | None = None,
         check_peer: Callable[[Handshake], HelloRefused | None] = lambda _: None,
         tls: Tls | None = None,
+        ticker: SharedTicker | None = None,
     ) -> None:
         self.address = address
         self.connection: Connection | None = None
@@ -119,6 +122,7 @@ class Link:
         self._make_handshake = make_handshake
         self._check_peer = check_peer
         self._times = times
+        self._ticker = ticker or SharedTicker(reactor, times.ping_interval_seconds, write_batch)
         self._failures = 0
         self._delay_seconds = backoffPolicy(
             times.reconnect_min_seconds,
@@ -281,10 +285,9 @@ class Link:
     # -- watch --------------------------------------------------------------------------------
 
     def _watch(self, connection: Connection) -> None:
-        silence, seconds = _Silence(), self._times.ping_interval_seconds
-        watch = Ticker(self._reactor, seconds, lambda: self._ping(connection, silence))
-        connection.when_lost(lambda _: watch.stop())
-        watch.start()
+        ping = partial(self._ping, connection, _Silence())
+        connection.when_lost(lambda _: self._ticker.remove(ping))
+        self._ticker.add(ping)
 
     def _ping(self, connection: Connection, silence: _Silence) -> None:
         if silence.pings_unheard(connection.reads) >= self._times.pings_unheard_max:

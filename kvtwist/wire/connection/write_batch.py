@@ -7,6 +7,7 @@ of a node, share one `WriteBatch`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from twisted.logger import Logger
@@ -39,6 +40,15 @@ class WriteBatch:
             return False
         self.is_open = True
         return True
+
+    def run(self, act: Callable[[], None]) -> None:
+        """Call *act* with an open batch."""
+        is_opener = self.open()
+        try:
+            act()
+        finally:
+            if is_opener:
+                self.close()
 
     def add(self, flushable: Flushable) -> None:
         """Flush *flushable* when the batch closes."""
