@@ -225,6 +225,7 @@ class OnDisk(DurableCase):
         self.result(self.client.increment(TOTAL + "2"))
         lose_answers(self, 1)
         record, deleted = self.result(self.client.batch(Get(TOTAL), Delete(TOTAL)))
+        self.assertIsNotNone(record)
         self.assertEqual((record.value, deleted), (b"precious", True))
         self.assertIsNone(self.value(TOTAL))
 

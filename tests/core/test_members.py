@@ -52,6 +52,13 @@ class JoinTests(MembersTestCase):
         self.assertEqual(joined.groups, first.groups)
         self.assertIs(join(joined, new_member(10), Seen()), joined)
 
+    def test_repeated(self) -> None:
+        """A node that sends its request twice is in the map once."""
+        request = ["node-4", "4" * 32, "10.0.0.4:8001", ""]
+        joined = change(topology(3), "join", request, Seen())
+        again = change(joined, "join", request, Seen())
+        self.assertEqual([member.name for member in again.members].count("node-4"), 1)
+
     def test_name_in_use(self) -> None:
         """Two nodes cannot have one name."""
         other = replace(new_member(2), identity="f" * 32)

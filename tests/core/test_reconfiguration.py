@@ -9,10 +9,11 @@ from typing import NamedTuple, TypeAlias
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.core import reconfiguration
 from kvtwist.core.raft import AddLearner, Change, Configuration, Promote, Remove
 from kvtwist.core.raft.configuration import changed
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.reconfiguration import HandOverFirst, WaitFor, next_step
+from kvtwist.core.reconfiguration import HandOverFirst, WaitFor
 
 Step: TypeAlias = Change | HandOverFirst | WaitFor | None
 REPLICAS = 6
@@ -53,7 +54,7 @@ class Case(NamedTuple):
     def step(self) -> Step:
         voters, learners = self.configuration.voters, self.configuration.learners
         present, ready = self.working.intersection(voters), self.working.intersection(learners)
-        return next_step(self.row, self.configuration, present, ready, self.leader)
+        return reconfiguration.next_step(self.row, self.configuration, present, ready, self.leader)
 
     def after(self, change: Change) -> Case:
         configuration = changed(self.configuration, change)
@@ -117,6 +118,10 @@ class ExampleTests(SynchronousTestCase):
             (Promote(4), "124"),
             (None, "124"),
         )
+
+    def test_an_absent_voter_goes_first(self) -> None:
+        """M6: if replica 2 went first, the leader and the absent replica would have no majority."""
+        self.check(case("1", "123", absent="3"), (Remove(3), "12"), (Remove(2), "1"), (None, "1"))
 
     def test_a_copy_is_not_complete(self) -> None:
         """No vote changes before all new replicas are ready, even if one is ready earlier."""

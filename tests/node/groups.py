@@ -31,7 +31,15 @@ from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Engine
-from kvtwist.storage.layout import VERSIONED_KINDS, data_version_of, group_key
+from kvtwist.storage.layout import (
+    BASE,
+    ENTRY,
+    HARD,
+    STATE,
+    VERSIONED_KINDS,
+    data_version_of,
+    group_key,
+)
 from kvtwist.storage.snapshots import read_snapshot, remove_orphans
 from kvtwist.storage.states import load_state, new_state
 from kvtwist.wire import commands
@@ -307,6 +315,15 @@ def generations(engine: Engine, group: int = 2) -> set[int]:
         scan = engine.scan(group_key(kind, group), group_key(kind, group + 1))
         found |= {data_version_of(key) for key, _ in scan}
     return found
+
+
+def stored_keys(engine: Engine, group: int = 2) -> list[bytes]:
+    """All keys of a group's log and state."""
+    return [
+        key
+        for kind in (HARD, BASE, ENTRY, STATE, *VERSIONED_KINDS)
+        for key, _ in engine.scan(group_key(kind, group), group_key(kind, group + 1))
+    ]
 
 
 def _put(key: bytes, value: bytes, stamp_ms: int) -> Write:

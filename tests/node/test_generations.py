@@ -7,7 +7,7 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.groups import first_group
-from kvtwist.core.raft import Entry, EntryKind
+from kvtwist.core.raft import Entry, EntryKind, Remove
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import SetGeneration, encode
 from kvtwist.node.events import NodeEvents
@@ -58,6 +58,24 @@ class GenerationTests(SynchronousTestCase):
             reconfiguration.look([(replace(ROW, generation=generation), replica)])
             reconfiguration.tick()
             self.assertEqual({*replica.raft.configuration.replicas}, voters)
+
+    def test_reached(self) -> None:
+        """A leader reports a generation only after the removal of a replica is committed (M5)."""
+        group = Group()
+        replica = group.replica(1)
+        row = first_group(ROW.id, ROW.members[:3]).without_voter(3)
+        group.propose(lambda stamp_ms: SetGeneration(stamp_ms, 1, row.generation))
+        reconfiguration = reconfiguration_of(group)
+
+        def reached() -> tuple[tuple[int, int], ...]:
+            reconfiguration.look([(row, replica)])
+            return reconfiguration.reached
+
+        self.assertEqual(reached(), ())
+        self.assertTrue(replica.change_membership(Remove(3)))
+        self.assertEqual(reached(), ())
+        group.run(1.0)
+        self.assertEqual(reached(), ((row.id, row.generation),))
 
     def test_replaced(self) -> None:
         """Another leader replaces the last change of the generation, and not the one before."""

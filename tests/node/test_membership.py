@@ -173,7 +173,7 @@ class LeavingTests(MembershipCase):
         new, self.cluster.disks[2] = self.cluster.disks[2], old
         self.cluster.start_node(2)
         self.cluster.run(2.0)
-        error = self.cluster.fatal_errors.pop("node-2")
+        error = self.cluster.fatal_errors.pop("node-2", None)
         self.assertIsInstance(error, ConfigurationError)
         self.assertIn("another data directory has its place", str(error))
         self.cluster.crash(2)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -11,6 +12,7 @@ from twisted.internet.task import deferLater
 from kvtwist.client import Client
 from kvtwist.core.groups import Group, group_of
 from kvtwist.core.raft import Configuration
+from kvtwist.core.raft.messages import Heartbeat
 from kvtwist.core.state.answers import GenerationSet, Written
 from kvtwist.core.state.commands import NO_SESSION, SetGeneration, Write
 from kvtwist.core.state.operations import Put
@@ -21,6 +23,7 @@ from kvtwist.node.replication.replica import Replica
 from kvtwist.wire import commands
 from tests.cluster import CLIENT_IP
 from tests.durable import DurableCase, replicas_of
+from tests.node.groups import stored_keys
 
 MOVE_SECONDS = 8.0
 
@@ -263,6 +266,44 @@ class MoveTests(MoveCase):
         self.cluster.run(4.0)
         self.assert_settled()
         self.assert_served()
+
+
+class EndedReplicaTests(MoveCase):
+    """A follower has moved away. Its node has ended it, and is saving the map that says so."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.pause()
+        name = self.row().members[1]
+        self.source, self.old = int(name[-1]), self.replica(name).raft
+        self.move(name, self.free)
+        self.run_until(lambda: group_of(0) not in self.replicas(self.source).all())
+
+    def run_until(self, is_so: Callable[[], bool]) -> None:
+        clock = self.cluster.network.clock
+        end = clock.now + MOVE_SECONDS
+        while not is_so():
+            self.assertLess(clock.now, end)
+            clock.run_next()
+
+    def test_a_crash(self) -> None:
+        """When the node works with the new map, no crash brings the replica's data back (M3)."""
+        node, disk = self.cluster.nodes[self.source], self.cluster.disks[self.source]
+        self.assertTrue(stored_keys(disk.synced, group_of(0)))
+        self.run_until(lambda: not node.cluster.founded().groups[group_of(0)].leaving)
+        self.cluster.crash(self.source)
+        self.assertEqual(stored_keys(disk.synced, group_of(0)), [])
+        self.restart(self.source)
+        self.assert_settled()
+
+    def test_a_late_message(self) -> None:
+        """A message does not start the replica again (M7). The transport would pass it on, because
+        it still has the old map."""
+        replicas = self.replicas(self.source)
+        replicas.step(group_of(0), Heartbeat(1, self.old.replica, self.old.term, 0, 0, False))
+        self.assertNotIn(group_of(0), replicas.all())
+        self.cluster.run(2.0)
+        self.assert_settled()
 
 
 class FiguresTests(MoveCase):

@@ -149,13 +149,12 @@ class RestartTests(DurableCase):
     def test_nothing_is_answered_before_its_sync(self) -> None:
         """R1: a write is answered only after it is synced."""
         self.put("warm", "up")
-        done = self.client.put("k", "v")
         disk = self.cluster.disks[1]
-        while not done.called:
-            self.cluster.run(0.0001)
-        self.assertTrue(
-            any(b"v" in frame for _, frame in disk.synced.scan(ENTRY, bytes((ENTRY[0] + 1,))))
-        )
+        self.put("k", "opens the session")
+        disk.stalled_until = self.cluster.network.clock.now + 0.1  # an answer is much faster
+        self.put("k", "never before")
+        entries = disk.synced.scan(ENTRY, bytes((ENTRY[0] + 1,)))
+        self.assertTrue(any(b"never before" in frame for _, frame in entries))
 
     def test_a_log_does_not_grow_for_ever(self) -> None:
         """The number of entries in a log is limited, on disk and in memory."""

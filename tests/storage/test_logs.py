@@ -16,10 +16,11 @@ from kvtwist.core.raft import (
     SnapshotMetadata,
 )
 from kvtwist.errors import StoreDamaged
+from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import BASE, ENTRY, entry_key, group_key, groups_range
-from kvtwist.storage.logs import load, save, save_base, save_replaced
+from kvtwist.storage.logs import save, save_base, save_replaced
 from kvtwist.storage.memory import MemoryEngine
 
 VOTERS = Configuration((1, 2, 3), (4,))
@@ -44,7 +45,7 @@ class LogCase(SynchronousTestCase):
         self.engine.commit(batch, sync=True)
 
     def loaded(self, applied: int = 0) -> Restored:
-        restored = load(self.engine, GROUP, applied)
+        restored = logs.load(self.engine, GROUP, applied)
         assert restored is not None
         return restored
 
@@ -60,7 +61,7 @@ class LogCase(SynchronousTestCase):
 class SavingTests(LogCase):
     def test_a_group_that_is_not_there(self) -> None:
         """An unknown group has no log."""
-        self.assertIsNone(load(self.engine, GROUP + 1, 0))
+        self.assertIsNone(logs.load(self.engine, GROUP + 1, 0))
 
     def test_everything_comes_back(self) -> None:
         """R1: term, vote, commit index, and entries of all kinds are there after a restart."""
@@ -109,7 +110,7 @@ class SavingTests(LogCase):
         self.save(Ready(entries=entries(1, 1, term=2)))
         self.assertEqual(self.loaded().entries, entries(1, 1, term=2))
         for group in (GROUP - 1, GROUP + 1):
-            restored = load(self.engine, group, 0)
+            restored = logs.load(self.engine, group, 0)
             assert restored is not None
             self.assertEqual(restored.entries, entries(1, 3, 9))
         self.assertEqual(len(list(self.engine.scan(*groups_range(ENTRY)))), 7)
@@ -139,20 +140,20 @@ class DamageTests(LogCase):
     def test_a_missing_entry(self) -> None:
         """A log with a gap is refused."""
         self.damage(entry_key(GROUP, 3), None)
-        error = self.assertRaises(StoreDamaged, load, self.engine, GROUP, 0)
+        error = self.assertRaises(StoreDamaged, logs.load, self.engine, GROUP, 0)
         self.assertIn("entry 3 of group 7", str(error))
 
     def test_entries_that_changed_places(self) -> None:
         """Two entries that changed places are refused, because the checksum includes the key."""
         frame = self.engine.get(entry_key(GROUP, 2))
         self.damage(entry_key(GROUP, 3), frame)
-        self.assertRaises(StoreDamaged, load, self.engine, GROUP, 0)
+        self.assertRaises(StoreDamaged, logs.load, self.engine, GROUP, 0)
 
     def test_an_unknown_kind(self) -> None:
         """An entry of an unknown kind is refused, and not skipped."""
         key = entry_key(GROUP, 5)
         self.damage(key, encode_frame(key, b"\x01" + (2).to_bytes(8, "big") + b"\x63" + b"data"))
-        error = self.assertRaises(StoreDamaged, load, self.engine, GROUP, 0)
+        error = self.assertRaises(StoreDamaged, logs.load, self.engine, GROUP, 0)
         self.assertIn("unknown kind 99", str(error))
 
     def test_a_later_format(self) -> None:
@@ -163,7 +164,7 @@ class DamageTests(LogCase):
         ):
             self.setUp()
             self.damage(key, encode_frame(key, payload))
-            error = self.assertRaises(StoreDamaged, load, self.engine, GROUP, 0)
+            error = self.assertRaises(StoreDamaged, logs.load, self.engine, GROUP, 0)
             self.assertIn("format 2", str(error))
 
     def test_what_is_cut_off_under_a_good_checksum(self) -> None:
@@ -171,4 +172,4 @@ class DamageTests(LogCase):
         for key in (entry_key(GROUP, 5), group_key(BASE, GROUP)):
             self.setUp()
             self.damage(key, encode_frame(key, b"\x01\0"))
-            self.assertRaises(StoreDamaged, load, self.engine, GROUP, 0)
+            self.assertRaises(StoreDamaged, logs.load, self.engine, GROUP, 0)
