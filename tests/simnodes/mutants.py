@@ -1,5 +1,4 @@
-"""Bugs of whole nodes, from other systems or possible ones. The simulator must find each of them
-(X4).
+"""Bugs of whole nodes, from other systems or possible ones. The tests must find each of them (X4).
 
 `tests.sim.mutants` has the bugs of the Raft core. The bugs here are in the code around it, or need
 that code to show. ``python -m tests.simnodes.hunting`` shows which seeds find which bug.
@@ -15,11 +14,13 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Client, HeldLock
+from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.scan import _Partition
 from kvtwist.client.sessions import WriteAttempts
 from kvtwist.core import members, planner
+from kvtwist.core import reconfiguration as core_reconfiguration
 from kvtwist.core.groups import NEW, Group, WantedReplica, group_of
-from kvtwist.core.raft import ReadState, Ready, Remove, reads
+from kvtwist.core.raft import Message, Promote, ReadState, Ready, Remove, reads
 from kvtwist.core.raft.raft import Raft
 from kvtwist.core.raft.state import Leading, State
 from kvtwist.core.reconfiguration import HandOverFirst, WaitFor
@@ -297,8 +298,8 @@ def failed_sync_ignored(patch: Patch) -> None:
     """A node continues after a failed sync (S1)."""
 
     def made(before: Any) -> Any:
-        def _committed(self: Store, result: Any, waiting: Any) -> None:
-            before(self, None, waiting)
+        def _committed(self: Store, result: Any, waiting: Any, began: float | None) -> None:
+            before(self, None, waiting, began)
 
         return _committed
 
@@ -323,7 +324,9 @@ def vote_forgotten(patch: Patch) -> None:
             restored = before(*where, **how)
             if restored is None:
                 return None
-            hard = type(restored.hard_state)(restored.hard_state.term, 0, 0)
+            hard = type(restored.hard_state)(
+                restored.hard_state.term, 0, restored.hard_state.commit
+            )
             return type(restored)(
                 restored.configuration,
                 hard,
@@ -422,12 +425,11 @@ def wrong_batch_is_committed(patch: Patch) -> None:
     """The end of a commit also counts for requests that came during it."""
 
     def made(before: Any) -> Any:
-        def _committed(self: Store, result: Any, waiting: Any) -> None:
-            if result is None:
+        def _committed(self: Store, result: Any, waiting: Any, began: float | None) -> None:
+            if result is None and self._pending:
                 waiting = waiting + self._pending
-                self._pending = []
-                self._pending.append(Deferred())
-            before(self, result, waiting)
+                self._pending = [Deferred()]  # so that their batch is still written
+            before(self, result, waiting, began)
 
         return _committed
 
@@ -440,7 +442,7 @@ def wrong_batch_is_committed(patch: Patch) -> None:
 @mutant
 def silent_group_never_wakes(patch: Patch) -> None:
     """A quiescent group does not wake up after the node of its leader has failed."""
-    patch.replace(Raft, "suspect", instead(lambda self: None))
+    patch.replace(Raft, "suspect", instead(lambda self, first=0: None))
 
 
 @mutant
@@ -507,10 +509,10 @@ def map_used_before_saved(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def follow(self: RaftPartitions, topology: Any) -> None:
-            saved = self._cluster.saved
-            if saved is not None and topology.epoch > saved.epoch:
-                self._cluster.follow(topology)
+            was_saving = self._is_saving_map
             before(self, topology)
+            if self._is_saving_map and not was_saving:
+                self._cluster.follow(topology)
 
         return follow
 
@@ -604,6 +606,60 @@ def dropped_before_committed(patch: Patch) -> None:
 
 
 @mutant
+def replica_made_by_message(patch: Patch) -> None:
+    """A node that gets a message for a group without a replica here starts one (M7)."""
+
+    def made(before: Any) -> Any:
+        def step(self: MultiRaft, group: int, message: Message) -> None:
+            if group not in self.all() and group not in self.stopped():
+                self.add([group])
+            before(self, group, message)
+
+        return step
+
+    patch.replace(MultiRaft, "step", made)
+
+
+def _replace_next_step(patch: Patch, made: Callable[[Any], Any]) -> None:
+    """Replace the function in its own module, and in the module that imports it."""
+    for module in (core_reconfiguration, reconfiguration):
+        patch.replace(module, "next_step", made)
+
+
+@mutant
+def present_voter_removed_first(patch: Patch) -> None:
+    """A leader removes a present voter, although an absent one must go, too (M6)."""
+
+    def made(before: Any) -> Any:
+        def next_step(wanted: Any, configuration: Any, present: Any, ready: Any, me: int) -> Any:
+            step = before(wanted, configuration, present, ready, me)
+            leaving = {*configuration.voters} - {*wanted} - {me}
+            if isinstance(step, Remove) and step.replica in leaving:
+                return Remove(min(leaving & {*present} or leaving))
+            return step
+
+        return next_step
+
+    _replace_next_step(patch, made)
+
+
+@mutant
+def promoted_before_all_caught_up(patch: Patch) -> None:
+    """A leader promotes a learner while another learner still lacks data."""
+
+    def made(before: Any) -> Any:
+        def next_step(wanted: Any, configuration: Any, present: Any, ready: Any, me: int) -> Any:
+            step = before(wanted, configuration, present, ready, me)
+            if isinstance(step, WaitFor) and ready and {*configuration.learners} - {*ready}:
+                return Promote(min(ready))
+            return step
+
+        return next_step
+
+    _replace_next_step(patch, made)
+
+
+@mutant
 def leader_removes_itself(patch: Patch) -> None:
     """A leader that must go does not hand over first."""
 
@@ -614,7 +670,7 @@ def leader_removes_itself(patch: Patch) -> None:
 
         return next_step
 
-    patch.replace(reconfiguration, "next_step", made)
+    _replace_next_step(patch, made)
 
 
 @mutant
@@ -630,7 +686,7 @@ def cancelled_move_waits(patch: Patch) -> None:
 
         return next_step
 
-    patch.replace(reconfiguration, "next_step", made)
+    _replace_next_step(patch, made)
 
 
 @mutant
@@ -657,7 +713,7 @@ def sessions_left_behind(patch: Patch) -> None:
     """A copy of a partition lacks the sessions of its clients (R13)."""
 
     def made(before: Any) -> Any:
-        def finish(self: SnapshotWriter) -> Any:
+        def finish(self: SnapshotWriter, **how: Any) -> Any:
             return before(self, with_sessions=False)
 
         return finish
@@ -671,6 +727,12 @@ def stock_client_sees_generation(patch: Patch) -> None:
     patch.replace(
         Replica, "generation", instead(property(lambda self: self._state.machine.generation))
     )
+
+
+@mutant
+def client_keeps_old_map(patch: Patch) -> None:
+    """A client fetches no new partition map after a replica or a member has moved."""
+    patch.replace(LeaderGuesses, "look_for_changes", instead(lambda self: None))
 
 
 # -- members ------------------------------------------------------------------------------------
