@@ -2,9 +2,13 @@
 
     python benchmarks/cost.py                     this checkout
     python benchmarks/cost.py --beside 9e09182    alternately with another commit; prints the ratio
+    python benchmarks/cost.py --instructions      counts instructions with valgrind, in minutes
 
 Everything runs in one process, without a network and a disk. So the result is the cost of the code,
 and not the speed of a cluster. The other commit runs with its own simulated cluster.
+
+On a shared machine, times differ by 10 % between runs. Counts of instructions hardly differ, but do
+not show how long the processor waits for memory.
 """
 
 from __future__ import annotations
@@ -12,6 +16,8 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -50,7 +56,9 @@ def measure() -> dict[str, float]:
         for operation, call in ("put", partial(put, client)), ("get", client.get):
             load(cluster, call, KEYS)
             began = time.process_time()
+            os.getppid()  # marks both ends of the load for `count_instructions`
             load(cluster, call, OPERATIONS)
+            os.getppid()
             costs[f"{operation}, {kind}"] = (time.process_time() - began) * 1e6 / OPERATIONS
     on_disk.cleanup()
     return costs
@@ -95,12 +103,26 @@ def checkout(commit: str) -> Iterator[Path]:
         yield Path(directory)
 
 
-def run(tree: Path) -> dict[str, float]:
+def run(tree: Path, *wrapper: str) -> dict[str, float]:
     """Measure once, in a new process."""
-    command = [sys.executable, "-P", __file__, "--once"]
+    command = [*wrapper, sys.executable, "-P", __file__, "--once"]
     environment = os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{tree / 'benchmarks'}"}
     done = subprocess.run(command, cwd=tree, env=environment, check=True, stdout=subprocess.PIPE)
     costs: dict[str, float] = json.loads(done.stdout)
+    return costs
+
+
+def count_instructions(tree: Path) -> dict[str, float]:
+    """Return thousands of instructions for each operation."""
+    with tempfile.TemporaryDirectory(prefix="kvtwist-cost-") as directory:
+        out = Path(directory, "counts")
+        options = ("--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={out}")
+        costs = run(tree, "env", "PYTHONHASHSEED=0", "valgrind", "--quiet", *options)
+        for number, cost in enumerate(costs, start=1):
+            # Each mark ends a file. So every second file has the instructions of a load.
+            text = out.with_suffix(f".{2 * number}").read_text()
+            (total,) = re.findall(r"^summary: (\d+)", text, re.MULTILINE)
+            costs[cost] = int(total) / OPERATIONS / 1000
     return costs
 
 
@@ -108,15 +130,22 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Processor time of a put and a get")
     parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     parser.add_argument("--rounds", type=int, default=12, help="the median counts (12)")
+    parser.add_argument("--instructions", action="store_true", help="count them, in one round")
     parser.add_argument("--once", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.once:
         print(json.dumps(measure()))
         return
+    if options.instructions and shutil.which("valgrind") is None:
+        parser.error("--instructions needs valgrind: install it")
     with checkout(options.beside or "HEAD") as other:
         trees = [HERE, other] if options.beside else [HERE]
-        rounds = [[run(tree) for tree in trees] for _ in range(options.rounds)]
-    print(f"{'us for each':<14}{'here':>8}{options.beside or '':>14}{'ratio' * len(trees[1:]):>8}")
+        if options.instructions:
+            unit, rounds = "1,000 instr.", [[count_instructions(tree) for tree in trees]]
+        else:
+            unit = "us for each"
+            rounds = [[run(tree) for tree in trees] for _ in range(options.rounds)]
+    print(f"{unit:<14}{'here':>8}{options.beside or '':>14}{'ratio' * len(trees[1:]):>8}")
     for cost in rounds[0][0]:
         here, *beside = (median(one[at][cost] for one in rounds) for at in range(len(trees)))
         rest = "".join(f"{there:>14.1f}{here / there:>8.2f}" for there in beside)
