@@ -22,6 +22,9 @@ class Kind(Enum):
     DELETE_RANGE = 3
 
 
+_PUT: Final = Kind.PUT  # Python 3.11 needs 0.1 us to look up a member of an enum
+
+
 class Batch:
     """Changes that are applied together or not at all, in the order in which they were added.
 
@@ -36,7 +39,7 @@ class Batch:
         self.size_bytes = 0
 
     def put(self, key: bytes, value: bytes) -> None:
-        self.operations.append((Kind.PUT, key, value))
+        self.operations.append((_PUT, key, value))
         self.size_bytes += len(key) + len(value)
 
     def delete(self, key: bytes) -> None:

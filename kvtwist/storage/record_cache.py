@@ -58,15 +58,20 @@ class RecordCache:
 
     def find(self, key: bytes) -> RecordTuple | NotCached | None:
         """Return the record, ``None`` if the database has none, or `NOT_CACHED`."""
-        found = self._newer.get(key, NOT_CACHED)
-        if isinstance(found, NotCached) and key in self._older:
-            found = self._older[key]
-            self.put(key, found)
+        if key in self._newer:
+            return self._newer[key]
+        if key not in self._older:
+            return NOT_CACHED
+        found = self._older[key]
+        self.put(key, found)
         return found
 
     def put(self, key: bytes, stored: RecordTuple | None) -> None:
         """Remember that the database has this record; ``None`` if it has none."""
-        self._drop(key)
+        if key in self._newer:
+            self._newer_bytes -= _size_bytes(key, self._newer.pop(key))
+        elif key in self._older:
+            del self._older[key]
         size_bytes = _size_bytes(key, stored)
         if size_bytes > RECORD_BYTES_MAX or 2 * size_bytes > self.bytes_max:
             return
@@ -74,14 +79,6 @@ class RecordCache:
             self._older, self._newer, self._newer_bytes = self._newer, {}, 0
         self._newer[key] = stored
         self._newer_bytes += size_bytes
-
-    def _drop(self, key: bytes) -> None:
-        before = self._newer.get(key, NOT_CACHED)
-        if not isinstance(before, NotCached):
-            del self._newer[key]
-            self._newer_bytes -= _size_bytes(key, before)
-        elif key in self._older:
-            del self._older[key]
 
 
 def _size_bytes(key: bytes, stored: RecordTuple | None) -> int:

@@ -30,7 +30,7 @@ from kvtwist.core.state.records import RecordTuple, decode_record, encode_record
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.core.state.sorted_map import SortedMap
 from kvtwist.errors import StoreDamaged
-from kvtwist.storage.engine import NOT_CACHED, Batch, Engine, EngineView, NotCached
+from kvtwist.storage.engine import Batch, Engine, EngineView, NotCached
 from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DUE, RECORD, data_prefix
 from kvtwist.storage.record_cache import RecordCache
@@ -108,10 +108,10 @@ class StoredRecords:
         changed = self._uncommitted.get(key)
         if changed is not None:
             return changed[0]
-        fetched = self._fetched.get(key, NOT_CACHED)
-        if isinstance(fetched, NotCached):
-            raise AssertionError(f"{key!r} was not fetched")
-        return fetched
+        try:
+            return self._fetched[key]
+        except KeyError:
+            raise AssertionError(f"{key!r} was not fetched") from None
 
     def put(self, key: bytes, value: RecordTuple) -> RecordTuple | None:
         """Store a record, and return the previous one."""

@@ -95,16 +95,14 @@ class StoredState:
 
     def note(self, index: int, command: Command | SinglePut) -> None:
         """The machine has applied *command*, the log entry at *index*."""
-        if isinstance(command, SinglePut) and not command.session:
-            return  # the most frequent case
-        match command:
-            case SinglePut() | WriteCommand() if command.session:
+        if isinstance(command, (SinglePut, WriteCommand)):  # `match` is much slower
+            if command.session:
                 self._touched.setdefault(command.session, set()).add(command.seq)
-            case OpenSession():
-                self._touched.setdefault(index, set())
-                self._others_ended = True  # a full partition drops an old session
-            case Expire():
-                self._others_ended = True
+        elif isinstance(command, OpenSession):
+            self._touched.setdefault(index, set())
+            self._others_ended = True  # a full partition drops an old session
+        elif isinstance(command, Expire):
+            self._others_ended = True
 
     def read(self, key: bytes) -> RecordTuple | None:
         """Return the record at the current log time. *key* must not be missing in `records`."""

@@ -72,6 +72,9 @@ class Entry:
         return ENTRY_OVERHEAD_BYTES + len(self.data)
 
 
+_CONFIGURATION: Final = EntryKind.CONFIGURATION  # faster than a look-up in the enum
+
+
 def total_bytes(entries: Sequence[Entry]) -> int:
     """The sum of `Entry.size_bytes`."""
     size_bytes = ENTRY_OVERHEAD_BYTES * len(entries)
@@ -300,7 +303,7 @@ class Log:
         self._configurations += [
             (entry.index, Configuration.decode(entry.data))
             for entry in entries
-            if entry.kind is EntryKind.CONFIGURATION
+            if entry.kind is _CONFIGURATION
         ]
 
     # -- writes and applying ------------------------------------------------------------------
@@ -339,7 +342,8 @@ class Log:
     @property
     def appliable_index(self) -> int:
         """The last entry that can be applied: it is committed, and on this replica's disk."""
-        return min(self.commit_index, self.durable_index)
+        durable = self.durable_index
+        return durable if durable < self.commit_index else self.commit_index  # faster than `min`
 
     def take_appliable(self, bytes_max: int) -> tuple[Entry, ...]:
         """The next entries to apply. There is at least one if any can be applied."""

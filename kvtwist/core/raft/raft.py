@@ -343,17 +343,17 @@ class Raft:
         read_states, state.reads = state.reads, []
         reads_lost, state.reads_lost = state.reads_lost, []
         wanted, state.snapshots_wanted = state.snapshots_wanted, []
-        return Ready(
-            number=number,
-            hard_state=hard_state,
-            snapshot=snapshot,
-            entries=entries,
-            must_sync=must_sync,
-            messages=tuple(messages),
-            committed=state.log.take_appliable(state.settings.apply_bytes_max),
-            reads=tuple(read_states),
-            reads_lost=tuple(reads_lost),
-            snapshots_wanted=tuple(wanted),
+        return Ready(  # without keywords, which would double the time of this call
+            number,
+            hard_state,
+            snapshot,
+            entries,
+            must_sync,
+            tuple(messages),
+            state.log.take_appliable(state.settings.apply_bytes_max),
+            tuple(read_states),
+            tuple(reads_lost),
+            tuple(wanted),
         )
 
     def _gather(self) -> None:
@@ -380,7 +380,8 @@ class Raft:
         if index > state.log.applying_index:
             raise ValueError(f"entry {index} was not in a Ready yet")
         # A snapshot may have been installed meanwhile, and may be further.
-        state.applied_index = max(state.applied_index, index)
+        if index > state.applied_index:
+            state.applied_index = index
 
     def compact(self, index: int) -> None:
         """Delete the entries up to *index* from memory. They must be applied."""

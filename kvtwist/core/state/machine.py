@@ -140,9 +140,9 @@ class StateMachine:
 
         Records on disk must be loaded before `apply_command`, which never waits for a disk.
         """
+        if isinstance(command, SinglePut):
+            return [command.key]  # most commands
         match command:
-            case SinglePut():
-                return [command.key]
             case Write():
                 return [each.key for each in (*command.conditions, *command.operations)]
             case Expire():

@@ -225,4 +225,5 @@ def _use(session: Session) -> tuple[bool, int, int]:
 
 
 def _end(now_ms: int, idle_ms: int) -> int:
-    return min(now_ms + idle_ms, U64_MAX)
+    end_ms = now_ms + idle_ms
+    return end_ms if end_ms < U64_MAX else U64_MAX  # faster than `min`

@@ -72,6 +72,10 @@ from kvtwist.storage.watermarks import Watermark
 COMMANDS_PER_FETCH: Final = 64
 """The records for so many commands are read from the store together. They may be large."""
 
+# Python 3.11 needs 0.1 us to look up a member of an enum.
+_DATA: Final = EntryKind.DATA
+_LEADER: Final = Role.LEADER
+
 MakeCommand = Callable[[int], Command | SinglePut]
 """Makes a command from its timestamp in log time (ms)."""
 
@@ -237,7 +241,7 @@ class Replica:
     @property
     def leads(self) -> bool:
         """Whether it is the leader, as far as it knows."""
-        return self.raft.role is Role.LEADER
+        return self.raft.role is _LEADER
 
     @property
     def is_voter(self) -> bool:
@@ -603,7 +607,7 @@ class Replica:
 def _latest_generation(entries: Sequence[Entry]) -> tuple[Entry, int] | None:
     """The last entry that changes the generation of the partition, with the new generation."""
     for entry in reversed(entries):
-        if entry.kind is EntryKind.DATA and entry.data.startswith(GENERATION_KIND):
+        if entry.kind is _DATA and entry.data.startswith(GENERATION_KIND):
             command = decode_entry(entry.data)
             assert isinstance(command, SetGeneration)
             return entry, command.new_generation
@@ -612,7 +616,7 @@ def _latest_generation(entries: Sequence[Entry]) -> tuple[Entry, int] | None:
 
 def _decode(entry: Entry) -> Command | SinglePut | None:
     """The command in an entry; ``None`` if the entry belongs to Raft itself."""
-    return decode_entry(entry.data) if entry.kind is EntryKind.DATA else None
+    return decode_entry(entry.data) if entry.kind is _DATA else None
 
 
 def _decode_all(entries: Sequence[Entry]) -> list[_DecodedEntry]:
