@@ -13,6 +13,7 @@ from kvtwist.core.address import Address, parse_addresses
 from kvtwist.core.health import (
     ReplicaProblem,
     Verdict,
+    by_endless_copy,
     by_replica_problem,
     by_trouble,
 )
@@ -208,6 +209,11 @@ def _problems(verdicts: Sequence[Verdict]) -> Iterator[str]:
     elsewhere = [each for each in verdicts if each.leader and not each.is_led_by_owner]
     for trouble, numbers in by_trouble(verdicts).items():
         yield f"UNAVAILABLE: {partitions(numbers)}: {trouble}"
+    for member, numbers in by_endless_copy(verdicts).items():
+        yield (
+            f"cannot catch up: {partitions(numbers)}: each snapshot is out of date when it reaches "
+            f"{member}. Raise the rate with kvcli cluster set rate, or write less for a while"
+        )
     for short, numbers in by_replica_problem(verdicts).items():
         yield f"short of a replica: {partitions(numbers)}: {_short(short)}"
     for way, numbers in sorted(_moves(verdicts).items()):

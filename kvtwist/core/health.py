@@ -44,6 +44,8 @@ NEW: Final = "waits for a new replica"
 PLANNED: Final = "a new replica will follow"
 """The map does not say yet which member gets it."""
 DISK_LOST: Final = "the disk of a replica is lost, and a new one will follow"
+OUTDATED_SNAPSHOTS_MAX: Final = 3
+"""After so many in a row, a replica will probably never catch up by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,6 +408,17 @@ def by_trouble(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
     for verdict in verdicts:
         if verdict.trouble and verdict.partition is not None:
             found.setdefault(verdict.trouble, []).append(verdict.partition)
+    return found
+
+
+def by_endless_copy(verdicts: Iterable[Verdict]) -> dict[str, list[int]]:
+    """The partitions that change faster than their snapshots travel, by the receiving member."""
+    found: dict[str, list[int]] = {}
+    for verdict in verdicts:
+        for each in verdict.replicas:
+            outdated = each.progress.outdated_snapshots if each.progress else 0
+            if outdated >= OUTDATED_SNAPSHOTS_MAX and verdict.partition is not None:
+                found.setdefault(each.member, []).append(verdict.partition)
     return found
 
 

@@ -23,6 +23,7 @@ class FollowerProgress:
     :ivar sending: how the leader sends entries to it.
     :ivar has_caught_up: whether it has all entries that the leader had a second ago.
     :ivar snapshot_index: the index of the snapshot that is being sent to it; 0 if there is none.
+    :ivar outdated_snapshots: how many snapshots in a row were out of date when they arrived.
     """
 
     match: int
@@ -30,6 +31,7 @@ class FollowerProgress:
     sending: SendMode
     has_caught_up: bool
     snapshot_index: int = 0
+    outdated_snapshots: int = 0
 
     @property
     def has_reported(self) -> bool:

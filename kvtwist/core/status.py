@@ -14,6 +14,7 @@ from kvtwist.core.groups import meta_voters
 from kvtwist.core.health import (
     ReplicaHealth,
     Verdict,
+    by_endless_copy,
     by_replica_problem,
     by_trouble,
     judge,
@@ -293,6 +294,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
             }
             for short, partitions in by_replica_problem(verdicts).items()
         ],
+        "cannot_catch_up": by_endless_copy(verdicts),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
         "notes": status.notes(),
         "meta": None if (meta := status.verdict_of_meta()) is None else partition_object(meta),

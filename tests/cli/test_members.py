@@ -6,13 +6,16 @@ import json
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, LoopingCall
 
 from kvtwist.cli import members, rebalance
 from kvtwist.cli.status import status
 from kvtwist.cli.waiting import Wait
 from kvtwist.core.address import Address
+from kvtwist.core.ring import partition_of
 from kvtwist.errors import HasLeft, Refused, Unavailable
+from kvtwist.node.replication import compaction
+from kvtwist.node.snapshots import sender
 from tests.cli.test_commands import PEERS, CommandTestCase
 from tests.cli.test_replicated_status import ReplicatedTestCase
 from tests.cluster import CLIENT_IP, PORT, ip_of
@@ -327,3 +330,37 @@ class MemoryTests(CommandTestCase):
             with self.assertRaises(Refused) as caught:
                 self.run_command(*command)
             self.assertIn("in memory", str(caught.exception))
+
+
+class EndlessCopyTests(MembersTestCase):
+    def set_rate(self, bytes_per_second: int) -> None:
+        for node in self.cluster.nodes.values():
+            partitions: Any = node._partitions
+            partitions._snapshot_sender.bytes_per_second = bytes_per_second
+
+    def complaints(self) -> list[str]:
+        return [line for line in self.status(PEERS) if line.startswith("cannot catch up")]
+
+    def test_named_until_the_rate_is_raised(self) -> None:
+        """The status names a partition that changes faster than it is copied. With a higher rate
+        the copy ends, and the line is gone."""
+        self.patch(compaction, "LOG_ENTRIES_MAX", 4)
+        self.patch(compaction, "HELD_LOG_FACTOR", 2)
+        client = self.cluster.client()
+        writing = LoopingCall(client.put, "busy", bytes(10_000))
+        writing.clock = self.cluster.network.host(CLIENT_IP)
+        self.cluster.crash(3)
+        writing.start(0.05)
+        self.cluster.run(5.0)
+        self.set_rate(5000)
+        self.patch(sender, "PIECE_BYTES", 1000)
+        self.cluster.start_node(3)
+        self.cluster.run(4.0)
+        self.assertEqual(self.complaints(), [])
+        self.cluster.run(10.0)
+        (line,) = self.complaints()
+        self.assertIn(f"partition {partition_of(b'busy', 8)}: ", line)
+        self.assertIn("node-3. Raise the rate with kvcli cluster set rate", line)
+        self.set_rate(1 << 20)
+        self.cluster.run(5.0)
+        self.assertEqual(self.complaints(), [])

@@ -161,6 +161,7 @@ class MemberTests(StatusTestCase):
                 "led_by_owner": 16 - len(lost),
                 "unavailable": [{"why": why, "partitions": lost}],
                 "short": [],
+                "cannot_catch_up": {},
                 "notes": [],
                 "meta": None,
             },

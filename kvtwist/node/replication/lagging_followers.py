@@ -8,12 +8,25 @@ with the compaction of the log.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from kvtwist.core.raft import Raft, Role
 from kvtwist.core.raft.messages import InstallSnapshot
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.errors import Unavailable
 from kvtwist.node.replication.compaction import Compaction
+
+
+class _Snapshot(NamedTuple):
+    """The latest snapshot for a follower.
+
+    :ivar term: of the leader that has sent it.
+    :ivar outdated_before: see `LaggingFollowers.outdated_snapshots`.
+    """
+
+    term: int
+    last_index: int
+    outdated_before: int
 
 
 class LaggingFollowers:
@@ -31,6 +44,7 @@ class LaggingFollowers:
         self._compaction = compaction
         self._on_change = on_change
         self._has_stopped = False
+        self._latest: dict[int, _Snapshot] = {}
 
     def give_up(self) -> None:
         """The replica has stopped."""
@@ -66,9 +80,30 @@ class LaggingFollowers:
             snapshot = raft.describe(index)
         except ValueError as error:
             raise Unavailable(f"the log was compacted in the meantime: {error}") from error
+        self._remember(to, index)
         raft.send_snapshot(to, snapshot)
         self._on_change()
         return InstallSnapshot(raft.replica, to, raft.term, snapshot)
+
+    def _remember(self, to: int, index: int) -> None:
+        followers, outdated = self._raft.progress(), self.outdated_snapshots(to)
+        before = self._latest.get(to)
+        if before is not None and followers[to].match == before.last_index:
+            outdated += 1  # the follower has that snapshot, and got no entry after it
+        self._latest = {id: each for id, each in self._latest.items() if id in followers}
+        self._latest[to] = _Snapshot(self._raft.term, index, outdated)
+
+    def outdated_snapshots(self, to: int) -> int:
+        """How many snapshots in a row reached *to* after the log had dropped the next entries.
+
+        Then clients write faster than the snapshots travel. It is 0 again when the follower can
+        go on with the log.
+        """
+        latest, progress = self._latest.get(to), self._raft.progress().get(to)
+        if latest is None or progress is None or latest.term != self._raft.term:
+            return 0
+        has_gone_on = progress.match > latest.last_index or progress.match == self._raft.last_index
+        return 0 if has_gone_on else latest.outdated_before
 
     def snapshot_sent(self, to: int, delivered: bool) -> None:
         self._raft.snapshot_sent(to, delivered)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from kvtwist.core.groups import META, Group, partition_of_group
-from kvtwist.core.raft import Raft, Role
+from kvtwist.core.raft import Role
 from kvtwist.core.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.store import Store, StoreCondition
@@ -134,7 +134,7 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive) -> ReplicaStatus
             other,
             (member := group.member_of(other) or ""),
             other in configuration.voters,
-            _follower_progress(raft, other, is_alive(member)),
+            _follower_progress(replica, other, is_alive(member)),
         )
         for other in configuration.replicas
         if other != raft.replica
@@ -160,12 +160,15 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive) -> ReplicaStatus
     )
 
 
-def _follower_progress(raft: Raft, follower: int, is_node_alive: bool) -> FollowerProgress | None:
-    """What *raft* knows about a follower, if it leads.
+def _follower_progress(
+    replica: Replica, follower: int, is_node_alive: bool
+) -> FollowerProgress | None:
+    """What *replica* knows about a follower, if it leads.
 
     A quiescent group sends no heartbeats, and a group that has just woken counts all followers as
     alive. So the follower's node must be alive as well.
     """
+    raft = replica.raft
     progress = raft.progress().get(follower)
     if progress is None:
         return None
@@ -175,4 +178,5 @@ def _follower_progress(raft: Raft, follower: int, is_node_alive: bool) -> Follow
         sending=progress.sending,
         has_caught_up=raft.has_caught_up(follower),
         snapshot_index=progress.pending_snapshot_index,
+        outdated_snapshots=replica.followers.outdated_snapshots(follower),
     )
