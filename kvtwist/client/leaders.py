@@ -1,7 +1,8 @@
 """Guesses which node to ask for a key: the one that leads the key's partition.
 
 The first guess comes from the partition map, which any node can send. If the map names no leader,
-the client asks the partition's owner. Three things correct a guess:
+the client asks the partition's owner, or the next replica if the owner is suspect. Three things
+correct a guess:
 
 * A node that forwards a request names the leader in its answer.
 * A node that cannot serve a partition may be cut off from the other nodes. The client then asks the
@@ -67,7 +68,8 @@ class LeaderGuesses:
         if not is_stale:
             return self.links
         if not self.replica_links and partition_map is not None and not links.is_stopped:
-            drawn = map(links.draw, partition_map.replicas)
+            rows = map(partition_map.preferred_replicas, range(len(partition_map.replicas)))
+            drawn = map(links.draw, rows)
             self.replica_links = [links.to(member.address) for member in drawn]
         return self.replica_links
 

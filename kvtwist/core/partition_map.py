@@ -22,6 +22,7 @@ class PartitionMap:
     :ivar replicas_in_force: how many replicas each partition should have now.
     :ivar is_paused: whether no replica may be moved or repaired.
     :ivar engine: the external engine that has the data, for people. Empty if the members have it.
+    :ivar suspects: the names of the members that are suspect or dead, according to the node.
     """
 
     cluster_id: str
@@ -33,17 +34,27 @@ class PartitionMap:
     replicas_in_force: int = 0
     is_paused: bool = False
     engine: str = ""
+    suspects: frozenset[str] = frozenset()
 
     def partition_of(self, key: bytes) -> int:
         return partition_of(key, self.settings.partitions)
 
     def leader_address(self, partition: int) -> Address:
-        """The address of the leader, or of the owner if the leader is unknown.
+        """The address of the leader, or of the first preferred replica if the leader is unknown.
 
-        The owner leads its partition most of the time.
+        That is the owner, unless it is suspect. The owner leads its partition most of the time.
         """
         leader = self.leaders[partition] if self.leaders else None
-        return (leader or self.replicas[partition][0]).address
+        return (leader or self.preferred_replicas(partition)[0]).address
+
+    def preferred_replicas(self, partition: int) -> tuple[Member, ...]:
+        """The members that hold the partition and are not suspect.
+
+        If they are no majority, the node that sent the map may be cut off. Then all members count.
+        """
+        row = self.replicas[partition]
+        trusted = tuple(each for each in row if each.name not in self.suspects)
+        return trusted if 2 * len(trusted) > len(row) else row
 
     def member(self, name: str) -> Member | None:
         return next((member for member in self.members if member.name == name), None)

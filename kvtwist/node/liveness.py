@@ -215,6 +215,10 @@ class NodeLiveness:
         """The `view` of each other member, by name."""
         return {name: self.view(name) for name in self._members}
 
+    def suspects(self) -> list[str]:
+        """The members that are suspect or dead. Clients ask other members first."""
+        return [name for name, each in self._members.items() if each.accusation is not State.ALIVE]
+
     def silent_ticks(self, name: str) -> int:
         """For how long *name* has been silent; 0 if it is not."""
         return 0 if self.is_alive(name) else self._swim.now_tick - self._members[name].heard_tick

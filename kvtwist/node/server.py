@@ -357,7 +357,8 @@ class Server(Factory):
     def _topology(self) -> Arguments:
         topology = self._cluster.founded()
         partitions = range(topology.settings.partitions)
-        return write_topology(topology, [self._partitions.leader(each) for each in partitions])
+        leaders = [self._partitions.leader(each) for each in partitions]
+        return write_topology(topology, leaders, self._liveness.suspects())
 
     def _status(self) -> Arguments:
         topology = self._cluster.topology

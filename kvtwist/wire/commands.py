@@ -264,6 +264,7 @@ class DescribeTopology(amp.Command):
       too few members.
     * ``states``: for each member ``joining``, ``active``, ``lost`` or ``leaving``.
     * ``zones``: for each member its zone; empty if it has none.
+    * ``suspects`` (optional): the names of the members that are suspect or dead.
     * ``is_paused``: whether no replica may be moved or repaired.
     * ``engine`` (optional): a gateway names the external engine that has its data.
     """
@@ -279,6 +280,7 @@ class DescribeTopology(amp.Command):
         (b"replicas_in_force", Natural()),
         (b"states", amp.ListOf(amp.Unicode())),
         (b"zones", amp.ListOf(amp.Unicode())),
+        (b"suspects", amp.ListOf(amp.Unicode(), optional=True)),
         (b"is_paused", amp.Boolean()),
         (b"engine", amp.Unicode(optional=True)),
     ]

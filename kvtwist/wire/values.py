@@ -81,7 +81,9 @@ def read_view(answer: Arguments) -> BootstrapView:
     )
 
 
-def write_topology(topology: Topology, leaders: Sequence[str | None] = ()) -> Arguments:
+def write_topology(
+    topology: Topology, leaders: Sequence[str | None] = (), suspects: Sequence[str] = ()
+) -> Arguments:
     """The answer to `kvtwist.wire.commands.DescribeTopology`.
 
     :param leaders: for each partition, the name of its leader, or ``None`` if it is unknown.
@@ -102,6 +104,7 @@ def write_topology(topology: Topology, leaders: Sequence[str | None] = ()) -> Ar
         "members": [write_member(member) for member in topology.members],
         "states": [member.state for member in topology.members],
         "zones": [member.zone for member in topology.members],
+        "suspects": suspects or None,
         "placement": rows,
         "leaders": [index[name] + 1 if name else 0 for name in leaders],
         "engine": topology.founding.engine or None,
@@ -139,4 +142,5 @@ def read_topology(answer: Arguments) -> PartitionMap:
         answer["replicas_in_force"],
         answer["is_paused"],
         answer["engine"] or "",
+        frozenset(answer["suspects"] or ()),
     )

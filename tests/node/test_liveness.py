@@ -6,8 +6,12 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from itertools import pairwise, product
 
+from kvtwist.client.links import Links
+from kvtwist.core.ring import partition_of
 from kvtwist.core.swim import State
 from kvtwist.node.liveness import MemberView, NodeLiveness
+from kvtwist.wire.commands import DescribeTopology
+from kvtwist.wire.values import read_topology
 from tests.cluster import ip_of
 from tests.durable import DurableCase, DurableCluster
 
@@ -85,6 +89,16 @@ class ThreeMembersTests(LivenessCase):
         self.cluster.run(3.0)
         self.assert_all_alive()
 
+    def test_a_client_of_a_node_that_is_cut_off(self) -> None:
+        """A client does not avoid the other members because one node suspects all of them."""
+        network = self.cluster.network
+        with network.cut(ip_of(1), ip_of(2)), network.cut(ip_of(1), ip_of(3)):
+            self.cluster.run(3.0)
+            asking = self.client.ask(self.cluster.addresses[0], DescribeTopology, {}, 1.0)
+            seen = read_topology(self.result(asking))
+        self.assertEqual(seen.suspects, {"node-2", "node-3"})
+        self.assertEqual(seen.preferred_replicas(0), seen.replicas[0])
+
     def test_all_restart(self) -> None:
         """All nodes are killed, and start again: all are alive (W3)."""
         self.cluster.crash(3)
@@ -110,6 +124,22 @@ class FiveMembersTests(LivenessCase):
     def test_frozen(self) -> None:
         self.cluster.network.host(ip_of(5)).freeze()
         self.assert_dies(5)
+
+    def test_a_new_client_avoids_a_suspect(self) -> None:
+        """A client learns with its map that a member is suspect, and does not wait for it."""
+        network, topology = self.cluster.network, self.cluster.nodes[1].cluster.founded()
+        owner, *others = [int(each.name[-1]) for each in topology.replicas(0)]
+        (asked, _) = sorted(self.cluster.nodes.keys() - {owner, *others})  # it knows no leader
+        key = next(
+            each for each in map(bytes, range(99)) if not partition_of(each, self.partitions)
+        )
+        network.host(ip_of(owner)).freeze()
+        self.cluster.run(3.0)
+        self.patch(Links, "draw", lambda links, members: members[0])
+        began = network.clock.now
+        self.result(self.cluster.client(asked).get(key))
+        self.result(self.cluster.client(asked).get(key, consistency="stale"))
+        self.assertLess(network.clock.now - began, 0.3)
 
     def test_islands(self) -> None:
         """W4: each half of a divided network takes the other one for dead. When the network heals,

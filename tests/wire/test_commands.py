@@ -222,7 +222,8 @@ class CommandTests(SynchronousTestCase):
                 ],
                 "DescribeTopology": [
                     "cluster_id", "epoch", *settings, "members", "placement",
-                    "leaders?", "replicas_in_force", "states", "zones", "is_paused", "engine?",
+                    "leaders?", "replicas_in_force", "states", "zones", "suspects?",
+                    "is_paused", "engine?",
                 ],
                 "Gossip": [],
                 "ReadTopology": ["epoch", "topology"],
