@@ -2,7 +2,7 @@
 
     python benchmarks/cost.py                     this checkout
     python benchmarks/cost.py --beside 9e09182    alternately with another commit; prints the ratio
-    python benchmarks/cost.py --instructions      counts instructions with valgrind, in minutes
+    python benchmarks/cost.py --instructions      counts instructions with valgrind, which is slow
 
 Everything runs in one process, without a network and a disk. So the result is the cost of the code,
 and not the speed of a cluster. The other commit runs with its own simulated cluster.
@@ -130,7 +130,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Processor time of a put and a get")
     parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     parser.add_argument("--rounds", type=int, default=12, help="the median counts (12)")
-    parser.add_argument("--instructions", action="store_true", help="count them, in one round")
+    parser.add_argument("--instructions", action="store_true", help="count instructions, not time")
     parser.add_argument("--once", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.once:

@@ -352,7 +352,7 @@ class MemoryPartitions:
         return {}
 
     def is_alive(self, name: str) -> bool:
-        """Always: members in memory exchange no heartbeats. A failed request shows that a member is
+        """Always: members in memory exchange no pulses. A failed request shows that a member is
         gone."""
         return True
 

@@ -111,7 +111,7 @@ class Link:
 
 
 class FakeTransport:
-    """Sends no heartbeats: `kvtwist.node.replication.multiraft.Transport`."""
+    """Sends no pulses: `kvtwist.node.replication.multiraft.Transport`."""
 
     def flush(self) -> None:
         pass

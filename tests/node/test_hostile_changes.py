@@ -96,9 +96,21 @@ class WrongReportTests(MembershipCase):
         partitions: Any = self.cluster.nodes[4]._partitions
         partitions._report = lambda: report
         self.cluster.run(5.0)
+        self.assertEqual(partitions._gossip._own_report, report)
         self.assertEqual(self.map.groups, groups)
         others: Any = self.cluster.nodes[1]._partitions
         self.assertEqual(others._gossip.reports["node-4"], Report())
+
+    def test_a_right_report(self) -> None:
+        """A member's report on its own replica arrives at once."""
+        id, row = next(iter(self.map.groups.items()))
+        sender: Any = self.cluster.nodes[1]._partitions
+        receiver: Any = self.cluster.nodes[2]._partitions
+        self.cluster.run(0.22)  # no regular gossip is due now
+        report = Report(stopped=((id, row.replica_of("node-1") or 0),))
+        sender._gossip.report(report)
+        self.cluster.run(0.01)
+        self.assertEqual(receiver._gossip.reports["node-1"], report)
 
     def test_large_boxes(self) -> None:
         """A node accepts large boxes only from members that have replicas."""

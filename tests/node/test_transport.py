@@ -358,6 +358,12 @@ class SilenceTests(TransportCase):
         self.ticks(3)
         self.assertEqual(len(self.control().told), 1)
 
+    def test_no_pulses_without_ticks(self) -> None:
+        """A node whose ticks have ended does not go on to send pulses with the others."""
+        self.clock.advance(1.0)
+        self.hear("node-3")
+        self.assertEqual(self.control().told, [])
+
     def test_pulse_on_a_new_connection(self) -> None:
         """A member gets a pulse as soon as it is connected."""
         self.peers.changed(self.control())

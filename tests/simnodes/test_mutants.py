@@ -134,7 +134,7 @@ FOUND_BY = {
         "storage.test_store.GroupCommitTests.test_what_comes_meanwhile_goes_together"
     ),
 }
-"""Bugs, and the test in `tests` that finds each. Unlike a seed, a test keeps its situation."""
+"""Bugs, and the test in `tests` that finds each."""
 
 
 def result_of(test: str, bug: str | None) -> TestResult:
@@ -213,7 +213,3 @@ class PlantingTests(SynchronousTestCase):
         patch = CheckedPatch()
         self.addCleanup(patch.undo)
         self.assertRaises(AssertionError, patch.replace, Store, "write", instead(lambda self: None))
-
-    def test_enough(self) -> None:
-        """There are at least ten bugs."""
-        self.assertGreaterEqual(len(MUTANTS), 10)

@@ -68,7 +68,7 @@ class MapGossip:
         on_liveness: Callable[[str, Sequence[Message]], None],
     ) -> None:
         self._on_liveness = on_liveness
-        self._report = Report()
+        self._own_report = Report()
         self._quiet_rounds = 0
         self.reports: dict[str, Report] = {}
         self._cluster = cluster
@@ -92,9 +92,9 @@ class MapGossip:
         return {Gossip: self._heard, ReadTopology: lambda _, __: self._read()}
 
     def report(self, report: Report) -> None:
-        """Report this from now on. The controller waits for changes, so they are sent at once."""
-        if report != self._report:
-            self._report = report
+        """Send this in each `Gossip`. A new one leaves at once: the controller waits for it."""
+        if report != self._own_report:
+            self._own_report = report
             self._tell_all()
 
     def _look(self) -> None:
@@ -128,7 +128,7 @@ class MapGossip:
 
     def _arguments(self, liveness: bytes = b"") -> Arguments:
         assert self._cluster.saved is not None
-        report = self._report
+        report = self._own_report
         return {
             "epoch": self._cluster.saved.epoch,
             "reached": [number for pair in report.reached for number in pair],

@@ -30,9 +30,9 @@ class Peers:
 
     :ivar ticker: sends the pings of all links once a second. Other messages can go with them.
 
-    The *control* link carries short and urgent messages: the founding, heartbeats, most Raft
+    The *control* link carries short and urgent messages: the founding, pulses, most Raft
     messages. The *bulk* link carries what may be large: forwarded requests and long Raft entries.
-    So a large message never delays a heartbeat.
+    So a large message never delays a pulse.
     """
 
     def __init__(

@@ -328,13 +328,13 @@ class RaftPartitions:
         self._leading_ticks = self._leading_ticks + 1 if is_controller else 0
         if number % BALANCE_TICKS == 0:
             self._check_leaders()
+            self._gossip.report(self._report())
         self._reconfiguration.tick()
 
     def _check_leaders(self) -> None:
         if self._store.condition is StoreCondition.OPEN:
             self._meta_group.check()
         self._reconfiguration.look(self._led_groups())
-        self._gossip.report(self._report())
         if self._transport.is_willing:
             # Nobody else hands over a group while its replicas change.
             changing = self._reconfiguration.changing

@@ -39,8 +39,8 @@ from kvtwist.wire.connection.link import Link
 from kvtwist.wire.raft_codec import read_messages, write_messages
 
 PULSE_SECONDS: Final = 0.195
-"""Pulses leave with every fourth tick, even if that comes a little early. A busy node misses
-ticks, so this is not a number of ticks."""
+"""The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little
+less than four ticks, because ticks are not exact."""
 LARGE_BYTES: Final = 64 << 10
 """Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
@@ -108,7 +108,7 @@ class RaftTransport:
         self._raft_connections: set[Connection] = set()
         self._bulk_until: dict[tuple[int, int], int] = {}
         self._tick = 0
-        self._pulses_at = seconds()
+        self._pulses_at, self._pulses_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
         self._on_return: Callable[[str], None] = lambda name: None
         self.is_willing = True
@@ -364,10 +364,14 @@ class RaftTransport:
         self._liveness.tick()
 
     def _send_pulses(self, after_seconds: float) -> None:
-        """Send a pulse to each member, if the last ones are at least so old."""
+        """Send a pulse to each member, if *after_seconds* have passed since the last ones.
+
+        There must have been a tick since then. A node without ticks cannot lead, so it must be
+        silent.
+        """
         now = self._seconds()
-        if now - self._pulses_at >= after_seconds:
-            self._pulses_at = now
+        if now - self._pulses_at >= after_seconds and self._tick > self._pulses_tick:
+            self._pulses_at, self._pulses_tick = now, self._tick
             for peer in self._peers.values():
                 self._send(peer, peer.control, [])
 

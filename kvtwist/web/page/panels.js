@@ -40,7 +40,7 @@ const BUTTONS = {
 const REASONS = {
   __proto__: null,
   silent:
-    "Nodes send each other a message ten times a second. After half a second without one, a node counts " +
+    "Nodes send each other a message five times a second. After half a second without one, a node counts " +
     "as silent. If its process has ended, the others notice it at once, because its connections are closed.",
   suspect:
     "The node answers no ping, neither directly nor through others. Perhaps it is only slow, so it gets time to " +

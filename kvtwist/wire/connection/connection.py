@@ -221,7 +221,7 @@ class Connection(Protocol):
         idle_check.read_bytes += len(data)
         if self.drop_reason:
             return
-        is_opener = self._write_batch.open()
+        is_opener = self._write_batch.open()  # `run` would cost each read two more calls
         try:
             at = 0
             if not self._dispatcher.reader.is_inside_box:

@@ -62,7 +62,7 @@ class LinkTimes:
 
     A peer is dead if it sends nothing while ``pings_unheard_max`` pings are sent. TCP would need
     minutes to notice (T8). The link counts pings and not seconds, because a change of the wall
-    clock must not make all peers look dead (T1).
+    clock must not make all peers look dead (T1). Nodes send their `Gossip` with these pings.
     """
 
     connect_timeout_seconds: float = 1.0
@@ -87,7 +87,7 @@ class Link:
     :param check_peer: checks the peer's handshake. It returns the reason to refuse the peer, or
         ``None``. Nodes check the name and identity of other members.
     :param tls: the certificate of this process; ``None`` to connect without TLS.
-    :param ticker: the timer for pings, if several links share one.
+    :param ticker: the timer for pings, if several links share one. It has the interval of *times*.
 
     :ivar connection: the connection, from the end of its handshake until it is lost.
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
