@@ -41,7 +41,7 @@ from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks
 _DAMAGE = (StorageError, MalformedBytes, UnknownKind, ValueError)
 
 Warn: TypeAlias = Callable[[str], None]
-"""Called with a sentence about each replica that is damaged."""
+"""Called with a sentence about each replica that is damaged, or is used although it has ended."""
 Watch: TypeAlias = Callable[[int, int], None]
 """Called with the number of finished partitions, and the number of bytes so far."""
 
@@ -70,7 +70,8 @@ def rank(survivors: Sequence[Survivor], wanted: Collection[int]) -> list[tuple[S
     whether it certainly has every committed entry if those before it cannot be used.
 
     A learner counts if it has data: with the newest log, it has every committed entry of the
-    others. But only voters show what a majority had. Replicas that have ended are left out.
+    others. But only voters show what a majority had. Replicas that have ended come last:
+    their data can be very old.
 
     :param wanted: the replicas in the latest map. All others have ended.
     """
@@ -78,13 +79,14 @@ def rank(survivors: Sequence[Survivor], wanted: Collection[int]) -> list[tuple[S
         return []
     newest = max(survivors, key=lambda each: each.last).configuration
     voters, ids = newest.voters, {*newest.replicas}.intersection(wanted)
-    usable = [each for each in survivors if each.id in ids and each.last > (0, 0)]
-    usable.sort(key=lambda each: each.last, reverse=True)
+    with_data = [each for each in survivors if each.last > (0, 0)]
+    with_data.sort(key=lambda each: each.last, reverse=True)
+    usable = [each for each in with_data if each.id in ids]
     ranked = []
     for at, each in enumerate(usable):
         sound = {other.id for other in usable[at:] if other.id in voters and not other.is_old}
         ranked.append((each, len(sound) >= majority(len(voters))))
-    return ranked
+    return ranked + [(each, False) for each in with_data if each.id not in ids]
 
 
 # -- the disks ------------------------------------------------------------------------------------
@@ -313,6 +315,11 @@ class Salvage:
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
             else:
+                if not self._topology.groups[group_of(partition)].has_replica(survivor.id):
+                    self._warn(
+                        f"partition {partition} can be very old: {disk.path} has the only copy, "
+                        "and the cluster had replaced that copy"
+                    )
                 return Source(disk, is_complete), machine
         machine = _empty_state()
         writer.write(partition, machine.applied_index, self._chunks(partition, machine))

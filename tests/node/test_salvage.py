@@ -115,16 +115,27 @@ class SalvageTests(SalvageCase):
             batch.put(key, frame[:-1] + b"!")
         disk.synced.commit(batch, sync=True)
 
+    def without_partition_2(self, number: int) -> Disk:
+        """A disk with a later map, in which all replicas of partition 2 have ended."""
+        disk = self.disk(number)
+        row = replace(disk.topology.groups[group_of(2)], replicas=())
+        later = replace(disk.topology.with_groups(row), epoch=disk.topology.epoch + 1)
+        return disk._replace(topology=later)
+
+    def test_only_a_replaced_copy_is_left(self) -> None:
+        """A replica that has ended is used if there is no other, with a warning."""
+        self.stop()
+        found = self.salvage(self.disk(1), self.without_partition_2(2))
+        self.assertEqual([each.is_complete for each in found.sources], [True, True, False, True])
+        (warning,) = self.warnings
+        self.assertIn("partition 2 can be very old", warning)
+        self.assertEqual(self.restored(self.values), self.written)
+
     def test_a_partition_is_missing(self) -> None:
         """Without any replica of a partition there is no backup, unless the user asks for one. Then
         the partition is empty, and works."""
         self.stop()
-        disk = self.disk(1)
-        row = disk.topology.groups[group_of(2)]
-        later = replace(
-            disk.topology.with_groups(replace(row, replicas=())), epoch=disk.topology.epoch + 1
-        )
-        disks = disk, self.disk(2)._replace(topology=later)
+        disks = self.without_partition_2(1), self.without_partition_2(2)
         error = self.assertRaises(Unavailable, self.salvage, *disks)
         self.assertIn("can be used: 2. Add", str(error))
         self.assertFalse(self.file.exists())

@@ -77,12 +77,15 @@ class RankTests(SynchronousTestCase):
                 [(4, True), (3, True), (2, False)],
             ),
             ([survivor(4, (5, 10), after), survivor(3, (5, 8), before)], [(4, True), (3, False)]),
-            ([survivor(4, (5, 10), after), survivor(1, (5, 8), before)], [(4, False)]),
+            ([survivor(4, (5, 10), after), survivor(1, (5, 8), before)], [(4, False), (1, False)]),
         )
         for survivors, wanted in cases:
             self.assertEqual(self.ranked(*survivors), wanted)
 
     def test_a_replica_that_has_ended(self) -> None:
-        """M5: a replica that the latest map does not list has ended, whatever its own log says."""
-        self.assertEqual(self.ranked(survivor(1, (5, 10)), wanted=(2, 3, 4)), [])
+        """M5: a replica that the latest map does not list has ended, whatever its own log says.
+        It counts for no majority, but its old data is better than none."""
+        ended, other = survivor(1, (5, 8)), survivor(2, (5, 10))
+        self.assertEqual(self.ranked(ended, wanted=(2, 3, 4)), [(1, False)])
+        self.assertEqual(self.ranked(ended, other, wanted=(2, 3, 4)), [(2, False), (1, False)])
         self.assertEqual(self.ranked(), [])
