@@ -63,23 +63,24 @@ def change(topology: Topology, name: str, subjects: Sequence[str], seen: Seen) -
             return recommission(topology, subjects)
         case "remove", (node,):
             return remove(topology, node, seen)
-        case "set", (setting, value) if _is_number(value):
-            return change_setting(topology, setting, int(value))
+        case "set", (setting, value):
+            return change_setting(topology, setting, _number(value))
         case "revoke", (_, *_):
             return revoke(topology, subjects)
         case "pause", ():
             return pause(topology)
         case "resume", ():
             return resume(topology)
-        case "move", (partition, source, target) if _is_number(partition):
-            return move(topology, group_of(int(partition)), source, target)
+        case "move", (partition, source, target):
+            return move(topology, group_of(_number(partition)), source, target)
     raise Refused(f"there is no change {name!r} of the cluster with {len(subjects)} arguments")
 
 
-def _is_number(text: str) -> bool:
-    """Whether *text* is a whole number of a sensible length. Python refuses to read a very long
-    one."""
-    return text.isdecimal() and len(text) <= _DIGITS_MAX
+def _number(text: str) -> int:
+    """The length is limited, because Python refuses to read a very long number."""
+    if not text.isdecimal() or len(text) > _DIGITS_MAX:
+        raise Refused(f"{text[:40]!r} is not a whole number, or is too large")
+    return int(text)
 
 
 def _new_member(name: str, identity: str, address: str) -> Member:
@@ -253,9 +254,9 @@ def _check_gone(topology: Topology, name: str, seen: Seen) -> None:
 
 
 def _replacement(old: Member, node: Member) -> Member:
-    """The node in the place of a member. An active one stays active, so its share stays the
-    same."""
-    return replace(node, state=ACTIVE if old.state == ACTIVE else JOINING)
+    """The node in the place of a member. It keeps the zone, and an active one stays active. So its
+    share stays the same."""
+    return replace(node, zone=old.zone, state=ACTIVE if old.state == ACTIVE else JOINING)
 
 
 def _with_lost_disk(topology: Topology, name: str) -> Topology:

@@ -99,6 +99,12 @@ class ReplaceTests(MembersTestCase):
             self.assertEqual({*row.members}, {*before.members} - {"node-2"})
         self.assertIs(join(after, self.replacement, Seen(), True), after)
 
+    def test_zone(self) -> None:
+        """The new node is in the zone of the old one, until it names another."""
+        members = tuple(replace(each, zone="rack-1") for each in self.first.members)
+        after = join(replace(self.first, members=members), self.replacement, silent("node-2"), True)
+        self.assertEqual(after.member("node-2").zone, "rack-1")
+
     def test_not_active(self) -> None:
         """A member that was lost or leaving begins again as a joining one."""
         for state in (JOINING, LEAVING, LOST):
