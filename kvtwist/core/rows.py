@@ -39,6 +39,9 @@ COPIES_MAX: Final = 2
 """So many partitions does a member receive at a time, and so many does it send."""
 NEW_REPLICA_SILENT_SECONDS_MAX: Final = 60
 """If the member of a new replica is silent for longer, another member takes its place."""
+FULL_SECONDS_MAX: Final = 10
+"""If the disk of a member is full for longer, other members get its new replicas. A member that is
+stopping accepts no data either, but for a shorter time."""
 
 
 def next_rows(topology: Topology, seen: Seen) -> list[Group]:
@@ -72,6 +75,7 @@ def _target(
 class _Rows:
     """Changes rows, as long as the members have room for more copies.
 
+    :ivar _full: the members whose disks stay full. No copy to them can end.
     :ivar _has_newcomer: whether a member has just come, or has come back. Moves wait until it is
         active. So two joins become one move.
     :ivar _receiving: how many partitions are being copied to each member.
@@ -80,14 +84,15 @@ class _Rows:
 
     def __init__(self, topology: Topology, seen: Seen, target: Mapping[int, Group]) -> None:
         self._topology = topology
+        self._seen = seen
         self._active = topology.active
         self._states = {each.name: each.state for each in topology.members}
         self._zones = {each.name: each.zone_on_ring for each in topology.members}
+        self._full = {name for name, each in seen.full_seconds.items() if each > FULL_SECONDS_MAX}
         self._has_newcomer = any(
-            each.state in (JOINING, LOST) and not seen.is_silent(each.name)
+            each.state in (JOINING, LOST) and self._can_receive(each.name)
             for each in topology.members
         )
-        self._seen = seen
         self._target = target
         self._receiving: Counter[str] = Counter()
         self._sending: dict[str, set[int]] = defaultdict(set)
@@ -109,6 +114,9 @@ class _Rows:
 
     def _present_voters(self, row: Group) -> int:
         return len(self._seen.present_voters(row))
+
+    def _can_receive(self, name: str) -> bool:
+        return not self._seen.is_silent(name) and name not in self._full
 
     def _size(self, row: Group) -> int:
         return self._seen.sizes.get(row.id, 0)
@@ -148,6 +156,9 @@ class _Rows:
             return False
         if member is None or (row.id, replica.id) in self._seen.stopped:
             return True
+        if replica.role == NEW and member in self._full:
+            # A leaving replica takes its place. If both disks are full, they would swap for ever.
+            return self._full.isdisjoint(each.member for each in row.leaving)
         silent_seconds = self._seen.silent_seconds.get(member)
         if silent_seconds is None:
             is_leaving = self._states[member] == LEAVING
@@ -208,11 +219,7 @@ class _Rows:
         """Those of these members that may get a new replica. Members in zones where the row has no
         replica come first."""
         zones = {self._zones[name] for name in row.members if name != gone}
-        free = (
-            name
-            for name in names
-            if row.replica_of(name) is None and not self._seen.is_silent(name)
-        )
+        free = (name for name in names if row.replica_of(name) is None and self._can_receive(name))
         return sorted(free, key=lambda name: self._zones[name] in zones)
 
     # -- moves --------------------------------------------------------------------------------
@@ -259,8 +266,9 @@ class _Rows:
 
     def _begin(self, row: Group, members: Iterable[str | None]) -> None:
         for name in filter(None, members):
-            self._receiving[name] += 1
-            self._sending[self._leader(row)].add(row.id)
+            if name not in self._full:
+                self._receiving[name] += 1
+                self._sending[self._leader(row)].add(row.id)
 
     def _leader(self, row: Group) -> str:
         """The member that sends the copies: the first present voter leads most of the time."""

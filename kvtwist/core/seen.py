@@ -15,7 +15,7 @@ from kvtwist.core.raft.quorum import majority
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the controller sees now. All times begin when it became the controller.
+    """What the controller sees now. Times of life and silence begin when it took this role.
 
     :ivar reached: pairs of a group and a generation. The group has committed a configuration that
         equals its row of this generation. Only rows that are under way matter.
@@ -26,6 +26,8 @@ class Seen:
     :ivar sizes: the bytes of each group. Groups may be missing.
     :ivar voters: the ids of the voters that each group has now, as its leader says. It has only
         groups whose row is under way. The row does not say which of its replicas vote already.
+    :ivar full_seconds: for how long each alive member has accepted no data. Its disk is full, or
+        it is stopping.
     """
 
     reached: Collection[tuple[int, int]] = ()
@@ -35,6 +37,7 @@ class Seen:
     dead: Collection[str] = ()
     sizes: Mapping[int, int] = field(default_factory=dict)
     voters: Mapping[int, Collection[int]] = field(default_factory=dict)
+    full_seconds: Mapping[str, float] = field(default_factory=dict)
 
     def is_silent(self, member: str) -> bool:
         return member in self.silent_seconds

@@ -30,6 +30,7 @@ class _Member:
 
     :ivar heard_tick: when its last message arrived, or when it became a member.
     :ivar alive_since_tick: since when it has not been silent.
+    :ivar willing_tick: when it has last said that it is willing to lead.
     :ivar was_heard: whether a message has come since this node started.
     :ivar is_willing: whether it is willing to lead.
     :ivar accusation: the last event about it: suspect, dead, or alive if it is neither.
@@ -38,6 +39,7 @@ class _Member:
     identity: str
     heard_tick: int
     alive_since_tick: int
+    willing_tick: int = 0
     was_heard: bool = False
     is_willing: bool = False
     accusation: State = State.ALIVE
@@ -158,6 +160,8 @@ class NodeLiveness:
         before = member.is_willing
         if is_willing is not None:
             member.is_willing = is_willing
+        if is_willing:
+            member.willing_tick = member.heard_tick
         return member.is_willing and not before
 
     def refused(self, name: str) -> None:
@@ -201,6 +205,13 @@ class NodeLiveness:
         if member is None or not member.is_willing or not self.is_alive(name):
             return 0
         return self._swim.now_tick - member.alive_since_tick
+
+    def unwilling_ticks(self, name: str) -> int:
+        """For how long *name* has been alive, but not willing to lead; else 0."""
+        member = self._members[name]
+        if member.is_willing or not self.is_alive(name):
+            return 0
+        return self._swim.now_tick - max(member.willing_tick, member.alive_since_tick)
 
     def view(self, name: str) -> MemberView:
         """What the members say together about another one.

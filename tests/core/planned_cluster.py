@@ -33,6 +33,7 @@ class PlannedCluster:
     :param check: called with the maps before and after each change by the planner.
     :ivar voters: the ids of the replicas that each group really has.
     :ivar stopped: pairs of a group and the id of a replica that has stopped.
+    :ivar full: the members whose disks have been full for long.
     :ivar copies: how many replicas each group has got so far.
     """
 
@@ -42,6 +43,7 @@ class PlannedCluster:
         self.topology = topology
         self.voters = {row.id: {*row.voters} for row in topology.groups.values()}
         self.stopped: set[tuple[int, int]] = set()
+        self.full: set[str] = set()
         self.copies = Counter[int]()
         self._check = check
         self._generations = {row.id: row.generation for row in topology.groups.values()}
@@ -53,8 +55,17 @@ class PlannedCluster:
         names = [each.name for each in self.topology.members]
         silent = {name: self._silent_seconds[name] for name in names if self.is_silent(name)}
         alive = {name: self._alive_seconds.get(name, 0) for name in names if name not in silent}
+        full = dict.fromkeys(self.full.intersection(alive), 60)
         reached = {*self._generations.items()}
-        return Seen(reached, {*self.stopped}, alive, silent, {*silent}, voters=self.voters)
+        return Seen(
+            reached,
+            {*self.stopped},
+            alive,
+            silent,
+            {*silent},
+            voters=self.voters,
+            full_seconds=full,
+        )
 
     @property
     def has_controller(self) -> bool:
@@ -97,7 +108,11 @@ class PlannedCluster:
 
     def _present(self, group: int) -> set[int]:
         row, seen = self.topology.groups[group], self.seen
-        return {each.id for each in row.replicas if seen.is_present(row, each)}
+        return {
+            each.id
+            for each in row.replicas
+            if seen.is_present(row, each) and each.member not in self.full
+        }
 
     def plan(self) -> bool:
         """Let the controller look once. Returns whether there is a new map."""

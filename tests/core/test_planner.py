@@ -585,6 +585,8 @@ class AnyClusterTests(SynchronousTestCase):
                 self.check_map(cluster, members)
         cluster.wake()
         cluster.stopped.clear()
+        cluster.settle()  # full disks must not make replicas move to and fro
+        cluster.full.clear()
         after = cluster.settle()
         self.assertEqual({each.state for each in after.members}, {ACTIVE})
         if after.replicas_in_force > 1 or after.replicas_wanted == 1:
@@ -602,6 +604,7 @@ class AnyClusterTests(SynchronousTestCase):
         self.assertGreaterEqual(len(map_of.active), map_of.replicas_in_force)
         for id, row in map_of.groups.items():
             ids = {each.id for each in row.replicas}
+            self.assertTrue(row.voters, "a row wants no voter")
             self.assertLessEqual(cluster.voters[id], ids, "the map forgot a voter (M5)")
             holders = [each.member for each in row.replicas if each.member is not None]
             self.assertEqual(len({*holders}), len(holders), "a member has two replicas")
@@ -629,6 +632,8 @@ def disturb(cluster: PlannedCluster, random: Random) -> None:
             cluster.wake,
             partial(cluster.stopped.add, (row.id, random.choice(row.replicas).id)),
             cluster.stopped.clear,
+            partial(cluster.full.add, name),
+            cluster.full.clear,
             lambda: join(map_of, node, seen, random.random() < 0.5),
             lambda: join(map_of, node, seen, random.random() < 0.5),
             lambda: decommission(map_of, random.sample(names, random.randint(1, len(names)))),

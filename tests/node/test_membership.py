@@ -215,3 +215,36 @@ class OldMapTests(MembershipCase):
         self.result(self.cluster.client(3).change_map("pause"))
         self.cluster.run(1.0)
         self.assertTrue(self.map.is_paused)
+
+
+class FullNewMemberTests(MembershipCase):
+    """The disk of a new member is full before it has any data."""
+
+    partitions = 8
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.join(4)
+        self.cluster.run(4.0)
+        self.cluster.disks[4].trouble = DiskFull("the disk is full")
+        self.cluster.run(10.0)
+        self.assertTrue(self.map.has_replicas("node-4"))
+
+    def test_repairs_go_on(self) -> None:
+        """The other members repair a lost disk. The new member gets its share when it has room."""
+        self.cluster.crash(3)
+        self.cluster.run(2.0)
+        self.join(3, replace=True)
+        self.cluster.run(SETTLING_SECONDS)
+        self.assert_settled()
+        self.cluster.disks[4].trouble = None
+        self.cluster.run(SETTLING_SECONDS)
+        self.assert_settled()
+        self.assertGreater(self.held(4), 0)
+
+    def test_decommission(self) -> None:
+        """The member can leave again. It saves no map, so it only learns that it was removed."""
+        self.ask("decommission", "node-4")
+        self.cluster.run(30.0)
+        self.assertNotIn("node-4", self.names)
+        self.assertIn("was removed", str(self.cluster.fatal_errors["node-4"]))

@@ -46,6 +46,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(FoundingRecord, "topology", _made_topology)
         patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
+        patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))
         patch.replace(raft_partitions, "BALANCE_TICKS", instead(plan.look_ticks))
         patch.replace(reconfiguration, "STABLE_TICKS", instead(4 * plan.look_ticks))
         patch.replace(compaction, "LOG_ENTRIES_MAX", instead(plan.log_entries_max))

@@ -467,11 +467,12 @@ class RaftPartitions:
         reports = {name: each for name, each in self._gossip.reports.items() if name in members}
         reports[self._name] = self._report()
         leading_ticks, liveness = self._leading_ticks, self._liveness
-        alive, silent = {self._name: leading_ticks * TICK_SECONDS}, {}
+        alive, silent, full = {self._name: leading_ticks * TICK_SECONDS}, {}, {}
         for name in sorted(members - {self._name}):
             if liveness.is_alive(name):
                 ticks = min(leading_ticks, liveness.alive_ticks(name))
                 alive[name] = ticks * TICK_SECONDS
+                full[name] = liveness.unwilling_ticks(name) * TICK_SECONDS
             else:
                 ticks = min(leading_ticks, liveness.silent_ticks(name))
                 silent[name] = ticks * TICK_SECONDS
@@ -489,6 +490,7 @@ class RaftPartitions:
             silent_seconds=silent,
             dead={name for name, view in liveness.views().items() if view.state is State.DEAD},
             voters=voters,
+            full_seconds=full,
         )
 
     def _make_replica(self, id: int, on_change: Callable[[Replica], None]) -> Replica:
