@@ -16,7 +16,7 @@ from kvtwist.cli.waiting import Wait
 from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.goal import remaining
-from kvtwist.core.groups import NEW, partition_of_group
+from kvtwist.core.groups import LEAVING, NEW, partition_of_group
 from kvtwist.core.members import SETTINGS
 from kvtwist.core.topology import Topology
 from kvtwist.core.words import names as listed
@@ -145,7 +145,10 @@ async def remove(client: Client, printer: Printer, peers: str, name: str) -> int
     members, strangers = _known(topology, [name])
     if members:
         await client.change_map("remove", members[name])
-        _say(printer, members, "leaving", "is removed, and other members get its copies now")
+        text = "is removed, and other members get its copies now"
+        if topology.member(name).state == LEAVING:
+            text = "is leaving already: kvcli member list shows what is left to do"
+        _say(printer, members, "leaving", text)
     return _report_strangers(printer, topology, strangers)
 
 
@@ -195,6 +198,8 @@ async def _wait_until_gone(client: Client, peers: str, names: Collection[str], w
                 break
             held = replicas_held(await survey.ask_map())
             missing = ", ".join(f"{name} has {counted(held[name], 'replica')}" for name in left)
+            if survey.partition_map.is_paused:
+                missing += ", and moves are paused: use kvcli rebalance resume"
         except KvtwistError as error:
             missing = str(error)
         await wait.pause(missing)

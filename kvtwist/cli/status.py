@@ -18,8 +18,10 @@ from kvtwist.core.health import (
     by_trouble,
 )
 from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.rows import useful_voters
 from kvtwist.core.status import IS_OPEN, ClusterStatus, lag_by_member, status_object
 from kvtwist.core.summary import not_founded
+from kvtwist.core.topology import ACTIVE, JOINING
 from kvtwist.core.words import names, partitions
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.amp.codec import Values
@@ -75,6 +77,11 @@ def _missing(survey: ClusterStatus) -> str:
     meta = survey.verdict_of_meta()
     if meta is not None and (meta.trouble or meta.replica_problems):
         return "the meta group is short of a replica"
+    known = survey.partition_map
+    staying = sum(each.state in (ACTIVE, JOINING) for each in known.members)
+    copies = useful_voters(known.settings.replicas, staying)
+    if known.settings.durable and known.replicas_in_force < copies:
+        return f"each partition gets {copies} copies when the new members are active"
     return ""
 
 
@@ -231,7 +238,7 @@ def _moves(verdicts: Sequence[Verdict]) -> dict[str, list[int]]:
     found: dict[str, list[int]] = {}
     for each in verdicts:
         wanted = {*each.members}
-        held = {replica.member for replica in each.replicas if replica.is_voter}
+        held = {replica.member for replica in each.replicas if replica.is_voter} - {""}
         if each.partition is not None and held - wanted and wanted - held:
             way = f"from {names(held - wanted)} to {names(wanted - held)}"
             found.setdefault(way, []).append(each.partition)

@@ -231,11 +231,16 @@ class ClusterStatus:
     def liveness(self) -> dict[str, MemberLiveness]:
         """Return for each member how it is, according to the others.
 
-        The nodes may differ for a moment. Then the worst news counts.
+        The nodes may differ for a moment. Then the worst news counts. But a node with a full disk
+        can have an old map for long. Its news can be about an earlier node with the same name.
         """
         silent_for = self.silent_for()
         found = dict.fromkeys(silent_for, MemberLiveness())
-        for answer in self.by_name().values():
+        answers, full = self.by_name(), self.disks()
+        epoch = max((each["epoch"] for each in answers.values()), default=0)
+        for viewer, answer in answers.items():
+            if viewer in full and answer["epoch"] < epoch:
+                continue
             for each in answer["seen"]:
                 name, state, seconds = each["name"], each["state"], each["for_ms"] / 1000
                 accusers = silent_for.get(name, []) if state == "silent" else each["accusers"]

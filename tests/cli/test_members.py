@@ -13,7 +13,7 @@ from kvtwist.cli.status import status
 from kvtwist.cli.waiting import Wait
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import HasLeft, Refused, Unavailable
+from kvtwist.errors import DiskFull, HasLeft, Refused, Unavailable
 from kvtwist.node.replication import compaction
 from kvtwist.node.snapshots import sender
 from tests.cli.test_commands import PEERS, CommandTestCase
@@ -71,6 +71,17 @@ class ListTests(MembersTestCase):
         self.assertEqual((after["state"], after["replicas"]), ("active", row["to_come"]))
         self.assertEqual([each["to_come"] for each in self.rows().values()], [0] * 4)
 
+    def test_a_member_with_an_old_map(self) -> None:
+        """A member with a full disk does not learn of a new node-3. Its word that node-3 is dead
+        does not count."""
+        self.join(4)
+        self.cluster.disks[4].trouble = DiskFull("the disk is full")
+        self.cluster.crash(3)
+        self.cluster.run(10.0)
+        self.join(3, replace=True)
+        self.cluster.run(5.0)
+        self.assertEqual(self.rows()["node-3"]["liveness"], "alive")
+
     def test_silent(self) -> None:
         """The list says who hears nothing from a member."""
         with self.cluster.network.cut(ip_of(3), ip_of(1)):
@@ -89,6 +100,14 @@ class ListTests(MembersTestCase):
 
 class ChangeTests(MembersTestCase):
     size = 4
+
+    def test_a_paused_decommission(self) -> None:
+        """The wait names the pause. ``remove`` does not claim that it has changed anything."""
+        self.cluster.network.result_of(self.cluster.client().change_map("pause"))
+        with self.assertRaisesRegex(Unavailable, "use kvcli rebalance resume"):
+            self.run_command(members.decommission, PEERS, ["node-4"], self.wait(2.0))
+        (line,) = self.lines_of(members.remove, PEERS, "node-4")
+        self.assertIn("node-4 is leaving already", line)
 
     def test_decommission(self) -> None:
         """With ``--wait``, the command returns when the member has left."""
@@ -332,6 +351,17 @@ class MemoryTests(CommandTestCase):
             self.assertIn("in memory", str(caught.exception))
 
 
+class GrowthTests(MembersTestCase):
+    size = 1
+
+    def test_wait_for_three_copies(self) -> None:
+        """After two joins, ``status --wait`` returns only when each partition has three copies."""
+        self.join(2)
+        self.join(3)
+        self.lines_of(status, PEERS, False, self.wait())
+        self.assertEqual(self.cluster.nodes[1].cluster.founded().replicas_in_force, 3)
+
+
 class EndlessCopyTests(MembersTestCase):
     def set_rate(self, bytes_per_second: int) -> None:
         for node in self.cluster.nodes.values():
@@ -347,7 +377,8 @@ class EndlessCopyTests(MembersTestCase):
         self.patch(compaction, "LOG_ENTRIES_MAX", 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 2)
         client = self.cluster.client()
-        writing = LoopingCall(client.put, "busy", bytes(10_000))
+        key = self.cluster.key_of(1)  # its leader stays the same
+        writing = LoopingCall(client.put, key, bytes(10_000))
         writing.clock = self.cluster.network.host(CLIENT_IP)
         self.cluster.crash(3)
         writing.start(0.05)
@@ -359,7 +390,7 @@ class EndlessCopyTests(MembersTestCase):
         self.assertEqual(self.complaints(), [])
         self.cluster.run(10.0)
         (line,) = self.complaints()
-        self.assertIn(f"partition {partition_of(b'busy', 8)}: ", line)
+        self.assertIn(f"partition {partition_of(key.encode(), 8)}: ", line)
         self.assertIn("node-3. Raise the rate with kvcli cluster set rate", line)
         self.set_rate(1 << 20)
         self.cluster.run(5.0)

@@ -96,7 +96,10 @@ class MapRequests:
                 trouble = error
                 may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
         kind = OutcomeUnknown if may_be_done else Unavailable
-        raise kind(f"no member has changed the map of the cluster in time: {trouble}")
+        raise kind(
+            f"no member has changed the map of the cluster in time: {trouble}. A change needs a "
+            "majority of the meta group, and kvcli status shows which members are missing"
+        )
 
     async def _ask(
         self, name: str, arguments: Arguments, deadline: float, is_last: bool
