@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from kvtwist.core.groups import FIRST_GENERATION, FIRST_PARTITION_GROUP, Group
-from kvtwist.core.meta import encode
+from kvtwist.core.groups import FIRST_GENERATION, FIRST_PARTITION_GROUP, META, Group
+from kvtwist.core.meta import decode, encode
 from kvtwist.core.raft import Configuration, Entry, EntryKind, Message, Role
 from kvtwist.core.raft.configuration import Change, Remove
 from kvtwist.core.raft.messages import (
@@ -53,6 +53,8 @@ class Inspector:
     """Compares the actions of all nodes with the ledger.
 
     :ivar topology: the latest map that any node has followed; ``None`` before the founding.
+    :ivar committed: the latest map that the meta group has committed; ``None`` before the first. A
+        node can read it, and end, before any node has followed it.
     :ivar on_step: called with a node's name and the step of a move that it does now.
     :ivar broken: the replicas that have stopped after a `Breakdown`, by group. They have not
         returned, and the map still has them.
@@ -74,6 +76,7 @@ class Inspector:
         self._held: dict[tuple[str, int], int | None] = {}
         self.members = MemberRules(trace.clock, ledger, self.wrong)
         self.topology: Topology | None = None
+        self.committed: Topology | None = None
         self.on_step: Callable[[str, str], None] = lambda name, step: None
         self.broken: dict[int, set[int]] = {}
         self.counts: Counter[str] = Counter()
@@ -403,6 +406,9 @@ class Inspector:
         revision = replica.revision
         for version in range(revision_before + 1, revision + 1):
             group.index_of_version.setdefault(version, entry.index)
+        epoch = self.committed.epoch if self.committed else 0
+        if replica.group == META and revision > epoch:
+            self.committed = decode(command.operations[0].value, revision)
         self._is_of_its_generation(name, replica, entry, command)
         known = group.answers.setdefault(entry.index, self._answer)
         if known != self._answer:

@@ -292,7 +292,8 @@ class Operator:
     def _has_ended(self, machine: SupervisedMachine, error: KvtwistError) -> None:
         """A node has ended by itself. That is right if it is no member any more, or if the cluster
         does not let it join yet."""
-        topology, cluster = self._inspector.topology, machine.node.cluster
+        topology = self._inspector.committed or self._inspector.topology
+        cluster = machine.node.cluster
         assert topology is not None
         is_member = any(each.identity == cluster.me.identity for each in topology.members)
         if is_member or not isinstance(error, HasLeft | ConfigurationError):
