@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from kvtwist.core.groups import FIRST_GENERATION, FIRST_PARTITION_GROUP, META, Group
+from kvtwist.core.groups import FIRST_GENERATION, FIRST_PARTITION_GROUP, META, NEW, Group
 from kvtwist.core.meta import decode, encode
 from kvtwist.core.raft import Configuration, Entry, EntryKind, Message, Role
 from kvtwist.core.raft.configuration import Change, Remove
@@ -174,7 +174,8 @@ class Inspector:
         disk is lost or given up, do not count.
 
         Learners among them count as voters. The leader notices only after a moment that they are
-        gone, and may promote them until then.
+        gone, and may promote them until then. For the same reason, voters do not count if their row
+        shrinks: a replica that had stopped is removed, even if it runs again.
         """
         known = self.ledger.group(group)
         gone = {*replicas, *self.broken.get(group, ())}
@@ -184,6 +185,9 @@ class Inspector:
             if not self.ledger.has_disk(holder) or holder.identity in self._given_up
         }
         gone |= lost
+        row = self.committed.groups[group] if self.committed else None
+        if row is not None and row.leaving and all(each.role != NEW for each in row.replicas):
+            gone |= {each.id for each in row.leaving}
         return all(
             2 * len({*each.voters} - gone) > len({*each.voters} | gone.intersection(each.learners))
             for each in known.configurations
