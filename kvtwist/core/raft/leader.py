@@ -161,6 +161,8 @@ def committed(state: State, leading: Leading) -> None:
     committed (dissertation, 4.2.2)."""
     if not replication.maybe_commit(state, leading):
         return
+    if leading.rounds and state.configuration.voters == (state.replica,):
+        reads.confirm_rounds(state, leading)  # they wait for a voter that was removed since
     if state.log.configuration_index <= state.log.commit_index and not state.is_voter:
         replication.broadcast(state, leading)
         elections.become_follower(state, state.term, NO_REPLICA, Cause.REMOVED)

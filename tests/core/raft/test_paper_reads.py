@@ -6,7 +6,16 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.raft import AddLearner, Dropped, Promote, RaftSettings, ReadState, Reason, Role
+from kvtwist.core.raft import (
+    AddLearner,
+    Dropped,
+    Promote,
+    RaftSettings,
+    ReadState,
+    Reason,
+    Remove,
+    Role,
+)
 from kvtwist.core.raft.messages import (
     AppendResponse,
     Heartbeat,
@@ -52,6 +61,14 @@ class LeaderTests(SynchronousTestCase):
         one.step(HeartbeatResponse(2, 1, 1, number))
         self.assertEqual(one.reads, [])
         one.step(HeartbeatResponse(3, 1, 1, number))
+        self.assertEqual(one.reads, [ReadState(b"r", 1)])
+
+    def test_the_last_other_voter_is_removed(self) -> None:
+        """A read that waits for the only other voter is answered when that voter is removed."""
+        one = leading(voters=(1, 2))
+        ask(one, b"r")
+        one.raft.propose_membership(Remove(2))
+        one.settle()
         self.assertEqual(one.reads, [ReadState(b"r", 1)])
 
     def test_nothing_is_written(self) -> None:
