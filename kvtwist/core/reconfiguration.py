@@ -8,20 +8,21 @@ that got lost is simply the next step again, and a new leader continues where th
 3. Wait until all learners are ready. No vote changes before that.
 4. Change one vote after the other. The first possible one of these is next:
 
-   a. Remove an absent voter that is not wanted.
-   b. Promote a learner.
+   a. Promote a learner.
+   b. Remove an absent voter that is not wanted.
    c. Remove a present voter that is not wanted. The leader is the last one, and hands over first.
 
 **What may fail meanwhile.** The *reserve* is the number of present voters minus the majority. So
 many voters may fail, and the group still works. Step 4 always takes the change that leaves the
 largest reserve, and waits if that is negative. With n voters, of which p are present, it leaves:
 
-* (a) p - majority(n - 1)
-* (b) p + 1 - majority(n + 1), which is the same
+* (a) p + 1 - majority(n + 1)
+* (b) p - majority(n - 1), which is the same
 * (c) p - 1 - majority(n - 1), which is one less
 
-A learner can fail just before its promotion. The leader cannot know that, and the reserve is then
-one less than it believes.
+A replica can fail just before a change. The leader cannot know that, and the reserve is then one
+less than it believes. That is why (a) comes before (b). An absent voter may return and restore the
+majority, but a removed one cannot.
 """
 
 from __future__ import annotations
@@ -79,10 +80,10 @@ def next_step(
     absent = voters.difference(present)
     leaving = voters - row
     change: Change
-    if leaving & absent:
-        change = Remove(min(leaving & absent))
-    elif learners:
+    if learners:
         change = Promote(min(learners))
+    elif leaving & absent:
+        change = Remove(min(leaving & absent))
     elif leaving:
         # The leader stays until the others are gone. If it went first, all wanted voters could be
         # absent, and no replica could take over.

@@ -109,13 +109,14 @@ class ExampleTests(SynchronousTestCase):
             (None, "124"),
         )
 
-    def test_a_stopped_replica_is_replaced(self) -> None:
-        """It is removed before the new one votes: 3, 2, 3 voters."""
+    def test_an_absent_replica_is_replaced(self) -> None:
+        """It stays until the new one votes. If the disk of replica 2 was lost a moment ago, the
+        voters 1 and 2 alone would never have a majority again."""
         self.check(
             case("124", "123", absent="3"),
             (AddLearner(4), "123"),
-            (Remove(3), "12"),
-            (Promote(4), "124"),
+            (Promote(4), "1234"),
+            (Remove(3), "124"),
             (None, "124"),
         )
 
@@ -258,12 +259,12 @@ class EveryCaseTests(SynchronousTestCase):
             self.assertLessEqual(new, before.working, (before, change))
 
     def test_order_of_votes(self) -> None:
-        """Absent voters go first, then learners are promoted, then present voters go."""
+        """Learners are promoted first, then absent voters go, then present voters."""
         for before, change, _ in vote_changes():
-            if before.absent - before.row:
-                self.assertIn(change.replica, before.absent, before)
-            elif before.configuration.learners:
+            if before.configuration.learners:
                 self.assertIsInstance(change, Promote, before)
+            elif before.absent - before.row:
+                self.assertIn(change.replica, before.absent, before)
 
     def test_leader(self) -> None:
         """No leader removes itself. It hands over to wanted voters that are present, and they do
