@@ -18,8 +18,9 @@ from tests.chaos.schedule import FREEZES, KILLS, MOVES, NETWORK, Fault, Kind, Sc
 
 _LOOK_SECONDS = 0.05
 _LEADER_SECONDS_MAX = 5.0
-_MOVE_SECONDS_MAX = 30.0
-"""How long to wait for a leader or a move as the target."""
+_MOVE_SECONDS_MAX = 60.0
+"""How long to wait for a leader or a move as the target. While a member is away, no running node
+loses a replica, and that can last for a minute."""
 STOP_SECONDS_MAX = 15.0
 START_SECONDS_MAX = 20.0
 
