@@ -40,9 +40,9 @@ Answer: TypeAlias = dict[str, Any]
 class MemberLiveness(NamedTuple):
     """How a member is, according to the others.
 
-    :ivar state: "alive", "silent", "suspect", "dead", or "unknown" if no other member has told it.
+    :ivar state: "alive", "silent", "suspect", "dead", or "unknown" if no other member reports it.
     :ivar seconds: for how long it has been so.
-    :ivar accusers: according to whom it is not alive.
+    :ivar accusers: the members that call it silent, suspect or dead.
     """
 
     state: str = "unknown"

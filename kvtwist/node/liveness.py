@@ -49,7 +49,7 @@ class MemberView(NamedTuple):
     """How a member is.
 
     :ivar seconds: for how long it has been so.
-    :ivar accusers: according to whom it is suspect or dead.
+    :ivar accusers: the members that call it suspect or dead.
     """
 
     state: State

@@ -44,7 +44,7 @@ class Members:
 
     :ivar now_tick: the number of ticks that this node has counted.
     :ivar others: all members but this node.
-    :ivar news: the members about whom others should hear.
+    :ivar news: the members whose rumours this node still has to spread.
     :ivar changes: new states of members, for the caller.
     """
 

@@ -55,7 +55,7 @@ class MapGossip:
 
     :param follow: called with maps that other nodes have sent. It ignores those that are not later
         than the map of this node.
-    :param on_liveness: called with the name of a member, and with its messages about who is alive.
+    :param on_liveness: called with the name of a member, and with its SWIM messages.
 
     :ivar reports: what each other member has reported last.
     """

@@ -235,7 +235,7 @@ class RaftTransport:
             return {}
         self._raft_connections.add(connection)
         self._message_received(self._peers[name], arguments["willing"])
-        if not arguments["messages"]:
+        if not arguments["messages"]:  # a pulse: send ours at the same moment
             self._send_pulses(PULSE_SECONDS / 2)
             return {}
         groups, me = self._groups, self._name
