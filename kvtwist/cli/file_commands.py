@@ -68,10 +68,22 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
     metavar="HEX",
     help="Refuse FILE unless it has this digest, which `kvcli backup` printed.",
 )
+@click.option(
+    "--versions-above",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="N",
+    help="Begin new versions above N, if that is more than the clock in microseconds.",
+)
 @json_too
 @click.pass_obj
 def restore(
-    invocation: Invocation, file: Path, name: str, data_dir: Path | None, digest: str | None
+    invocation: Invocation,
+    file: Path,
+    name: str,
+    data_dir: Path | None,
+    digest: str | None,
+    versions_above: int,
 ) -> None:
     """Make a new node's data directory from the backup FILE.
 
@@ -79,7 +91,8 @@ def restore(
     --partitions that this command prints. The new cluster has all keys with their values and
     versions, and its own cluster id. If the founders were restored from different files, or some
     are empty, they found no cluster, and say why. Clients of the old cluster notice that this is
-    another one.
+    another one. New versions and fencing tokens begin at this machine's time in microseconds, above
+    all that the old cluster has issued. So stop the old cluster first, and check the clock.
 
     \b
     kvcli restore monday.backup --id=node-1
@@ -95,7 +108,7 @@ def restore(
     from kvtwist.cli.restore import run_restore
 
     directory = data_dir or Path(f"{name}.kvtwist")
-    sys.exit(run_restore(file, directory, name, digest, invocation.printer))
+    sys.exit(run_restore(file, directory, name, digest, invocation.printer, versions_above))
 
 
 @cli.command()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import secrets
 import sys
+import time
 from pathlib import Path
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_USAGE
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by, interrupt
+from kvtwist.core.version_floor import with_floor
 from kvtwist.errors import ConfigurationError, KvtwistError, StoreDamaged
 from kvtwist.storage.restore import restore
 from kvtwist.storage.rocks import RocksEngine
@@ -18,7 +20,12 @@ EXIT_DAMAGED = 1
 
 
 def run_restore(
-    file: Path, directory: Path, name: str, known_digest: str | None, printer: Printer
+    file: Path,
+    directory: Path,
+    name: str,
+    known_digest: str | None,
+    printer: Printer,
+    versions_above: int = 0,
 ) -> int:
     """Make *directory* from *file*, print the next step, and return the exit code."""
     progress = ProgressLine(sys.stderr)
@@ -30,7 +37,8 @@ def run_restore(
             doing = "verified" if 2 * done_bytes <= twice_bytes else "restored"
             progress.show_share(done_bytes, twice_bytes, doing)
 
-        identity = secrets.token_hex(16)
+        floor = max(time.time_ns() // 1000, versions_above)
+        identity = with_floor(secrets.token_hex(16), floor)
         header, digest = restore(file, directory, name, identity, RocksEngine, watch, known_digest)
     except KeyboardInterrupt:
         progress.clear()
@@ -48,6 +56,7 @@ def run_restore(
                 "backup_of": header.cluster_id,
                 "created_ms": header.created_ms,
                 "digest": digest,
+                "versions_above": floor,
             }
         )
     else:

@@ -28,7 +28,8 @@ that time.
 **Restored founders.** A founder can start with data from a backup, and its view names that backup.
 Founders form a cluster only if all of them name the same backup. Otherwise one founder would be
 asked for data that only another has (S6). A restored directory has a new identity, so the cluster
-gets a new id, too.
+gets a new id, too. Restored founders raise their revisions (`kvtwist.core.version_floor`), and
+those of 0.1.0 do not, so the two would diverge. A tag before the digest keeps them from agreeing.
 
 **The caller must keep the order of views.** A node that restarts sends a new view. It must reach
 `BootstrapRules.receive_view` after the old one. So ask only over connections that *this* node
@@ -44,6 +45,9 @@ from kvtwist.core.address import Address
 from kvtwist.core.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.errors import ConfigurationError
 
+_FLOOR_TAG = "UPGRADED"
+"""0.1.0 takes it for the beginning of another digest, and shows it in its message."""
+
 
 @dataclass(frozen=True, slots=True)
 class BootstrapView:
@@ -54,7 +58,8 @@ class BootstrapView:
     :ivar cluster_id: the id of the record that the node proposes or has accepted. It is empty while
         the node cannot propose one.
     :ivar record: the record that the node has accepted, if any.
-    :ivar restored: the digest of the backup that its data comes from; empty if it has no data.
+    :ivar restored: the digest of the backup that its data comes from, after a tag; empty if it has
+        no data.
     """
 
     me: Member
@@ -137,7 +142,7 @@ class BootstrapRules:
         self.peers = tuple(sorted(peers))
         self.founders = self.peers or (me.address,)
         self.settings = settings
-        self.restored = restored
+        self.restored = restored and _FLOOR_TAG + restored
         self.record = record
         self._data_dir = data_dir
         if record is None and me.address not in self.founders:
@@ -320,6 +325,9 @@ def _joined(addresses: Iterable[Address]) -> str:
 
 
 def _backup_difference(theirs: str, mine: str) -> str:
+    if _FLOOR_TAG + theirs == mine:
+        return "it runs kvtwist 0.1.0, which reuses versions after a restore: upgrade it"
+    theirs, mine = theirs.removeprefix(_FLOOR_TAG), mine.removeprefix(_FLOOR_TAG)
     if not theirs:
         difference = f"it is empty, and this node was restored from backup {mine[:8]}"
     elif not mine:

@@ -19,6 +19,7 @@ from kvtwist.core.groups import FIRST_GENERATION, group_of
 from kvtwist.core.raft import Configuration, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.topology import check_name
+from kvtwist.core.version_floor import floor_of
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupHeader, BackupReader, Readable, sync_directory, verify
@@ -47,9 +48,10 @@ def restore(
 ) -> tuple[BackupHeader, str]:
     """Create *directory* from *file*, for the node *name*. Return the backup's header and digest.
 
-    :param identity: a new identity for the node.
+    :param identity: a new identity for the node, with its `kvtwist.core.version_floor`.
     :param known_digest: refuse a file with another digest.
-    :raises ConfigurationError: the directory is not empty, or this release cannot read the file.
+    :raises ConfigurationError: the directory is not empty, this release cannot read the file, or
+        the file has versions above the floor.
     :raises StoreDamaged: the file is damaged. Nothing is created then.
     :raises OSError, StorageError: the file cannot be read, or the directory cannot be written.
     """
@@ -91,9 +93,10 @@ def fill(directory: DataDirectory, stream: Readable, digest: str) -> None:
     :raises StoreDamaged: the backup is another one now. The directory must not be used then.
     """
     engine, reader = directory.engine, BackupReader(stream)
+    floor = floor_of([directory.record.identity])
     for number, applied_index, chunks in reader.partitions():
         try:
-            for batch in _batches(group_of(number), applied_index, chunks):
+            for batch in _batches(group_of(number), applied_index, chunks, floor):
                 engine.commit(batch, sync=False)
         except (MalformedBytes, UnknownKind) as error:
             raise StoreDamaged(f"partition {number} of the backup: {error}") from error
@@ -102,7 +105,9 @@ def fill(directory: DataDirectory, stream: Readable, digest: str) -> None:
     directory.save_restored(RestoredFrom(digest, reader.header.partitions))
 
 
-def _batches(group: int, applied_index: int, chunks: Iterator[bytes]) -> Iterator[Batch]:
+def _batches(
+    group: int, applied_index: int, chunks: Iterator[bytes], floor: int
+) -> Iterator[Batch]:
     """Return the batches that create a group: its state, and a log that continues after it.
     Sessions are left out, because they belong to clients of the old cluster."""
     writer = SnapshotWriter(group, 0, applied_index)
@@ -110,7 +115,13 @@ def _batches(group: int, applied_index: int, chunks: Iterator[bytes]) -> Iterato
         yield from writer.feed(chunk)
     yield from writer.finish(with_sessions=False)
     batch = Batch()
-    writer.begin(batch, FIRST_GENERATION)
+    revision = writer.begin(batch, FIRST_GENERATION).revision
+    if 0 < floor <= revision:
+        raise ConfigurationError(
+            f"the backup has version {revision}, and new versions would begin at {floor}: correct "
+            "this machine's clock, or give --versions-above a number that the old cluster never "
+            "reached"
+        )
     logs.save_base(batch, group, SnapshotMetadata(applied_index, TERM, _NO_MEMBERS))
     logs.save(batch, group, Ready(1, HardState(TERM, 0, applied_index)), applied_index)
     yield batch

@@ -195,12 +195,13 @@ class SnapshotWriter:
         logs.save_replaced(batch, self._group, base)
         return logs.save(batch, self._group, ready, base.index)
 
-    def begin(self, batch: Batch, generation: int) -> None:
+    def begin(self, batch: Batch, generation: int) -> Header:
         """Like `install`, for a group that has no data on this node. The caller must also save a
         log that begins after the snapshot."""
         assert self._header is not None, "finish was not called"
         header = self._header._replace(generation=generation)
         save_header(batch, self._group, header)
+        return header
 
     def discard(self) -> Batch:
         """Return a batch that deletes everything that was written."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from pathlib import Path
 
 from kvtwist.cli import restore
+from kvtwist.core.version_floor import floor_of
 from kvtwist.errors import StoreFailed
 from kvtwist.storage.check import check
 from kvtwist.storage.directory import DataDirectory
@@ -67,7 +69,9 @@ class RestoreTests(Directories, CommandLineTestCase):
 
     def test_json(self) -> None:
         """The JSON object has the same facts."""
+        before_us = time.time_ns() // 1000
         said = json.loads(self.restore("--json")[1])
+        self.assertTrue(before_us <= said.pop("versions_above") <= time.time_ns() // 1000)
         self.assertEqual(
             said,
             {
@@ -79,6 +83,14 @@ class RestoreTests(Directories, CommandLineTestCase):
                 "digest": verified(self.data),
             },
         )
+
+    def test_versions_above(self) -> None:
+        """``--versions-above`` raises the floor, as far as versions stay exact in JSON."""
+        self.assert_failed(2, "versions cannot begin at", f"--versions-above={2**53}")
+        self.assertEqual(self.restore(f"--versions-above={2**52}")[0], 0)
+        directory = DataDirectory(self.directory, RocksEngine, "node-1", "")
+        directory.close()
+        self.assertEqual(floor_of([directory.record.identity]), 2**52)
 
     def test_the_usual_directory(self) -> None:
         """By default, the directory is the one that the node uses by default."""

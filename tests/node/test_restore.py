@@ -7,11 +7,22 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.client import Client, Record
+from kvtwist.core import bootstrap
 from kvtwist.core.groups import META, group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import OpenSession
-from kvtwist.errors import ConfigurationError, StoreDamaged, StoreFailed, Unavailable
+from kvtwist.core.version_floor import FLOOR_MAX, floor_of, with_floor
+from kvtwist.errors import (
+    Compacted,
+    ConfigurationError,
+    StoreDamaged,
+    StoreFailed,
+    Unavailable,
+    VersionMismatch,
+)
 from kvtwist.storage import restore as restore_module
 from kvtwist.storage.backup import verify
 from kvtwist.storage.check import check, check_view
@@ -32,6 +43,8 @@ class RestoreCase(BackupCase):
 
     size = 3
     partitions = 16
+    clock_us: int | None = 1_800_000_000_000_000
+    """Each restore takes a second. ``None``: restore as 0.1.0 does."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -45,7 +58,11 @@ class RestoreCase(BackupCase):
     def restored_disk(self, number: int, file: Path) -> SteadyDisk:
         """A disk for node-*number* with *file* restored on it."""
         disk = SteadyDisk()
-        directory = disk.open_directory(f"node-{number}", f"{number:031x}a")
+        identity = f"{number:031x}a"
+        if self.clock_us is not None:
+            self.clock_us += 1_000_000
+            identity = with_floor(identity, self.clock_us)
+        directory = disk.open_directory(f"node-{number}", identity)
         with file.open("rb") as stream:
             _, digest = verify(stream)
             stream.seek(0)
@@ -73,7 +90,7 @@ class RestoreCase(BackupCase):
 class RestoreTests(RestoreCase):
     def test_everything_is_there(self) -> None:
         """A restored cluster has all keys, with values and versions. Its size and id may be
-        different. Versions go on where they were."""
+        different. New versions begin at the time of the last founder's restore."""
         self.result(self.begin_backup())
         for size in (1, 2, 3, 5):
             cluster = self.new_cluster([self.file] * size)
@@ -83,13 +100,7 @@ class RestoreTests(RestoreCase):
             old, new = (each.nodes[1].cluster.founded() for each in (self.cluster, cluster))
             self.assertNotEqual(old.cluster_id, new.cluster_id)
             version = cluster.network.result_of(client.put("key-3", "new"))
-            partition = partition_of(b"key-3", 16)
-            others = [
-                record.version
-                for key, record in self.values.items()
-                if partition_of(key.encode(), 16) == partition
-            ]
-            self.assertEqual(version, max(others) + 1)
+            self.assertEqual(version - 1, self.clock_us)
 
     def test_restored_nodes_can_be_killed(self) -> None:
         """Restored nodes keep their data when they are killed, at once or later."""
@@ -184,6 +195,91 @@ class RestoreTests(RestoreCase):
         self.assertEqual(self.found_in(cluster, cluster.client()), self.values)
 
 
+class VersionTests(RestoreCase):
+    """A restored cluster issues no version that an earlier cluster can have issued."""
+
+    def move_to_restored(self, size: int = 3) -> None:
+        self.cluster = self.new_cluster([self.file] * size)
+        self.cluster.found()
+        self.client = self.cluster.client()
+
+    def assert_lost_writes_stay_lost(self) -> None:
+        lost = [self.put("key-1", "lost") for _ in range(5)]
+        self.move_to_restored()
+        for _ in lost:
+            self.assertGreater(self.put("key-1", "new"), max(lost))
+            for version in lost:
+                stale = self.client.compare_and_set("key-1", "stale", version)
+                self.assertRaises(VersionMismatch, self.cluster.network.result_of, stale)
+
+    def test_one_file_twice_and_a_backup_of_that(self) -> None:
+        """Versions grow over a restore, a second one of that file, and one of a later backup."""
+        self.result(self.begin_backup())
+        self.assert_lost_writes_stay_lost()
+        self.assert_lost_writes_stay_lost()
+        self.file = self.top / "second"
+        self.result(self.begin_backup())
+        self.assert_lost_writes_stay_lost()
+        self.assertLess(self.put("key-1", "last"), 2**53)
+
+    def test_replicas_agree(self) -> None:
+        """Founders that were restored at different times give a write the same version."""
+        self.result(self.begin_backup())
+        self.move_to_restored()
+        version = self.put("key-1", "new")
+        self.cluster.run(2.0)
+        group = group_of(partition_of(b"key-1", 16))
+        for number in (1, 2, 3):
+            self.assertEqual(self.replicas(number).replica(group)._state.machine.revision, version)
+
+    def test_an_old_cursor(self) -> None:
+        """A watch cannot go on from a cursor of the old cluster."""
+        scan = self.client.scan("key-")
+
+        async def read_all() -> None:
+            async for _ in scan:
+                pass
+
+        self.result(Deferred.fromCoroutine(read_all()))
+        self.result(self.begin_backup())
+        self.move_to_restored()
+
+        async def watch() -> None:
+            async for _ in self.client.watch("key-", after=scan.cursor):
+                break
+
+        watching = Deferred.fromCoroutine(watch())
+        self.assertRaises(Compacted, self.cluster.network.result_of, watching)
+
+    def test_restored_by_the_first_release(self) -> None:
+        """Directories without a floor still found a cluster, which goes on at their versions."""
+        self.result(self.begin_backup())
+        expected = self.put("key-1", "lost")
+        self.clock_us = None
+        self.move_to_restored()
+        self.assertEqual(self.found_in(self.cluster, self.client), self.values)
+        self.assertEqual(self.put("key-1", "new"), expected)
+
+    def test_a_clock_that_is_behind(self) -> None:
+        """A restore whose floor is not above the versions in the file is refused."""
+        self.result(self.begin_backup())
+        self.move_to_restored()
+        self.file = self.top / "second"
+        self.result(self.begin_backup())
+        self.clock_us = 1_700_000_000_000_000
+        refused = self.assertRaises(ConfigurationError, self.restored_disk, 1, self.file)
+        self.assertIn("clock", str(refused))
+
+    def test_the_identity(self) -> None:
+        """An identity keeps its form and its floor. Others have no floor."""
+        for floor in (1, FLOOR_MAX):
+            identity = with_floor("a" * 32, floor)
+            self.assertEqual((len(bytes.fromhex(identity)), floor_of([identity])), (16, floor))
+        self.assertEqual(floor_of(["a" * 32, "", "x" * 24 + identity[24:]]), 0)
+        for floor in (0, FLOOR_MAX + 1):
+            self.assertRaises(ConfigurationError, with_floor, "a" * 32, floor)
+
+
 class FounderTests(RestoreCase):
     """S6: founders with different data do not found a cluster."""
 
@@ -223,6 +319,19 @@ class FounderTests(RestoreCase):
         self.result(self.begin_backup())
         said = self.refusal([yesterdays, self.file, self.file])
         self.assertEqual(said.count("and this node from"), 2)
+
+    def test_a_founder_of_the_first_release(self) -> None:
+        """A founder that would not raise its versions founds no cluster with those that do."""
+        self.result(self.begin_backup())
+        cluster = self.new_cluster([self.file] * 3)
+        cluster.start_node(1)
+        cluster.start_node(2)
+        untagged = self.patch(bootstrap, "_FLOOR_TAG", "")
+        cluster.start_node(3)
+        untagged.restore()
+        cluster.run(5.0)
+        self.assertEqual([node.cluster.topology for node in cluster.nodes.values()], [None] * 3)
+        self.assertIn("it runs kvtwist 0.1.0", " ".join(cluster.nodes[1].cluster.waiting_for()))
 
     def test_another_number_of_partitions(self) -> None:
         """A restored node with another number of partitions does not start. The error says the

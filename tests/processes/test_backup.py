@@ -58,6 +58,8 @@ class BackupTests(SynchronousTestCase):
             self.processes.kvcli("put", key, value)
         versions = self.versions(values)
         self.assertEqual(self.processes.kvcli("backup", "all").returncode, 0)
+        self.processes.kvcli("put", "late", "lost")
+        lost = self.versions({"late": "lost"})
         in_use = self.processes.kvcli("check", "node-1.kvtwist")
         self.assertEqual((in_use.returncode, in_use.stdout), (3, b""), in_use)
         self.stop()
@@ -78,6 +80,8 @@ class BackupTests(SynchronousTestCase):
         for node in self.processes.nodes.values():
             node.wait_for("founded cluster")
         self.assertEqual(self.versions(values), versions)
+        self.processes.kvcli("put", "late", "new")
+        self.assertGreater(self.versions({"late": "new"})["late"], lost["late"])
         self.stop()
         for number in (1, 2, 3):
             self.assert_sound(f"node-{number}.kvtwist")

@@ -18,6 +18,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from twisted.logger import Logger
+
 from kvtwist.core.groups import FIRST_GENERATION, Group, group_of, replicas_at
 from kvtwist.core.raft import (
     Configuration,
@@ -28,13 +30,23 @@ from kvtwist.core.raft import (
     SnapshotMetadata,
 )
 from kvtwist.core.topology import Topology
+from kvtwist.core.version_floor import floor_of
 from kvtwist.storage import logs
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import BASE, group_key
 from kvtwist.storage.record_cache import cache_bytes_of_group
 from kvtwist.storage.snapshots import remove_orphans
-from kvtwist.storage.states import StoredState, load_state, new_state, remove_group
+from kvtwist.storage.states import (
+    StoredState,
+    load_header,
+    load_state,
+    new_state,
+    remove_group,
+    save_header,
+)
+
+_log = Logger(namespace="kvtwist.node")
 
 SETTINGS = RaftSettings(
     stall_ticks=40, eager_commit=False, narrow_reads=True, quiesce_after_ticks=20
@@ -151,18 +163,32 @@ class ReplicaRecovery:
         remove the others.
 
         Each restored node has all partitions. Only now it is known which nodes have which
-        partition.
+        partition, and where the new versions begin. A node that has joined a cluster keeps nothing:
+        the backup is no part of that cluster's history.
         """
         restored = self._directory.record.restored
         if restored is None:
             return
+        founders = [member.identity for member in self._topology.founding.members]
+        is_founder, floor = self._directory.record.identity in founders, floor_of(founders)
+        if is_founder and not floor:
+            _log.warn(
+                "kvcli 0.1.0 restored this cluster, so it will reuse versions and fencing tokens "
+                "that were issued after the backup: restore it again with this release"
+            )
         batch = Batch()
         for group in map(group_of, range(restored.partitions)):
-            if group in local:
+            if is_founder and group in local:
                 self._configure_restored(batch, group)
+                self._raise_revision(batch, group, floor)
             else:
                 remove_group(batch, group)
         self._directory.finish_restore(batch)
+
+    def _raise_revision(self, batch: Batch, group: int, floor: int) -> None:
+        header = load_header(group, self._directory.engine)
+        if header is not None and header.revision < floor:
+            save_header(batch, group, header._replace(revision=floor))
 
     def _configure_restored(self, batch: Batch, group: int) -> None:
         key = group_key(BASE, group)
