@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from kvtwist.core.address import Address
@@ -9,6 +10,7 @@ from kvtwist.core.groups import META, Group
 from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, DiskFull, HasLeft, Refused
 from kvtwist.wire import commands
+from kvtwist.wire.handshake import Handshake
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, replicas_of
 
@@ -138,13 +140,13 @@ class LeavingTests(MembershipCase):
         self.assert_settled()
 
     def test_a_full_disk(self) -> None:
-        """A member whose disk is full can leave, and its node ends."""
+        """A member whose disk is full can leave, and its node ends without an error."""
         self.cluster.disks[2].trouble = DiskFull("the disk is full")
         for at in range(10):
             self.put(f"key-{at}", "value")
         self.ask("decommission", "node-2")
         self.cluster.run(SETTLING_SECONDS)
-        self.assertIsInstance(self.cluster.fatal_errors.pop("node-2", None), ConfigurationError)
+        self.assertIsInstance(self.cluster.fatal_errors.pop("node-2", None), HasLeft)
         self.cluster.crash(2)
         self.assertEqual(self.names, ["node-1", "node-3", "node-4"])
         self.assert_settled()
@@ -216,6 +218,15 @@ class OldMapTests(MembershipCase):
         self.cluster.run(1.0)
         self.assertTrue(self.map.is_paused)
 
+    def test_a_member_that_was_replaced_meanwhile(self) -> None:
+        """A node that cannot save later maps blames its own disk, not the new member's."""
+        mine = self.cluster.nodes[3].cluster
+        later = replace(mine.founded().member("node-2"), identity="f" * 32)
+        members = tuple(later if each.name == "node-2" else each for each in self.map.members)
+        mine.check_membership(replace(self.map, members=members, epoch=self.map.epoch + 1))
+        theirs = Handshake(cluster_id=self.map.cluster_id, name="node-2", identity=later.identity)
+        self.assertIn("node-3 has not saved the map", str(mine.incompatibility(theirs)))
+
 
 class FullNewMemberTests(MembershipCase):
     """The disk of a new member is full before it has any data."""
@@ -243,8 +254,8 @@ class FullNewMemberTests(MembershipCase):
         self.assertGreater(self.held(4), 0)
 
     def test_decommission(self) -> None:
-        """The member can leave again. It saves no map, so it only learns that it was removed."""
+        """The member can leave again, although it saves no map."""
         self.ask("decommission", "node-4")
         self.cluster.run(30.0)
         self.assertNotIn("node-4", self.names)
-        self.assertIn("was removed", str(self.cluster.fatal_errors["node-4"]))
+        self.assertIsInstance(self.cluster.fatal_errors["node-4"], HasLeft)

@@ -72,6 +72,7 @@ class Cluster:
         self.me = me
         self._zone = zone
         self.saved = saved
+        self._latest_members: tuple[Member, ...] = ()  # of the last map seen, saved or not
         self.topology: Topology | None = None
         self._peers = tuple(sorted(peers))
         record = saved.founding if saved is not None else None
@@ -183,6 +184,13 @@ class Cluster:
         known = {member.name: member.identity for member in topology.members}
         if known.get(theirs.name, theirs.identity) == theirs.identity:
             return None
+        if any(member.identity == theirs.identity for member in self._latest_members):
+            return HelloRefused(
+                f"{self.me.name} has not saved the map with the new {theirs.name} yet: check "
+                f"that the disk of {self.me.name} has room",
+                reason="identity",
+                epoch=topology.epoch,
+            )
         return HelloRefused(
             f"{self.me.name} knows {theirs.name} with another data directory: start it with that "
             "one (--data-dir); its identity is "
@@ -283,13 +291,16 @@ class Cluster:
     def check_membership(self, topology: Topology) -> None:
         """Check that this node is still a member in a later map.
 
+        The map counts even if a full disk keeps the node from saving it.
+
         :raises HasLeft: when it was asked to leave, and other members have its data now.
         :raises ConfigurationError: when it was removed while it was away.
         """
         if any(member.identity == self.me.identity for member in topology.members):
+            self._latest_members = topology.members
             return
-        before = self.founded().member(self.me.name)
-        if before.state == LEAVING:
+        before = self._latest_members or self.founded().members
+        if any(each.identity == self.me.identity and each.state == LEAVING for each in before):
             raise HasLeft(
                 f"{self.me.name} has left the cluster, and other members have its data: to add it "
                 "again, start it with --join and an empty --data-dir"
