@@ -198,6 +198,10 @@ class NodeLiveness:
         member = self._members.get(name)
         return member is not None and self._swim.hears(member.identity)
 
+    def is_willing(self, name: str) -> bool:
+        """Whether *name* has last said that it is willing to lead."""
+        return self._members[name].is_willing
+
     def alive_ticks(self, name: str) -> int:
         """For how long *name* has been alive without a pause; 0 if it is silent, or not willing to
         lead."""

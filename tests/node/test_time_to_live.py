@@ -189,6 +189,65 @@ class ReplicatedTests(DurableCase):
         self.assertIsNone(self.get("key"))
 
 
+class CleanStopCase(DurableCase):
+    """Keys in all partitions have lived for 12 of their 20 seconds, without any write since."""
+
+    partitions = 8
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.keys = [f"key-{at}" for at in range(40)]
+        self.result(self.client.put_many(dict.fromkeys(self.keys, "value"), ttl_seconds=20))
+        self.cluster.run(12)
+
+    def stop(self, *numbers: int) -> None:
+        self.result(gatherResults([self.cluster.nodes[each].stopService() for each in numbers]))
+        for number in numbers:
+            self.cluster.crash(number)
+
+    def assert_left(self, at_least_seconds: float, at_most_seconds: float) -> None:
+        self.cluster.run(at_least_seconds)
+        self.assertEqual({self.get(key) for key in self.keys}, {b"value"})
+        self.cluster.run(at_most_seconds - at_least_seconds)
+        self.assertEqual({self.get(key) for key in self.keys}, {None})
+
+
+class CleanStopTests(CleanStopCase):
+    size = 3
+
+    def test_all_at_once(self) -> None:
+        """The elapsed time counts after a restart of the whole cluster. The downtime does not."""
+        self.stop(1, 2, 3)
+        self.cluster.run(30)
+        self.cluster.start()
+        self.assert_left(6, 10)
+
+    def test_one_after_the_other(self) -> None:
+        """So does the time in which two nodes ran, also where the last one was the leader."""
+        self.stop(1)
+        self.cluster.run(4)
+        self.stop(2)
+        self.cluster.run(3)
+        self.stop(3)
+        self.cluster.start()
+        self.assert_left(2, 6)
+
+    def test_a_leader_returns(self) -> None:
+        """A node that gets its partitions back counts the time in which it was away."""
+        self.stop(1)
+        self.cluster.run(3)
+        self.cluster.start(1)
+        self.assert_left(3.5, 5.5)
+
+
+class CleanStopAloneTests(CleanStopCase):
+    def test_the_only_node(self) -> None:
+        """The only node of a cluster keeps the elapsed time, too."""
+        self.stop(1)
+        self.cluster.start()
+        self.assert_left(6, 10)
+
+
 class FullDiskTests(DurableCase):
     """One node whose disk is full."""
 

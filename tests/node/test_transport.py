@@ -111,6 +111,7 @@ class TransportCase(SynchronousTestCase):
             TOPOLOGY,
             lambda group, message: self.came.append((group, message)),
             lambda name: None,
+            lambda name: None,
         )
         mine = [each for each in GROUPS.values() if each.replica_of("node-1") and each.id > 1]
         self.group = next(each for each in mine if each.replica_of("node-2"))

@@ -4,8 +4,8 @@ This is not urgent. A record counts as removed from its expiry time on, for ever
 read (`kvtwist.core.state.machine`). The entry frees memory and disk.
 
 If something will expire, and there are no writes, the leader proposes an `Advance` every minute. So
-all replicas have the log time on disk. After a restart of all nodes, a key lives a minute longer at
-most.
+all replicas have the log time on disk. After a crash of all nodes, a key lives a minute longer at
+most. It also proposes one before a hand-over, and when a member stops, so these cost no time.
 """
 
 from __future__ import annotations
@@ -77,6 +77,12 @@ class Expiry:
             self._propose(Expire(stamp_ms, stamp_ms))
         elif stamp_ms - replica.applied_ms >= ADVANCE_MS:
             self._propose(Advance(stamp_ms))
+
+    def save_time(self) -> None:
+        """Put the present log time into the log, if this is the leader and something expires."""
+        replica = self._replica
+        if replica.leads and not self._is_waiting and replica.next_expiry_ms() is not None:
+            self._propose(Advance(replica.stamp_ms()))
 
     def _propose(self, command: Command) -> None:
         self._is_waiting = True  # before the call: in memory, the answer comes within it

@@ -155,7 +155,7 @@ class RaftPartitions:
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
         self._snapshot_sender.start()
         self._liveness.start(self._node_silent, self._gossip.send)
-        self._transport.start(topology, self._multiraft.step, self._node_returned)
+        self._transport.start(topology, self._multiraft.step, self._node_returned, self._node_stops)
         self._gossip.start()
         self._peers.on_change(self._link_changed)
         self._is_running = True
@@ -363,9 +363,16 @@ class RaftPartitions:
             if group.replica_of(name):
                 replica.wake()
 
+    def _node_stops(self, name: str) -> None:
+        """Node *name* is stopping, or its disk is full. Its groups may soon have no majority."""
+        for group, replica in self._led_groups():
+            if group.replica_of(name):
+                replica.save_time()
+
     def _hand_over_all(self, cause: str) -> None:
         """This node cannot write, or is stopping: have other nodes lead (S2)."""
         self._transport.is_willing = False
+        self._transport.send_pulses()
         self._leader_balancer.hand_over_all(self._led_groups(), cause)
 
     def _store_full(self) -> None:
@@ -383,11 +390,21 @@ class RaftPartitions:
         self._transport.is_willing = True
 
     async def hand_over(self) -> None:
-        """This node is stopping: hand over its leaderships, and wait for that for a limited
-        time."""
+        """This node is stopping: hand over its leaderships, and let its groups save their log time.
+        Wait for both for a limited time."""
+        expiring = {
+            each: each.applied_ms
+            for each in self._multiraft.all().values()
+            if each.next_expiry_ms() is not None
+        }
+        self._node_stops(self._name)
         self._hand_over_all("stopping")
         for _ in range(int(HAND_OVER_SECONDS_MAX / _POLL_SECONDS)):
-            if not any(not replica.is_alone for _, replica in self._led_groups()):
+            if not any(
+                (each.leads and not each.is_alone)
+                or (each.raft.leader and each.applied_ms == expiring.get(each))
+                for each in self._multiraft.all().values()
+            ):
                 return
             await deferLater(self._reactor, _POLL_SECONDS, lambda: None)
 

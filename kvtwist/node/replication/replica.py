@@ -133,6 +133,7 @@ class Replica:
         self.has_changes = False
         self.stop_reason: KvtwistError | None = None
         self._expiry = Expiry(self)
+        self._may_write = True
         self.parked_reads = ParkedReads()
 
     # -- writes and reads -----------------------------------------------------------------------
@@ -196,6 +197,11 @@ class Replica:
     def next_expiry_ms(self) -> int | None:
         """The log time at which the next session or record expires."""
         return self._state.machine.next_expiry_ms()
+
+    def save_time(self) -> None:
+        """A leader puts the present log time into the log, where it survives a restart."""
+        if self._may_write:
+            self._expiry.save_time()
 
     # -- state ----------------------------------------------------------------------------------
 
@@ -301,7 +307,7 @@ class Replica:
         self._report_ready()
         self._proposals.tick()
         self._timestamps.tick(self.applied_ms)
-        self._reads.expired.may_write = may_write
+        self._may_write = self._reads.expired.may_write = may_write
         if self.parked_reads.by_key and not self.leads:
             self.parked_reads.end()
         if may_write:
@@ -363,6 +369,8 @@ class Replica:
         """
         if not self.leads:
             return False
+        if self.raft.has_caught_up(to):
+            self.save_time()  # *to* may have just started, and so have counted less
         dropped = self.raft.transfer_leadership(to)
         self._report_ready()
         return dropped is None

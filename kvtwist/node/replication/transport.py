@@ -111,6 +111,7 @@ class RaftTransport:
         self._pulses_at, self._pulses_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
         self._on_return: Callable[[str], None] = lambda name: None
+        self._on_unwilling: Callable[[str], None] = lambda name: None
         self.is_willing = True
         self.dropped_message_count = 0
 
@@ -119,15 +120,18 @@ class RaftTransport:
         topology: Topology,
         on_message: Callable[[int, Message], None],
         on_return: Callable[[str], None],
+        on_unwilling: Callable[[str], None],
     ) -> None:
         """The cluster is founded: start to send and accept messages.
 
         :param on_message: called with group and message.
         :param on_return: called with the name of a node that may have missed messages. It has a new
             connection, or its disk has room again and it has loaded its replicas again.
+        :param on_unwilling: called with the name of a node that is no longer willing to lead.
         """
         self._cluster_id = bytes.fromhex(topology.cluster_id)
         self._on_message, self._on_return = on_message, on_return
+        self._on_unwilling = on_unwilling
         self.follow(topology)
         if self._peers:
             self._peers_of_node.on_change(self._link_changed)
@@ -236,7 +240,7 @@ class RaftTransport:
         self._raft_connections.add(connection)
         self._message_received(self._peers[name], arguments["willing"])
         if not arguments["messages"]:  # a pulse: send ours at the same moment
-            self._send_pulses(PULSE_SECONDS / 2)
+            self._send_due_pulses(PULSE_SECONDS / 2)
             return {}
         groups, me = self._groups, self._name
         for id, message in read_messages(arguments["messages"]):
@@ -360,10 +364,10 @@ class RaftTransport:
     def tick(self) -> None:
         """Send pulses, and notice members that have become silent."""
         self._tick += 1
-        self._send_pulses(PULSE_SECONDS)
+        self._send_due_pulses(PULSE_SECONDS)
         self._liveness.tick()
 
-    def _send_pulses(self, after_seconds: float) -> None:
+    def _send_due_pulses(self, after_seconds: float) -> None:
         """Send a pulse to each member, if *after_seconds* have passed since the last ones.
 
         There must have been a tick since then. A node without ticks cannot lead, so it must be
@@ -372,12 +376,19 @@ class RaftTransport:
         now = self._seconds()
         if now - self._pulses_at >= after_seconds and self._tick > self._pulses_tick:
             self._pulses_at, self._pulses_tick = now, self._tick
-            for peer in self._peers.values():
-                self._send(peer, peer.control, [])
+            self.send_pulses()
+
+    def send_pulses(self) -> None:
+        """Send a pulse to each member now."""
+        for peer in self._peers.values():
+            self._send(peer, peer.control, [])
 
     def _message_received(self, peer: _Peer, is_willing: bool | None) -> None:
-        if self._liveness.heard(peer.member.name, is_willing):
-            self._on_return(peer.member.name)
+        name = peer.member.name
+        if is_willing is False and self._liveness.is_willing(name):
+            self._on_unwilling(name)
+        if self._liveness.heard(name, is_willing):
+            self._on_return(name)
 
     def _link_changed(self, link: Link) -> None:
         """Report a node as silent when its connection is lost and the first new attempt fails too.
