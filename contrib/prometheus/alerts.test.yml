@@ -157,3 +157,21 @@ tests:
             exp_annotations:
               summary: "The disk of a is full in less than 4 hours."
               description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
+
+  - name: A broken link is an alert after a minute, unless a node is down.
+    interval: 5s
+    input_series:
+      - series: 'kvtwist_member_alive{job="kvtwist", instance="a", member="node-3"}'
+        values: "1x5 0x60"
+      - series: 'up{job="kvtwist", instance="c"}'
+        values: "1x30 0x35"
+    alert_rule_test:
+      - {eval_time: 60s, alertname: MemberUnreachable}
+      - eval_time: 95s
+        alertname: MemberUnreachable
+        exp_alerts:
+          - exp_labels: {job: kvtwist, member: node-3, severity: warning}
+            exp_annotations:
+              summary: "Some nodes have no working link to node-3."
+              description: "One more failure may stop partitions. Check --advertise and the firewalls. `kvcli status` names the links."
+      - {eval_time: 200s, alertname: MemberUnreachable}

@@ -31,6 +31,16 @@ groups:
           summary: "{{ $value }} partitions miss a copy."
           description: "They can be used, but fewer other nodes may fail. `kvcli status` says which copies are missing, and why."
 
+      # Leaders do not see a broken link between two followers. NodeDown covers nodes that are down.
+      - alert: MemberUnreachable
+        expr: count by (job, member) (kvtwist_member_alive == 0) unless on (job) up{job="kvtwist"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some nodes have no working link to {{ $labels.member }}."
+          description: "One more failure may stop partitions. Check --advertise and the firewalls. `kvcli status` names the links."
+
       # A node that stops hands its partitions over. That is no election.
       - alert: LeadersChange
         expr: sum by (job) (increase(kvtwist_leaderships_total{cause="timeout"}[15m])) > 3 * max by (job) (kvtwist_partitions)

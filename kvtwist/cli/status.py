@@ -107,7 +107,7 @@ def _lines(
     yield from _member_lines(survey, partition_map, verdicts, columns_max)
     yield from _strangers(partition_map, survey.answers)
     yield from _other_peers(survey)
-    yield from survey.notes()
+    yield from survey.notes(verdicts)
     meta = survey.verdict_of_meta()
     problems = [*_problems(verdicts), *(() if meta is None else _meta_lines(meta))]
     if problems:

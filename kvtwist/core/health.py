@@ -10,7 +10,12 @@ A partition is available if one of its replicas
 1. is the leader (if several say so, the one in the highest term counts),
 2. gets answers from a majority of the voters, itself included,
 3. has committed an entry of its own term, so that it can answer reads (R4),
-4. and has a disk that accepts writes.
+4. has a disk that accepts writes, as a majority of the voters has,
+5. and has a commit index that is not stuck.
+
+It is *complete* only on positive evidence. Each voter has acknowledged the leader's recent entries
+in this term, follows that leader in the same configuration, and has working links to all other
+voters. Only then can the rest elect a leader and commit, whichever node fails.
 
 A replica that has stopped after an error never counts. If the others have a majority, the cluster
 replaces it by itself. Otherwise its node needs a restart.
@@ -32,14 +37,20 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kvtwist.core.links import Link, LinkFault
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
+from kvtwist.core.words import names
 
 BEHIND: Final = "is behind"
 NEEDS_SNAPSHOT: Final = "needs a snapshot, which is on its way"
 UNHEARD: Final = "does not answer its leader"
+UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
+STALL_CAUSES: Final = "a disk hangs, or an older release cannot read the entries"
+STALLED: Final = f"answers, but stores no new entries ({STALL_CAUSES})"
+NO_LINK: Final = "has a broken link to another replica"
 NEW: Final = "waits for a new replica"
 PLANNED: Final = "a new replica will follow"
 """The map does not say yet which member gets it."""
@@ -83,7 +94,8 @@ class ReplicaProblem:
     @property
     def ends_by_itself(self) -> bool:
         """Whether nobody needs to do anything."""
-        return self.why in (BEHIND, NEEDS_SNAPSHOT, PLANNED, DISK_LOST) or self.why.startswith(NEW)
+        passing = (BEHIND, UNCONFIRMED, NEEDS_SNAPSHOT, PLANNED, DISK_LOST)
+        return self.why in passing or self.why.startswith(NEW)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +110,7 @@ class Verdict:
     :ivar commit: the commit index of the leader, or of the most current replica.
     :ivar voters: the number of voters.
     :ivar replica_problems: only of an available partition.
+    :ivar is_stuck: whether the trouble is a leader that has a majority, but commits nothing.
     """
 
     partition: int | None
@@ -111,6 +124,7 @@ class Verdict:
     key_count: int = 0
     replicas: tuple[ReplicaHealth, ...] = ()
     replica_problems: tuple[ReplicaProblem, ...] = ()
+    is_stuck: bool = False
 
     @property
     def is_available(self) -> bool:
@@ -135,6 +149,12 @@ class Verdict:
         """The number of voters that take part."""
         return sum(each.is_voter and not each.absent for each in self.replicas)
 
+    @property
+    def needs_salvage(self) -> bool:
+        """Whether the disks of so many voters were replaced that no majority can ever form."""
+        left = sum(each.is_voter and bool(each.member) for each in self.replicas)
+        return not self.is_available and left < self.needed
+
 
 def judge(
     partition: int | None,
@@ -144,6 +164,8 @@ def judge(
     disks: Mapping[str, str],
     connected: Collection[str] = (),
     voters_wanted: int = 0,
+    broken: Collection[Link] = (),
+    faults: Iterable[LinkFault] = (),
 ) -> Verdict:
     """Find out whether a partition is available.
 
@@ -154,6 +176,8 @@ def judge(
     :param disks: the members whose disk accepts no writes, with the reason.
     :param connected: the members that did not answer, but have connections to the other members.
     :param voters_wanted: 0 if it is the number of *members*.
+    :param broken: the links between members that do not work.
+    :param faults: the members that are blamed for them.
     """
     running = {name: each for name, each in statuses.items() if not each.stopped}
     leader = _leader(running)
@@ -162,13 +186,23 @@ def judge(
         if leader
         else _most_current(running.values()) or _most_current(statuses.values())
     )
-    replicas = _replicas(members, statuses, unreachable, source, bool(leader))
+    replicas = _replicas(members, statuses, unreachable, source, bool(leader), broken)
     voters = [each for each in replicas if each.is_voter]
     trouble = (
         _trouble_with_leader(leader, statuses[leader], voters, disks)
         if leader
         else _trouble_without_leader(running, voters, unreachable, connected)
     )
+    is_stuck = not trouble and bool(leader) and statuses[leader].is_stuck
+    if is_stuck:
+        trouble = _stuck_commit(leader, voters)
+    holders = {each.member for each in voters}
+    unlinked = {each.member for each in faults if holders.intersection(each.others)}
+    problems = (
+        _replica_problem(each, statuses.get(leader), unreachable, disks, unlinked)
+        for each in voters
+    )
+    missing = _missing_replicas(members, voters, voters_wanted or len(members))
     return Verdict(
         partition=partition,
         members=members,
@@ -180,11 +214,8 @@ def judge(
         voters=len(voters),
         key_count=source.key_count if source else 0,
         replicas=replicas,
-        replica_problems=()
-        if trouble
-        else _replica_problems(
-            members, replicas, unreachable, disks, voters_wanted or len(members)
-        ),
+        replica_problems=() if trouble else (*filter(None, problems), *missing),
+        is_stuck=is_stuck,
     )
 
 
@@ -232,6 +263,7 @@ def _replicas(
     unreachable: Mapping[str, str],
     source: ReplicaStatus | None,
     leads: bool,
+    broken: Collection[Link],
 ) -> tuple[ReplicaHealth, ...]:
     """The health of all replicas in the configuration of *source*. Without a source, it is that of
     the partition's members. The order is that of the placement, so the owner is the first."""
@@ -250,7 +282,8 @@ def _replicas(
             health = ReplicaHealth(
                 other.member, other.replica, other.is_voter, status, absent=status.stopped
             )
-        replicas.append(_as_its_leader_sees(health, source, other) if leads else health)
+        is_cut = (member, other.member) in broken or (other.member, member) in broken
+        replicas.append(_as_its_leader_sees(health, source, other, is_cut) if leads else health)
     places = {name: at for at, name in enumerate(members)}
     return tuple(sorted(replicas, key=lambda each: places.get(each.member, len(places))))
 
@@ -263,15 +296,18 @@ def _without_status(
 
 
 def _as_its_leader_sees(
-    health: ReplicaHealth, leader: ReplicaStatus, other: OtherReplica
+    health: ReplicaHealth, leader: ReplicaStatus, other: OtherReplica, is_cut: bool
 ) -> ReplicaHealth:
     """Add what the leader knows about a replica, which has priority. But a quiescent leader sends
-    nothing, so it does not notice lost replicas."""
+    nothing, so it does not notice lost replicas.
+
+    :param is_cut: whether a link between the two is broken.
+    """
     progress = other.progress
     if progress is None:
         return health
     absent = health.absent
-    if not progress.is_alive:
+    if is_cut or not progress.is_alive or not other.member:
         absent = absent or "it does not answer its leader"
     elif not leader.is_quiescent and (health.status is None or not health.status.stopped):
         absent = ""
@@ -297,9 +333,18 @@ def _trouble_with_leader(
         return f"its leader {leader} gets no answer from {_without_majority(voters, absent)}"
     if leader in disks:
         return f"its leader {leader} cannot write: {disks[leader]}"
-    if not status.has_confirmed:
+    full = [each.member for each in voters if each.member in disks and not each.absent]
+    if len(voters) - len(absent) - len(full) < majority(len(voters)):
+        return f"no majority can write: {names(full)}: {disks[full[0]]}"
+    if not status.has_confirmed and not status.is_stuck:
         return f"its leader {leader} has not confirmed its term yet"
     return ""
+
+
+def _stuck_commit(leader: str, voters: Sequence[ReplicaHealth]) -> str:
+    late = [each.member for each in voters if each.lag != 0 and not each.absent] or [leader]
+    stores = "stores" if len(late) == 1 else "store"
+    return f"its commit index is stuck: {names(late)} {stores} no new entries ({STALL_CAUSES})"
 
 
 def _trouble_without_leader(
@@ -352,31 +397,25 @@ def _followed(statuses: Mapping[str, ReplicaStatus]) -> str:
     return leaders.most_common(1)[0][0] if leaders else ""
 
 
-def _replica_problems(
-    members: Sequence[str],
-    replicas: Sequence[ReplicaHealth],
-    unreachable: Mapping[str, str],
-    disks: Mapping[str, str],
-    voters_wanted: int,
-) -> tuple[ReplicaProblem, ...]:
-    """The voters that could not replace their leader now, and those that do not exist yet."""
-    voters = [each for each in replicas if each.is_voter]
-    found = [
-        problem
-        for each in voters
-        if (problem := _replica_problem(each, unreachable, disks)) is not None
-    ]
-    missing = voters_wanted - len(voters)
-    if missing > 0:
-        held = {each.member for each in voters}
-        new = [ReplicaProblem(name, NEW) for name in members if name not in held]
-        found += new or [ReplicaProblem("", PLANNED)]
-    return tuple(found)
+def _missing_replicas(
+    members: Sequence[str], voters: Sequence[ReplicaHealth], voters_wanted: int
+) -> list[ReplicaProblem]:
+    """The voters that do not exist yet."""
+    if len(voters) >= voters_wanted:
+        return []
+    held = {each.member for each in voters}
+    new = [ReplicaProblem(name, NEW) for name in members if name not in held]
+    return new or [ReplicaProblem("", PLANNED)]
 
 
 def _replica_problem(
-    health: ReplicaHealth, unreachable: Mapping[str, str], disks: Mapping[str, str]
+    health: ReplicaHealth,
+    leader: ReplicaStatus | None,
+    unreachable: Mapping[str, str],
+    disks: Mapping[str, str],
+    unlinked: Collection[str],
 ) -> ReplicaProblem | None:
+    """Why a voter could not replace its leader now."""
     name, progress = health.member, health.progress
     if not name:
         return ReplicaProblem("", DISK_LOST)
@@ -384,11 +423,28 @@ def _replica_problem(
         return ReplicaProblem(name, _reason_for_absence(health, unreachable))
     if name in disks:
         return ReplicaProblem(name, f"cannot write: {disks[name]}")
-    if progress is not None and progress.sending is SendMode.SNAPSHOT:
+    if name in unlinked:
+        return ReplicaProblem(name, NO_LINK)
+    if progress is None or leader is None:
+        return None  # the leader itself; or the leader is absent, which is a problem already
+    if progress.sending is SendMode.SNAPSHOT:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
-    if progress is not None and progress.is_behind:
+    if progress.is_stalled:
+        return ReplicaProblem(name, STALLED)
+    if progress.is_behind:
         return ReplicaProblem(name, BEHIND, health.lag or 0)
-    return None
+    # A member that has answered without this replica contradicts its leader, too.
+    agrees = _follows(health.status, leader) if health.status else name in unreachable
+    return None if progress.has_caught_up and agrees else ReplicaProblem(name, UNCONFIRMED)
+
+
+def _follows(status: ReplicaStatus, leader: ReplicaStatus) -> bool:
+    """Indexes are not compared, because the two nodes have answered at different moments."""
+    return (status.term, status.leader, status.voters) == (
+        leader.term,
+        leader.replica,
+        leader.voters,
+    )
 
 
 def _reason_for_absence(health: ReplicaHealth, unreachable: Mapping[str, str]) -> str:

@@ -5,12 +5,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
+from kvtwist.core.health import Verdict
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.topology import ACTIVE, Member
-from kvtwist.core.words import names
+from kvtwist.core.words import joined, names, partitions
 
 
 def notes(partition_map: PartitionMap, silent: Collection[str]) -> Iterator[str]:
@@ -36,12 +37,8 @@ def notes(partition_map: PartitionMap, silent: Collection[str]) -> Iterator[str]
             "node with another --zone"
         )
     away = {name for name in active if name in silent and name in holders}
-    if len(active) - len(away) < majority(len(active)):
-        yield (
-            f"start {names(away)} again. If most disks are lost for good, no running node can "
-            "help: see kvcli salvage --help"
-        )
-    elif away and len(active) <= partition_map.replicas_in_force:
+    has_majority = len(active) - len(away) >= majority(len(active))
+    if away and has_majority and len(active) <= partition_map.replicas_in_force:
         its = "its disk is" if len(away) == 1 else "the disks are"
         yield (
             f"no other member can take the copies of {names(away)}, because all members have "
@@ -50,6 +47,33 @@ def notes(partition_map: PartitionMap, silent: Collection[str]) -> Iterator[str]
         )
     if partition_map.is_paused:
         yield "copies are neither moved nor repaired: use kvcli rebalance resume"
+
+
+def salvage_notes(verdicts: Sequence[Verdict], silent: Collection[str]) -> Iterator[str]:
+    """Point to ``kvcli salvage`` if the missing disks of a group leave it without a majority."""
+    if lost := [each for each in verdicts if each.needs_salvage]:
+        yield (
+            f"the disks of a majority of {_groups(lost)} are lost, and no running node can help: "
+            "see kvcli salvage --help"
+        )
+    away: set[str] = set()
+    for verdict in verdicts:
+        holders = [each.member for each in verdict.replicas if each.is_voter and each.member]
+        left = sum(name not in silent for name in holders)
+        if not verdict.is_available and left < verdict.needed <= len(holders):
+            away.update(name for name in holders if name in silent)
+    if away:
+        its = "its disk is" if len(away) == 1 else "their disks are"
+        yield (
+            f"start {names(away)} again. If {its} lost for good, no running node can help: see "
+            "kvcli salvage --help"
+        )
+
+
+def _groups(verdicts: Sequence[Verdict]) -> str:
+    numbers = [each.partition for each in verdicts if each.partition is not None]
+    meta = ["the meta group"] if len(numbers) < len(verdicts) else []
+    return joined([partitions(numbers), *meta] if numbers else meta)
 
 
 def _of_member(member: Member, is_silent: bool) -> str:

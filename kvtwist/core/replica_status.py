@@ -10,8 +10,11 @@ from dataclasses import dataclass
 
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft.quorum import majority
 
 NO_REPLICA = 0
+STALL_MS = 2000
+"""An index that has not moved for so long, although entries wait, is stuck."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,7 @@ class FollowerProgress:
     :ivar has_caught_up: whether it has all entries that the leader had a second ago.
     :ivar snapshot_index: the index of the snapshot that is being sent to it; 0 if there is none.
     :ivar outdated_snapshots: how many snapshots in a row were out of date when they arrived.
+    :ivar stalled_ms: for how long it has answered, lacked entries, and accepted none.
     """
 
     match: int
@@ -32,6 +36,7 @@ class FollowerProgress:
     has_caught_up: bool
     snapshot_index: int = 0
     outdated_snapshots: int = 0
+    stalled_ms: int = 0
 
     @property
     def has_reported(self) -> bool:
@@ -44,6 +49,10 @@ class FollowerProgress:
         """Whether the replica is slow, as far as the leader knows. Under load, some entries are
         always on their way."""
         return self.has_reported and not self.has_caught_up
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.stalled_ms >= STALL_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +79,8 @@ class ReplicaStatus:
     :ivar has_confirmed: whether an entry of its current term is committed.
     :ivar others: the other replicas of its configuration.
     :ivar stopped: why the replica has stopped; empty while it runs.
+    :ivar stalled_ms: for how long a leader has had uncommitted entries, and committed none.
+        ``None`` from release 0.1.0.
     """
 
     group: int
@@ -89,6 +100,25 @@ class ReplicaStatus:
     data_bytes: int = 0
     others: tuple[OtherReplica, ...] = ()
     stopped: str = ""
+    stalled_ms: int | None = None
+
+    @property
+    def voters(self) -> set[int]:
+        """The ids of the voters in its configuration."""
+        others = {each.replica for each in self.others if each.is_voter}
+        return others | {self.replica} if self.is_voter else others
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether this leader cannot commit its entries. If it does not report that, no majority
+        having caught up is the best evidence."""
+        if self.stalled_ms is not None:
+            return self.stalled_ms >= STALL_MS
+        late = sum(
+            each.is_voter and each.progress is not None and each.progress.is_behind
+            for each in self.others
+        )
+        return self.commit < self.last and len(self.voters) - late < majority(len(self.voters))
 
     def lag(self, other: OtherReplica) -> int | None:
         """The number of a leader's entries that *other* lacks; ``None`` if that is not known."""

@@ -20,7 +20,8 @@ from kvtwist.core.health import (
     judge,
     judge_in_memory,
 )
-from kvtwist.core.notes import notes
+from kvtwist.core.links import Link, LinkFault, broken_links, link_faults
+from kvtwist.core.notes import notes, salvage_notes
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.replica_status import ReplicaStatus
 from kvtwist.core.summary import UP, Summary, not_founded, summarize, summarize_gateway
@@ -132,6 +133,26 @@ class ClusterStatus:
                 states[name] = "full" if answer["condition"] == IS_FULL else "failed"
         return states | dict.fromkeys(self.silent(), "silent")
 
+    def _current_answers(self) -> dict[str, Answer]:
+        """Return the answers that count for news about other members. A node with a full disk can
+        have an old map for long. Its news can be about an earlier node with the same name."""
+        answers, full = self.by_name(), self.disks()
+        epoch = max((each["epoch"] for each in answers.values()), default=0)
+        return {
+            name: each
+            for name, each in answers.items()
+            if name not in full or each["epoch"] == epoch
+        }
+
+    def _links(self) -> tuple[set[Link], list[LinkFault]]:
+        """Return the broken links, and their likely causes."""
+        assert self.partition_map is not None
+        members = self.partition_map.members
+        known = {member.name for member in members}
+        answers = {name: each for name, each in self._current_answers().items() if name in known}
+        broken = broken_links(members, answers, self.partition_map.settings.durable)
+        return broken, link_faults(members, answers, broken)
+
     def verdicts(
         self, partitions: Iterable[int], lost_members: Collection[str] = ()
     ) -> list[Verdict]:
@@ -144,7 +165,7 @@ class ClusterStatus:
         assert partition_map is not None
         settings = partition_map.settings
         wanted = partition_map.replicas_in_force
-        verdicts = []
+        verdicts, links = [], self._links()
         for partition in partitions:
             members = tuple(member.name for member in partition_map.replicas[partition])
             verdicts.append(
@@ -156,6 +177,7 @@ class ClusterStatus:
                     disks,
                     connected,
                     wanted,
+                    *links,
                 )
                 if settings.durable
                 else judge_in_memory(partition, members, silent)
@@ -170,7 +192,10 @@ class ClusterStatus:
         held = {other.member for each in reports.values() for other in each.others} | {*reports}
         members = tuple(each.name for each in self.partition_map.members if each.name in held)
         wanted = meta_voters(sum(each.state == ACTIVE for each in self.partition_map.members))
-        return judge(None, members, reports, self.silent(), self.disks(), self._connected(), wanted)
+        silent, disks = self.silent(), self.disks()
+        return judge(
+            None, members, reports, silent, disks, self._connected(), wanted, *self._links()
+        )
 
     def _connected(self) -> set[str]:
         """Return the silent members to which all members that answered have a connection. Such a
@@ -210,14 +235,29 @@ class ClusterStatus:
             trouble = next(iter(self.disks().values()), "")
             return summarize_gateway(engine, trouble, slowest_seconds)
         states = states or self.states()
-        return summarize(verdicts, states, settings.replicas, settings.durable, slowest_seconds)
+        _, faults = self._links()
+        return summarize(
+            verdicts, states, settings.replicas, settings.durable, slowest_seconds, faults
+        )
 
-    def notes(self) -> list[str]:
-        """What people should know about members that come, go or stay away, and about the security
-        of each node."""
+    def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
+        """What people should know about members that come, go or stay away, about their links, and
+        about the security of each node.
+
+        :param verdicts: of all partitions.
+        """
         assert self.partition_map is not None
         about_security = [answer.get("security") or "" for answer in self.by_name().values()]
-        return [*filter(None, about_security), *notes(self.partition_map, self.silent())]
+        _, faults = self._links()
+        found = [
+            *filter(None, about_security),
+            *(f"{each.fact}: {each.advice}" for each in faults),
+            *notes(self.partition_map, self.silent()),
+        ]
+        if self.partition_map.settings.durable:
+            groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
+            found += salvage_notes(groups, self.silent())
+        return found
 
     def silent_for(self) -> dict[str, list[str]]:
         """Return for each member the other members that hear nothing from it."""
@@ -231,16 +271,11 @@ class ClusterStatus:
     def liveness(self) -> dict[str, MemberLiveness]:
         """Return for each member how it is, according to the others.
 
-        The nodes may differ for a moment. Then the worst news counts. But a node with a full disk
-        can have an old map for long. Its news can be about an earlier node with the same name.
+        The nodes may differ for a moment. Then the worst news counts.
         """
         silent_for = self.silent_for()
         found = dict.fromkeys(silent_for, MemberLiveness())
-        answers, full = self.by_name(), self.disks()
-        epoch = max((each["epoch"] for each in answers.values()), default=0)
-        for viewer, answer in answers.items():
-            if viewer in full and answer["epoch"] < epoch:
-                continue
+        for answer in self._current_answers().values():
             for each in answer["seen"]:
                 name, state, seconds = each["name"], each["state"], each["for_ms"] / 1000
                 accusers = silent_for.get(name, []) if state == "silent" else each["accusers"]
@@ -301,7 +336,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         ],
         "cannot_catch_up": by_endless_copy(verdicts),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
-        "notes": status.notes(),
+        "notes": status.notes(verdicts),
         "meta": None if (meta := status.verdict_of_meta()) is None else partition_object(meta),
         **({"partition_list": [*map(partition_object, verdicts)]} if with_partitions else {}),
     }

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvtwist.core.health import UNHEARD, ReplicaProblem, Verdict
+from kvtwist.core.health import STALL_CAUSES, UNHEARD, ReplicaProblem, Verdict
+from kvtwist.core.links import LinkFault
 from kvtwist.core.words import duration, joined, names
 
 SLOW_SECONDS: Final = 0.5
@@ -48,6 +49,7 @@ def summarize(
     copies: int,
     is_durable: bool = True,
     slowest_seconds: float = 0.0,
+    faults: Sequence[LinkFault] = (),
 ) -> Summary:
     """The state of a cluster that has been founded.
 
@@ -55,19 +57,22 @@ def summarize(
     :param members: the state of each member: `UP` or one of `STATES`.
     :param copies: how many copies each partition should have.
     :param slowest_seconds: one request in a hundred took longer; 0 if that is not known.
+    :param faults: the broken links between members that run.
     """
     troubles = _troubles(members)
     unavailable = [each for each in verdicts if not each.is_available]
     if unavailable:
-        return _bad(verdicts, unavailable, members, is_durable)
+        return _bad(verdicts, unavailable, members, is_durable, faults)
     slow = _slow(slowest_seconds)
     is_slow = slowest_seconds > SLOW_SECONDS
     problems = [problem for each in verdicts for problem in each.replica_problems]
     others = [each for each in problems if members.get(each.member, UP) == UP]
     stuck = sorted({_stuck(each) for each in others if not each.ends_by_itself})
-    if troubles or stuck:
-        but = joined(troubles or stuck[:1])
+    if troubles or faults or stuck:
+        but = joined(troubles or [each.fact for each in faults[:1]] or stuck[:1])
         more = _reserve(verdicts, members) if is_durable else ""
+        if faults and members[faults[0].member] in (UP, "silent"):
+            more = f"{more} If this lasts, {faults[0].advice}."
         more = f"{more} Requests are slow: {slow}" if is_slow else more
         return Summary("warn", f"Everything can be read and written, but {but}.", more.strip())
     if others:
@@ -194,13 +199,19 @@ def _bad(
     unavailable: Sequence[Verdict],
     members: Mapping[str, str],
     is_durable: bool,
+    faults: Sequence[LinkFault],
 ) -> Summary:
     """Some partitions are unavailable. The most lasting reason is named."""
     total = len(verdicts)
+    if beyond_repair := sum(each.needs_salvage for each in unavailable):
+        text = f"{_of(beyond_repair, total)} cannot be read or written: too many disks are lost."
+        more = "Only kvcli salvage can recover the data."
+        return _unusable(text, more, len(unavailable), total)
     lost = [each for each in unavailable if each.voters - len(_away(each, members)) < each.needed]
-    full = [each for each in unavailable if members.get(each.leader, UP) in ("full", "failed")]
+    full = [each for each in unavailable if _lacks_room(each, members)]
     if lost:
         away = {name: state for each in lost for name, state in _away(each, members).items()}
+        away.pop("", None)  # a lost disk
         why = joined(_troubles(away))
         what = "Nothing can be read or written"
         if len(lost) < total:
@@ -212,10 +223,42 @@ def _bad(
         )
         return _unusable(f"{what}: {why}.", need, len(unavailable), total)
     if full:
-        why = joined(_troubles({each.leader: members[each.leader] for each in full}))
+        disks = {name: state for each in full for name, state in _unwritable(each, members).items()}
+        why = joined(_troubles(disks))
         text = f"{_of(len(full), total)} cannot be written: {why}."
         return _unusable(text, "Make room there.", len(unavailable), total)
+    if stuck := sum(each.is_stuck for each in unavailable):
+        text = f"{_of(stuck, total)} cannot be written: no majority stores new entries."
+        return _unusable(text, f"Probably {STALL_CAUSES}.", len(unavailable), total)
+    if any(_is_split(each, faults) for each in unavailable):
+        text = f"{_of(len(unavailable), total)} cannot be read or written: {faults[0].fact}."
+        return _unusable(text, f"If this lasts, {faults[0].advice}.", len(unavailable), total)
     return election(len(unavailable), total)
+
+
+def _unwritable(verdict: Verdict, members: Mapping[str, str]) -> dict[str, str]:
+    """The voters whose disks accept no writes, with their states."""
+    states = {
+        each.member: members.get(each.member, UP) for each in verdict.replicas if each.is_voter
+    }
+    return {name: state for name, state in states.items() if state in ("full", "failed")}
+
+
+def _lacks_room(verdict: Verdict, members: Mapping[str, str]) -> bool:
+    """Whether the leader cannot write, or no majority can."""
+    full = _unwritable(verdict, members)
+    left = verdict.voters - len({*full, *_away(verdict, members)})
+    return verdict.leader in full or (bool(full) and left < verdict.needed)
+
+
+def _is_split(verdict: Verdict, faults: Sequence[LinkFault]) -> bool:
+    """Whether broken links may leave too few voters for an election."""
+    blamed = {each.member for each in faults}
+    linked = sum(
+        each.is_voter and each.status is not None and each.member not in blamed
+        for each in verdict.replicas
+    )
+    return bool(blamed) and linked < verdict.needed
 
 
 def election(waiting: int, total: int) -> Summary:

@@ -76,9 +76,7 @@ class Connector:
         there = network.known(self._ip)
         if self._timeout is None:
             return
-        if there is None or not (
-            network.passes(here.ip, self._ip) and network.passes(self._ip, here.ip)
-        ):
+        if there is None or not network.connects(here.ip, self._ip):
             return  # there is no answer, so the attempt times out
         if not there.is_alive and not there.has_power:
             return

@@ -52,6 +52,8 @@ class Network:
     """All hosts, and the network between them.
 
     :ivar cuts: the links that are broken now.
+    :ivar walls: a firewall drops new connections from the first host of each pair to the second.
+        Connections in the other direction work.
     :ivar quality: of all links, now.
     :ivar overhear: called with all bytes that are written, and the end that writes them.
     """
@@ -62,6 +64,7 @@ class Network:
         self.random = random
         self.quality = quality
         self.cuts: Cut = frozenset()
+        self.walls: Cut = frozenset()
         self.overhear: Callable[[SimulatedTransport, bytes], None] = self._trace_bytes
         self.counts: Counter[str] = Counter()
         self._hosts: dict[str, Host] = {}
@@ -86,6 +89,11 @@ class Network:
     def passes(self, sender: str, to: str) -> bool:
         """Whether packets get from one host to another."""
         return not self.cuts or (sender, to) not in self.cuts
+
+    def connects(self, caller: str, to: str) -> bool:
+        """Whether one host can open a connection to another."""
+        is_open = (caller, to) not in self.walls
+        return is_open and self.passes(caller, to) and self.passes(to, caller)
 
     def delay_seconds(self, sender: str, to: str) -> float:
         """The delay of the next packet."""

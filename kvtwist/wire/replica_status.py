@@ -1,7 +1,8 @@
 """The status of replicas as JSON, in the answer to `kvtwist.wire.commands.DescribeReplicas`.
 
 Each replica is an object with the fields of `kvtwist.core.replica_status.ReplicaStatus`. A reader
-ignores fields that it does not know, and refuses values that are not of the field's type.
+ignores fields that it does not know, and refuses values that are not of the field's type. Fields
+that release 0.1.0 does not send may be missing.
 """
 
 from __future__ import annotations
@@ -58,12 +59,14 @@ def _other(row: dict[str, Any]) -> OtherReplica:
 
 def _checked(kind: type[_Status], row: dict[str, Any]) -> _Status:
     """A *kind* of the fields in *row*; each has the type of its default, or is a whole number."""
+    row = {each.name: each.default for each in fields(kind) if each.name in _ADDED} | row
     for field in fields(kind):
         value = row[field.name]
         expected = int if field.default is MISSING else type(field.default)
         if field.name in _TYPES:
             expected = _TYPES[field.name]
-        if type(value) is not expected and not (value is None and field.name in _OPTIONAL):
+        may_be_none = field.default is None or field.name == "partition"
+        if type(value) is not expected and not (value is None and may_be_none):
             raise ValueError(f"{field.name} is {value!r}, and no {expected.__name__}")
     return kind(**{field.name: row[field.name] for field in fields(kind)})
 
@@ -74,5 +77,6 @@ _TYPES: dict[str, type] = {
     "sending": SendMode,
     "has_caught_up": bool,
     "progress": FollowerProgress,
+    "stalled_ms": int,
 }
-_OPTIONAL = frozenset(("partition", "progress"))
+_ADDED = frozenset(("stalled_ms",))

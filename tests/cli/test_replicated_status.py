@@ -181,7 +181,8 @@ class StatusTests(ReplicatedTestCase):
             short = [line for line in self.problems() if line.startswith("short")]
             self.assertEqual(
                 self.headline[0],
-                "Everything can be read and written, but some copies on node-3 may be out of date.",
+                "Everything can be read and written, but node-3 has no contact with node-1 and "
+                "node-2.",
             )
             self.assertEqual(
                 short, ["short of a replica: partitions 0 to 7: node-3 does not answer its leader"]

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.health import (
+    UNCONFIRMED,
     ReplicaProblem,
     Verdict,
     by_replica_problem,
@@ -354,9 +355,23 @@ class ReplicaProblemTests(SynchronousTestCase):
             self.assertEqual(self.replica_problems(known), (ReplicaProblem(C, "is behind", lag),))
 
     def test_unknown(self) -> None:
-        """A follower that has not answered its new leader yet is not reported as slow."""
+        """A follower that has not answered its new leader yet is not slow, and not healthy."""
         known = followed(match=0, sending=SendMode.PROBE, has_caught_up=False)
-        self.assertEqual(self.replica_problems(known), ())
+        self.assertEqual(self.replica_problems(known), (ReplicaProblem(C, UNCONFIRMED),))
+
+    def test_disagrees(self) -> None:
+        """A follower's own word counts against a quiescent leader's old knowledge."""
+        for status in (following(2, 0), following(2, 1, term=3), following(2, 1, is_voter=False)):
+            verdict = verdict_of(WELL | {C: status})
+            self.assertEqual(verdict.replica_problems, (ReplicaProblem(C, UNCONFIRMED),))
+
+    def test_stuck_leader_of_the_first_release(self) -> None:
+        """It does not report stalls, so it is stuck if no majority has caught up. A later release
+        is only slow then."""
+        late = followed(has_caught_up=False)
+        for stalled_ms, is_available in ((None, False), (500, True), (2000, False)):
+            leader = leading(0, late, late, last=12, stalled_ms=stalled_ms)
+            self.assertEqual(verdict_of(WELL | {A: leader}).is_available, is_available)
 
     def test_snapshot(self) -> None:
         """A replica that needs a snapshot is reported."""
@@ -383,7 +398,7 @@ class ReplicaProblemTests(SynchronousTestCase):
 
     def test_not_made_yet(self) -> None:
         """A member without its replica is reported."""
-        verdict = verdict_of({A: leading(0, HEARD, members=(A, B)), B: following(1, 1)})
+        verdict = verdict_of({A: leading(0, HEARD, members=(A, B)), B: following(1, 1, (A, B))})
         self.assertEqual(verdict.replica_problems, (ReplicaProblem(C, "waits for a new replica"),))
 
     def test_stopped(self) -> None:
@@ -408,7 +423,7 @@ class ReplicaProblemTests(SynchronousTestCase):
         learner = OtherReplica(4, C, False, followed(match=0))
         leader = leading(0, HEARD, members=(A, B))
         leader = replace(leader, others=(*leader.others, learner))
-        statuses = {A: leader, B: following(1, 1), C: following(2, 1, stopped=STOPPED)}
+        statuses = {A: leader, B: following(1, 1, (A, B)), C: following(2, 1, stopped=STOPPED)}
         verdict = verdict_of(statuses)
         self.assertEqual(verdict.replica_problems, (ReplicaProblem(C, "waits for a new replica"),))
         self.assertIsNone(verdict.replicas[2].status)

@@ -10,12 +10,14 @@ from typing import NamedTuple
 
 from kvtwist.core.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
+from kvtwist.core.raft.quorum import majority
 from kvtwist.core.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.stalls import COMMIT, Stalls
 from kvtwist.storage.store import Store, StoreCondition
 
 IsAlive = Callable[[str], bool]
-"""Whether this node hears from the member with that name, in any group."""
+"""Whether this node hears the member with that name, and has a connection to it."""
 
 
 class StatusPage(NamedTuple):
@@ -44,7 +46,7 @@ class NodeStatus(NamedTuple):
 
 
 class PartitionFigures(NamedTuple):
-    """Numbers for the metrics of a node. "Led" means: led by this node, and usable.
+    """Numbers for the metrics of a node. "Led" means: led by this node, and able to commit.
 
     :ivar complete: the number of led partitions with all their replicas.
     :ivar missing: the number of led partitions that miss a replica, or have one that is behind.
@@ -73,11 +75,12 @@ def status_page(
     is_alive: IsAlive,
     first: int,
     count: int,
+    stalls: Stalls | None = None,
 ) -> StatusPage:
     """Describe *count* replicas, from the group *first* on, in the order of their groups."""
     numbers = sorted(group for group in replicas if group >= first)
     page, rest = numbers[:count], numbers[count:]
-    rows = [describe(replicas[group], groups[group], is_alive) for group in page]
+    rows = [describe(replicas[group], groups[group], is_alive, stalls) for group in page]
     return StatusPage(rows, rest[0] if rest else 0)
 
 
@@ -96,9 +99,11 @@ def partition_figures(
     groups: Mapping[int, Group],
     is_alive: IsAlive,
     can_write: bool,
+    stalls: Stalls | None = None,
 ) -> PartitionFigures:
     """Compute the figures of the node that holds *replicas*.
 
+    :param is_alive: must be false for a member whose disk is full, too.
     :param can_write: whether the disk accepts writes. Otherwise no partition is usable here.
     """
     complete = missing = key_count = waiting = applied = synced = 0
@@ -111,21 +116,27 @@ def partition_figures(
         synced += raft.last_index
         if not (can_write and replica.leads and raft.log.term_at(raft.commit_index) == raft.term):
             continue
-        status = describe(replica, group, is_alive)
-        key_count += status.key_count
+        status = describe(replica, group, is_alive, stalls)
         waiting += status.last - status.commit
-        is_complete = len(raft.configuration.voters) >= len(group.voters)
         for other in status.others:
             lags[other.member] = max(status.lag(other) or 0, lags.get(other.member, 0))
-            known = other.progress
-            if other.is_voter:  # a new replica is missing only if there are too few others
-                is_complete &= known is not None and known.is_alive and not known.is_behind
+        voters = len(status.voters)
+        followers = [each.progress for each in status.others if each.is_voter]
+        alive = [each for each in followers if each is not None and each.is_alive]
+        if status.is_stuck or status.is_voter + len(alive) < majority(voters):
+            continue
+        key_count += status.key_count
+        # A new replica is missing only if there are too few others.
+        current = status.is_voter + sum(each.has_caught_up for each in alive)
+        is_complete = current == voters >= len(group.voters)
         complete += is_complete
         missing += not is_complete
     return PartitionFigures(complete, missing, key_count, waiting, applied, synced, lags)
 
 
-def describe(replica: Replica, group: Group, is_alive: IsAlive) -> ReplicaStatus:
+def describe(
+    replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls | None
+) -> ReplicaStatus:
     """Describe one replica."""
     raft = replica.raft
     configuration = raft.configuration
@@ -134,7 +145,7 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive) -> ReplicaStatus
             other,
             (member := group.member_of(other) or ""),
             other in configuration.voters,
-            _follower_progress(replica, other, is_alive(member)),
+            _follower_progress(replica, other, is_alive(member), stalls),
         )
         for other in configuration.replicas
         if other != raft.replica
@@ -157,11 +168,12 @@ def describe(replica: Replica, group: Group, is_alive: IsAlive) -> ReplicaStatus
         data_bytes=replica.data_bytes,
         others=others,
         stopped=str(replica.stop_reason or ""),
+        stalled_ms=stalls.stalled_ms(replica, COMMIT, raft.commit_index) if stalls else None,
     )
 
 
 def _follower_progress(
-    replica: Replica, follower: int, is_node_alive: bool
+    replica: Replica, follower: int, is_node_alive: bool, stalls: Stalls | None
 ) -> FollowerProgress | None:
     """What *replica* knows about a follower, if it leads.
 
@@ -179,4 +191,5 @@ def _follower_progress(
         has_caught_up=raft.has_caught_up(follower),
         snapshot_index=progress.pending_snapshot_index,
         outdated_snapshots=replica.followers.outdated_snapshots(follower),
+        stalled_ms=stalls.stalled_ms(replica, follower, progress.match) if stalls else 0,
     )
