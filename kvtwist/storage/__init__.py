@@ -5,6 +5,7 @@ From the bottom up:
 * `engine` is the interface of a database. `memory` and `rocks` implement it.
 * `frames` adds checksums, `layout` defines the keys.
 * `worker` is a thread that waits for the disk. `store` commits many writes together.
+* `reclaim` decides when the store compacts, to give disk space back.
 * `logs` stores Raft logs, `records` and `states` store the state machines of partitions.
 * `snapshots` reads and writes whole partitions. `backup` and `restore` do it for whole clusters.
 * `watermarks` notices a disk that has gone back in time. `lock` keeps other processes out.

@@ -30,13 +30,15 @@ class Batch:
 
     :ivar operations: for each its kind, its key, and the value or the end of the range.
     :ivar size_bytes: the size of all keys and values.
+    :ivar deletes_range: whether one of the operations does.
     """
 
-    __slots__ = ("operations", "size_bytes")
+    __slots__ = ("deletes_range", "operations", "size_bytes")
 
     def __init__(self) -> None:
         self.operations: list[tuple[Kind, bytes, bytes]] = []
         self.size_bytes = 0
+        self.deletes_range = False
 
     def put(self, key: bytes, value: bytes) -> None:
         self.operations.append((_PUT, key, value))
@@ -52,10 +54,12 @@ class Batch:
         if start < end:
             self.operations.append((Kind.DELETE_RANGE, start, end))
             self.size_bytes += len(start) + len(end)
+            self.deletes_range = True
 
     def extend(self, other: Batch) -> None:
         self.operations += other.operations
         self.size_bytes += other.size_bytes
+        self.deletes_range = self.deletes_range or other.deletes_range
 
     def __bool__(self) -> bool:
         return bool(self.operations)
@@ -105,8 +109,12 @@ class Engine(EngineView, Protocol):
         :raises StoreFailed: any other error. The engine must not be used again (S1).
         """
 
-    def view(self) -> AbstractContextManager[EngineView]:
-        """Return a view of the current content. It ends with the context."""
+    def view(self, *ends: bytes) -> AbstractContextManager[EngineView]:
+        """Return a view of the current content. It ends with the context.
+
+        :param ends: where its scans will end. Other scans work too, but at their end they step over
+            all deleted keys up to the next live one, which can hold the GIL for long.
+        """
 
     def reopen(self) -> None:
         """Open the database again after the disk was full (S8). Until it returns, call only
@@ -123,7 +131,8 @@ class Engine(EngineView, Protocol):
         """Return how much space the disk has for this process."""
 
     def compact(self, start: bytes, end: bytes) -> None:
-        """Free the space of deleted keys in this range."""
+        """Free the space of deleted keys in this range. Commits and reads go on meanwhile.
+        `reopen` and `close` may be called, and cut it short."""
 
     def close(self) -> None:
         """Close the database. Synced commits are there at the next start."""

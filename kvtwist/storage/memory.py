@@ -52,7 +52,7 @@ class MemoryEngine:
                 for each in [each for each, _ in content.items(key, value)]:
                     content.remove(each)
 
-    def view(self) -> AbstractContextManager[EngineView]:
+    def view(self, *ends: bytes) -> AbstractContextManager[EngineView]:
         return nullcontext(MemoryView(self._content.freeze()))
 
     def reopen(self) -> None:

@@ -25,7 +25,7 @@ OpenStorage: TypeAlias = Callable[[Any, Path, str, str], Storage]
 
 
 def open_storage(reactor: Any, path: Path, name: str, new_identity: str) -> Storage:
-    """Open a directory with RocksDB and two threads.
+    """Open a directory with RocksDB and three threads.
 
     :raises ConfigurationError, StorageError: as `DataDirectory` does.
     """
@@ -34,6 +34,6 @@ def open_storage(reactor: Any, path: Path, name: str, new_identity: str) -> Stor
 
     directory = DataDirectory(path, RocksEngine, name, new_identity)
     writer, reader = Thread(reactor, "kvtwist-writer"), Thread(reactor, "kvtwist-reader")
-    return Storage(
-        directory, Store(reactor, directory.engine, writer, reader, directory.watermarks)
-    )
+    compactor = Thread(reactor, "kvtwist-compactor")
+    store = Store(reactor, directory.engine, writer, reader, directory.watermarks, compactor)
+    return Storage(directory, store)

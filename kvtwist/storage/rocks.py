@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import os
 import resource
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
@@ -45,26 +46,37 @@ of writes."""
 
 _BLOOM_BITS_PER_KEY = 10
 _LOG_FILES_KEPT = 2
+_BACKGROUND_JOBS = 3
+"""One flush and two compactions, so that a long `RocksEngine.compact` does not stall writes."""
 _FAMILY = "default"
 
 _FULL = ("No space left on device", "Disk quota exceeded")
 _DAMAGED = ("Corruption",)
 _STALLED = "Write stall"
+_ABORTED = "Shutdown in progress"
 _BYTES_PER_SECOND = "rocksdb.actual-delayed-write-rate"
 
 
 class RocksView:
-    """One iterator of RocksDB, which shows the content from the moment of its creation.
+    """Iterators of RocksDB, which show the content from the moment of their creation.
 
     A RocksDB snapshot would be simpler. But in ``rocksdict`` 0.3, iterators of a snapshot show the
-    current content.
+    current content. An iterator's upper bound is fixed, so there is one for each of *ends*.
+
+    :param ends: sorted; ``None`` last, for an iterator without a bound.
     """
 
-    def __init__(self, database: Any, directory: Path) -> None:
+    def __init__(self, database: Any, directory: Path, ends: Sequence[bytes | None]) -> None:
         self._directory = directory
-        with _translated(directory):
-            self._iterator: Any = database.iter()
+        self._ends = ends  # RocksDB has bare pointers to these bytes
+        self._iterators: list[Any] = []
         self._scans = 0
+        with _translated(directory):
+            while not self._iterators:
+                before = database.latest_sequence_number()
+                self._iterators = [database.iter(_read_options(end)) for end in ends]
+                if len(ends) > 1 and database.latest_sequence_number() != before:
+                    self._iterators = []  # a commit came between two of them
 
     def get(self, key: bytes) -> bytes | None:
         return next((value for _, value in self.scan(key, key + b"\0")), None)
@@ -74,28 +86,30 @@ class RocksView:
         damage."""
         self._scans += 1
         number = self._scans
+        at = next(at for at, bound in enumerate(self._ends) if bound is None or end <= bound)
         with _translated(self._directory):
-            self._open_iterator().seek(start)
+            self._iterator(at).seek(start)
         # Only the view keeps a reference to the iterator, so that `end` can release it at any time.
-        while self._open_iterator().valid():
-            key: bytes = self._open_iterator().key()
+        while self._iterator(at).valid():
+            key: bytes = self._iterator(at).key()
             if key >= end:
                 return
-            yield key, self._open_iterator().value()
+            yield key, self._iterator(at).value()
             if number != self._scans:
                 raise RuntimeError("a view makes one scan at a time")
-            self._open_iterator().next()
+            self._iterator(at).next()
         with _translated(self._directory):
-            self._open_iterator().status()
+            self._iterator(at).status()
 
-    def _open_iterator(self) -> Any:
-        if self._iterator is None:
+    def _iterator(self, at: int) -> Any:
+        iterators = self._iterators
+        if not iterators:
             raise StoreFailed("the store was closed or reopened during this read")
-        return self._iterator
+        return iterators[at]
 
     def end(self) -> None:
-        """Release the iterator. RocksDB closes the database only after all iterators are gone."""
-        self._iterator = None
+        """Release the iterators. RocksDB closes the database only after all of them are gone."""
+        self._iterators = []
 
 
 class RocksEngine:
@@ -113,6 +127,7 @@ class RocksEngine:
         self._no_wait = rocksdict.WriteOptions()
         self._no_wait.no_slowdown = True
         self._views: WeakSet[RocksView] = WeakSet()
+        self._compacting = threading.Lock()
         if read_only and not (directory / "CURRENT").is_file():
             raise StoreFailed(f"{directory} has no database in it")
         try:
@@ -154,7 +169,7 @@ class RocksEngine:
         return NOT_CACHED if may_exist else None
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._new_view().scan(start, end)
+        return self._new_view([end]).scan(start, end)
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
         pause_seconds = STALL_SECONDS_MIN
@@ -201,11 +216,11 @@ class RocksEngine:
             rate: int | None = self._database.property_int_value(_BYTES_PER_SECOND)
         return rate or 0
 
-    def view(self) -> AbstractContextManager[EngineView]:
-        return nullcontext(self._new_view())
+    def view(self, *ends: bytes) -> AbstractContextManager[EngineView]:
+        return nullcontext(self._new_view([*sorted(ends), None]))
 
-    def _new_view(self) -> RocksView:
-        view = RocksView(self._database, self._directory)
+    def _new_view(self, ends: Sequence[bytes | None]) -> RocksView:
+        view = RocksView(self._database, self._directory, ends)
         self._views.add(view)
         return view
 
@@ -216,6 +231,10 @@ class RocksEngine:
         when the database opens, it opens for reads only.
         """
         self._check_room()
+        with self._without_compaction():
+            self._reopen()
+
+    def _reopen(self) -> None:
         self._end_views()
         # `get_cached` must not use a handle that is being closed.
         closing, self._database = self._database, None
@@ -254,14 +273,41 @@ class RocksEngine:
         return total
 
     def compact(self, start: bytes, end: bytes) -> None:
-        with _translated(self._directory):
-            self._database.compact_range(start, end)
+        """``rocksdict`` releases the GIL for this, and reports no errors: the next commit does."""
+        options = rocksdict.CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        # Otherwise a file of tombstones can move to the last level unchanged, and stay there.
+        options.set_bottommost_level_compaction(
+            rocksdict.BottommostLevelCompaction.force_optimized()
+        )
+        with self._compacting, suppress(rocksdict.DbClosedError), _translated(self._directory):
+            self._database.compact_range(start, end, options)
+
+    @contextmanager
+    def _without_compaction(self) -> Iterator[None]:
+        """Abort a running `compact`, which can take minutes. The database must be closed next."""
+        if not self._compacting.acquire(blocking=False):
+            with suppress(rocksdict.DbClosedError):
+                self._database.cancel_all_background(False)
+            self._compacting.acquire()
+        try:
+            yield
+        finally:
+            self._compacting.release()
 
     def close(self) -> None:
         try:
             self._end_views()
-            with suppress(rocksdict.DbClosedError), _translated(self._directory):
+            with (
+                self._without_compaction(),
+                suppress(rocksdict.DbClosedError),
+                _translated(self._directory),
+            ):
                 self._database.close()
+        except StoreFailed as error:
+            # After an abort RocksDB syncs its write-ahead log, but flushes no memtable.
+            if not str(error).startswith(f"the store failed: {_ABORTED}") or ";" in str(error):
+                raise
         finally:
             self._lock.close()
 
@@ -289,6 +335,16 @@ def _writes(batch: Batch) -> Any:
     return writes
 
 
+def _read_options(end: bytes | None) -> Any:
+    """Iterators hold the GIL. So they must not step over tombstones beyond *end*, nor delete the
+    files that they were the last to use."""
+    options = rocksdict.ReadOptions()
+    options.set_background_purge_on_iterator_cleanup(True)
+    if end is not None:
+        options.set_iterate_upper_bound(end)
+    return options
+
+
 def _options() -> Any:
     blocks = rocksdict.BlockBasedOptions()
     blocks.set_block_cache(rocksdict.Cache(BLOCK_CACHE_BYTES))
@@ -300,6 +356,7 @@ def _options() -> Any:
     options.set_block_based_table_factory(blocks)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_total_wal_size(WAL_BYTES_MAX)
+    options.set_max_background_jobs(_BACKGROUND_JOBS)
     options.set_keep_log_file_num(_LOG_FILES_KEPT)
     # A quarter of the process's limit, because connections take half. Negative means no limit.
     files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

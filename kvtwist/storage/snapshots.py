@@ -37,14 +37,17 @@ from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch, EngineView
 from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import (
+    ANSWER,
     DATA_PREFIX_BYTES,
     DUE,
     RECORD,
+    SESSION,
     STATE,
     VERSIONED_KINDS,
     data_prefix,
     data_range,
     data_version_of,
+    group_key,
     group_of,
     groups_range,
 )
@@ -62,6 +65,11 @@ from kvtwist.storage.states import (
 BATCH_BYTES = 1 << 20
 """The size of the batches that write a snapshot. Only a batch's last record or session may exceed
 it."""
+
+
+def snapshot_ends(group: int) -> list[bytes]:
+    """Where the scans of `read_snapshot` end, for `kvtwist.storage.engine.Engine.view`."""
+    return [group_key(kind, group + 1) for kind in (SESSION, ANSWER, RECORD)]
 
 
 def read_snapshot(view: EngineView, group: int) -> Snapshot | None:

@@ -33,6 +33,7 @@ from kvtwist.storage.layout import (
     DATA_PREFIX_BYTES,
     ENTRY,
     HARD,
+    RECORD,
     SESSION,
     STATE,
     VERSIONED_KINDS,
@@ -187,6 +188,14 @@ def new_state(
     due = StoredDue(write, view, group, FIRST_DATA_VERSION)
     contents = PartitionState(generation, revision, records, due)
     return StoredState(group, FIRST_DATA_VERSION, contents, records, write)
+
+
+def scan_end(view: EngineView, group: int, wanted: ScanRange) -> bytes:
+    """Where `scan_group` will end, for `kvtwist.storage.engine.Engine.view`."""
+    header = None if wanted.end is None else load_header(group, view)
+    if header is None or wanted.end is None:
+        return group_key(RECORD, group + 1)
+    return data_prefix(RECORD, group, header.data_version) + wanted.end
 
 
 def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:

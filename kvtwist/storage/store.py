@@ -13,6 +13,9 @@ While FULL, writes fail with `DiskFull` and reads work. A write that ended with 
 or may not be on the disk. So when the store calls the `on_reopened` callbacks, all state must be
 read from the disk again (S2, S8).
 
+From its first commit on, the store compacts what `kvtwist.storage.reclaim` asks for, on a thread of
+its own.
+
 FAILED is final: the store calls the `on_failed` callbacks once, and the node must stop (S1).
 """
 
@@ -28,6 +31,14 @@ from twisted.python.failure import Failure
 from kvtwist.core.histogram import Histogram
 from kvtwist.errors import DiskFull, OutcomeUnknown, StorageError, StoreFailed
 from kvtwist.storage.engine import Batch, Engine, NotCached
+from kvtwist.storage.reclaim import (
+    EVERYTHING,
+    MEASURE_SECONDS,
+    Measurement,
+    Range,
+    Reclaimer,
+    measure,
+)
 from kvtwist.storage.watermarks import Watermark, Watermarks
 from kvtwist.storage.worker import Worker
 
@@ -59,6 +70,7 @@ class Store:
     :param writer: the only thread that commits.
     :param reader: reads what is not in memory, and reopens the engine.
     :param watermarks: raised after commits that ask for it. `None` in stores without a disk.
+    :param compactor: gives the space of deleted data back. `None` in stores without a disk.
 
     :ivar trouble: why the store is not open, as text for people.
     :ivar commits: the number of commits since the start.
@@ -72,12 +84,16 @@ class Store:
         writer: Worker,
         reader: Worker,
         watermarks: Watermarks | None = None,
+        compactor: Worker | None = None,
     ) -> None:
         self._reactor = reactor
         self._engine = engine
         self._writer = writer
         self._reader = reader
         self._watermarks = watermarks
+        self._compactor = compactor
+        self._reclaimer = Reclaimer()
+        self._next_measurement: Any = None
         self._pending_batch = Batch()
         self._pending_watermarks: dict[int, Watermark] = {}
         self._sync = False
@@ -160,7 +176,10 @@ class Store:
         sync, self._sync = self._sync, False
         waiting, self._pending = self._pending, []
         self._committing = True
+        if not self.commits:
+            self._measure_later()
         self.commits += 1
+        self._reclaimer.note_commit(batch.size_bytes, batch.deletes_range)
         began = self._reactor.seconds() if sync else None
         committed = self._writer.do(lambda: self._commit(batch, sync, watermarks))
         committed.addBoth(self._committed, waiting, began)
@@ -257,6 +276,42 @@ class Store:
         """Measure the disk, on the reader thread."""
         return self.read(lambda engine: DiskUse(engine.size_bytes(), engine.free_bytes()))
 
+    # -- giving space back --------------------------------------------------------------------
+
+    def _measure_later(self) -> None:
+        if self._compactor is not None and self._closing is None:
+            self._next_measurement = self._reactor.callLater(MEASURE_SECONDS, self._reclaim)
+
+    def _reclaim(self) -> None:
+        self._next_measurement = None
+        self.read(measure).addCallback(self._compact).addBoth(self._reclaimed)
+
+    def _compact(self, found: Measurement) -> Deferred[None] | None:
+        compactor, began = self._compactor, self._reactor.seconds()
+        if compactor is None or self._closing is not None:
+            return None
+        ranges = self._reclaimer.plan(found, began) if self.condition is StoreCondition.OPEN else []
+        if not ranges:
+            return None
+        compacting = compactor.do(lambda: self._compact_ranges(ranges))
+        return compacting.addCallback(self._compacted, ranges, began)
+
+    def _compact_ranges(self, ranges: list[Range]) -> int:
+        """Runs on the compactor's thread. Returns the size of the store afterwards."""
+        for start, end in ranges:
+            self._engine.compact(start, end)
+        return self._engine.size_bytes()
+
+    def _compacted(self, size_bytes: int, ranges: list[Range], began: float) -> None:
+        if EVERYTHING in ranges:
+            self._reclaimer.compacted_everything(size_bytes, began, self._reactor.seconds())
+
+    def _reclaimed(self, result: Failure | None) -> Failure | None:
+        """Trouble with the disk is for the commits and reads to report."""
+        if self.condition is not StoreCondition.FAILED:
+            self._measure_later()
+        return None if result is None or isinstance(result.value, StorageError) else result
+
     # -- the end ------------------------------------------------------------------------------
 
     def close(self) -> Deferred[None]:
@@ -266,6 +321,8 @@ class Store:
             if self._retry is not None:
                 self._retry.cancel()
                 self._retry = None
+            if self._next_measurement is not None:
+                self._next_measurement.cancel()
             self._flush()
             self._end_if_closing()
         return self._closing
@@ -277,10 +334,16 @@ class Store:
         self._is_ending = True
         reading = self._reader.stop()
         reading.addCallback(lambda _: self._writer.do(self._close))
-        reading.addBoth(lambda result: self._writer.stop().addCallback(lambda _: result))
+        reading.addBoth(_then_stop, self._writer)
+        if self._compactor is not None:
+            reading.addBoth(_then_stop, self._compactor)  # closing the engine has aborted its job
         reading.chainDeferred(closing)
 
     def _close(self) -> None:
         self._engine.close()
         if self._watermarks is not None:
             self._watermarks.close()
+
+
+def _then_stop(result: Failure | None, worker: Worker) -> Deferred[Any]:
+    return worker.stop().addCallback(lambda _: result)

@@ -200,7 +200,7 @@ class SimulatedEngine(MemoryEngine):
         return NOT_CACHED if self._disk.is_cold() else super().get_cached(key)
 
     @contextmanager
-    def view(self) -> Iterator[EngineView]:
+    def view(self, *ends: bytes) -> Iterator[EngineView]:
         with super().view() as view:
             self.views += 1
             try:

@@ -1,0 +1,141 @@
+"""Decides which key ranges to compact, so that the disk gets the space of deleted data back.
+
+RocksDB compacts only when new writes push it, so a store that shrinks keeps its files. The store
+takes a `Measurement` now and then, and compacts what `Reclaimer.plan` returns:
+
+1. **Partitions that have lost a quarter of their data**, to deletes, expiry, smaller values, a
+   snapshot or a move. This costs in proportion to what was freed, however large the store is.
+2. **Everything, if the files are twice as large as the data.** This finds what the first rule
+   cannot see: old log entries, the write-ahead log, data that came and went between two
+   measurements, and garbage from before a restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+from kvtwist.storage.engine import Engine
+from kvtwist.storage.layout import (
+    DUE,
+    ENTRY,
+    RECORD,
+    STATE,
+    data_range,
+    group_of,
+    groups_range,
+)
+from kvtwist.storage.states import read_header
+
+MEASURE_SECONDS: Final = 15.0
+FREED_BYTES_MIN: Final = 16 << 20
+"""Partitions are compacted once they have lost this much together."""
+SLACK_BYTES: Final = 4 << 20
+"""So much garbage is not worth a compaction of everything."""
+BUSY_FACTOR: Final = 4
+"""Nor is the garbage that the present writes would make again within so many measurements."""
+ROOM_BYTES: Final = 16 << 20
+"""A compaction needs this much free space, besides that for a copy of the data it keeps."""
+EVERYTHING: Final = b"", b"\xff"
+
+_KEY_BYTES: Final = 64
+"""What a record takes besides its key and value."""
+_FILE_BYTES: Final = 64 << 20
+"""RocksDB rewrites whole files, so ranges that are closer than this are compacted as one."""
+_REST_SECONDS_MIN: Final = 60.0
+_REST_FACTOR: Final = 100
+
+Range: TypeAlias = tuple[bytes, bytes]
+Data: TypeAlias = tuple[int, int]
+"""A group and its data version."""
+
+
+class Measurement(NamedTuple):
+    """The sizes of a store.
+
+    :ivar live: the uncompressed size of each partition's records.
+    """
+
+    live: Mapping[Data, int]
+    size_bytes: int
+    free_bytes: int
+
+
+def measure(engine: Engine) -> Measurement:
+    """Waits for the disk."""
+    live = {}
+    for key, frame in engine.scan(*groups_range(STATE)):
+        header = read_header(key, frame)
+        live[group_of(key), header.data_version] = header.data_bytes + header.key_count * _KEY_BYTES
+    return Measurement(live, engine.size_bytes(), engine.free_bytes())
+
+
+class Reclaimer:
+    """The plan of one store. It does no I/O."""
+
+    def __init__(self) -> None:
+        self._peaks: dict[Data, int] = {}
+        self._written_bytes = 0
+        # Logs and unfinished snapshots are in no measurement. They survive a compaction, and must
+        # not cause the next one. Only the deletion of a range can turn them into garbage.
+        self._survived_bytes = 0
+        self._has_deleted_range = False
+        self._rest_until = 0.0
+
+    def note_commit(self, size_bytes: int, deletes_range: bool) -> None:
+        self._written_bytes += size_bytes
+        self._has_deleted_range = self._has_deleted_range or deletes_range
+
+    def plan(self, found: Measurement, now: float) -> list[Range]:
+        """The ranges to compact now."""
+        written_bytes, self._written_bytes = self._written_bytes, 0
+        for data, size_bytes in found.live.items():
+            self._peaks[data] = max(size_bytes, self._peaks.get(data, 0))
+        self._survived_bytes = min(self._survived_bytes, found.size_bytes)
+        if self._has_deleted_range and now >= self._rest_until:
+            self._survived_bytes = 0
+        needed_bytes = max(sum(found.live.values()), self._survived_bytes)
+        allowed_bytes = 2 * needed_bytes + SLACK_BYTES + BUSY_FACTOR * written_bytes
+        if found.size_bytes > allowed_bytes and _has_room(found, needed_bytes):
+            self._peaks, self._has_deleted_range = dict(found.live), False
+            return [EVERYTHING]
+        return self._plan_partitions(found)
+
+    def compacted_everything(self, size_bytes: int, began: float, now: float) -> None:
+        """:param size_bytes: of the store afterwards."""
+        self._survived_bytes = size_bytes
+        self._rest_until = now + max(_REST_SECONDS_MIN, _REST_FACTOR * (now - began))
+
+    def _plan_partitions(self, found: Measurement) -> list[Range]:
+        live = found.live
+        shrunk = {
+            data: peak - live.get(data, 0)
+            for data, peak in self._peaks.items()
+            if 4 * live.get(data, 0) <= 3 * peak
+        }
+        if sum(shrunk.values()) < FREED_BYTES_MIN:
+            return []
+        runs: list[tuple[Data, Data]] = []
+        between_bytes = _FILE_BYTES
+        for data in sorted(self._peaks):
+            if shrunk.get(data):
+                first = runs.pop()[0] if between_bytes < _FILE_BYTES else data
+                runs.append((first, data))
+                between_bytes = 0
+            else:
+                between_bytes += live.get(data, 0)
+        ranges: list[Range] = []
+        for first, last in runs:
+            inside = [data for data in self._peaks if first <= data <= last]
+            if _has_room(found, sum(live.get(data, 0) for data in inside)):
+                for data in inside:
+                    del self._peaks[data]
+                self._peaks.update({data: live[data] for data in inside if data in live})
+                for kind in (RECORD, DUE):
+                    ranges.append((data_range(kind, *first)[0], data_range(kind, *last)[1]))
+        return [*ranges, groups_range(ENTRY)] if ranges else []
+
+
+def _has_room(found: Measurement, kept_bytes: int) -> bool:
+    """A compaction that fills the disk would stop all writes."""
+    return found.free_bytes >= min(kept_bytes, found.size_bytes) + ROOM_BYTES
