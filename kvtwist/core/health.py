@@ -13,9 +13,9 @@ A partition is available if one of its replicas
 4. has a disk that accepts writes, as a majority of the voters has,
 5. and has a commit index that is not stuck.
 
-It is *complete* only on positive evidence. Each voter has acknowledged the leader's recent entries
-in this term, follows that leader in the same configuration, and has working links to all other
-voters. Only then can the rest elect a leader and commit, whichever node fails.
+It is *complete* only on positive evidence. Each voter answers, has acknowledged the leader's recent
+entries in this term, follows that leader in the same configuration, and has working links to all
+other voters. Only then can the rest elect a leader and commit, whichever node fails.
 
 A replica that has stopped after an error never counts. If the others have a majority, the cluster
 replaces it by itself. Otherwise its node needs a restart.
@@ -433,8 +433,9 @@ def _replica_problem(
         return ReplicaProblem(name, STALLED)
     if progress.is_behind:
         return ReplicaProblem(name, BEHIND, health.lag or 0)
-    # A member that has answered without this replica contradicts its leader, too.
-    agrees = _follows(health.status, leader) if health.status else name in unreachable
+    if health.status is None:  # its leader hears it, but knows nothing of its disk and links
+        return ReplicaProblem(name, _reason_for_absence(health, unreachable))
+    agrees = _follows(health.status, leader)
     return None if progress.has_caught_up and agrees else ReplicaProblem(name, UNCONFIRMED)
 
 

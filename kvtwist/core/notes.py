@@ -9,13 +9,16 @@ from collections.abc import Collection, Iterator, Sequence
 
 from kvtwist.core.health import Verdict
 from kvtwist.core.partition_map import PartitionMap
-from kvtwist.core.raft.quorum import majority
 from kvtwist.core.topology import ACTIVE, Member
 from kvtwist.core.words import joined, names, partitions
 
 
-def notes(partition_map: PartitionMap, silent: Collection[str]) -> Iterator[str]:
-    """:param silent: the members that do not answer."""
+def notes(
+    partition_map: PartitionMap, silent: Collection[str], verdicts: Sequence[Verdict] = ()
+) -> Iterator[str]:
+    """:param silent: the members that do not answer.
+    :param verdicts: of all groups.
+    """
     if not partition_map.settings.durable:
         return
     for member in partition_map.members:
@@ -37,8 +40,9 @@ def notes(partition_map: PartitionMap, silent: Collection[str]) -> Iterator[str]
             "node with another --zone"
         )
     away = {name for name in active if name in silent and name in holders}
-    has_majority = len(active) - len(away) >= majority(len(active))
-    if away and has_majority and len(active) <= partition_map.replicas_in_force:
+    if about_salvage := [*salvage_notes(verdicts, silent)]:
+        yield from about_salvage
+    elif away and len(active) <= partition_map.replicas_in_force:
         its = "its disk is" if len(away) == 1 else "the disks are"
         yield (
             f"no other member can take the copies of {names(away)}, because all members have "

@@ -21,7 +21,7 @@ from kvtwist.core.health import (
     judge_in_memory,
 )
 from kvtwist.core.links import Link, LinkFault, broken_links, link_faults
-from kvtwist.core.notes import notes, salvage_notes
+from kvtwist.core.notes import notes
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.replica_status import ReplicaStatus
 from kvtwist.core.summary import UP, Summary, not_founded, summarize, summarize_gateway
@@ -249,15 +249,12 @@ class ClusterStatus:
         assert self.partition_map is not None
         about_security = [answer.get("security") or "" for answer in self.by_name().values()]
         _, faults = self._links()
-        found = [
+        groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
+        return [
             *filter(None, about_security),
             *(f"{each.fact}: {each.advice}" for each in faults),
-            *notes(self.partition_map, self.silent()),
+            *notes(self.partition_map, self.silent(), groups),
         ]
-        if self.partition_map.settings.durable:
-            groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
-            found += salvage_notes(groups, self.silent())
-        return found
 
     def silent_for(self) -> dict[str, list[str]]:
         """Return for each member the other members that hear nothing from it."""

@@ -16,9 +16,11 @@ from kvtwist.core.health import (
     judge,
     judge_in_memory,
 )
+from kvtwist.core.notes import salvage_notes
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
+from kvtwist.core.summary import UP, summarize
 
 A, B, C = "node-1", "node-2", "node-3"
 THREE = (A, B, C)
@@ -365,6 +367,11 @@ class ReplicaProblemTests(SynchronousTestCase):
             verdict = verdict_of(WELL | {C: status})
             self.assertEqual(verdict.replica_problems, (ReplicaProblem(C, UNCONFIRMED),))
 
+    def test_only_its_leader_hears_it(self) -> None:
+        """Without its own answer, nothing is known of its disk and its other links."""
+        gone = ReplicaProblem(C, "cannot be reached (connection refused)")
+        self.assertEqual(self.replica_problems(followed(match=10_000), silent=True), (gone,))
+
     def test_stuck_leader_of_the_first_release(self) -> None:
         """It does not report stalls, so it is stuck if no majority has caught up. A later release
         is only slow then."""
@@ -480,3 +487,15 @@ class ManyTests(SynchronousTestCase):
             by_replica_problem(verdicts),
             {ReplicaProblem(C, "is behind", 900): [0, 1, 2], ReplicaProblem(B, "is away"): [1]},
         )
+
+
+class LostDiskTests(SynchronousTestCase):
+    def test_needs_salvage(self) -> None:
+        """The map says that two of three disks were replaced: no node can bring them back."""
+        lost = (OtherReplica(2, ""), OtherReplica(3, ""))
+        verdict = verdict_of({A: replace(following(0, 0), others=lost)})
+        summary = summarize([verdict], dict.fromkeys(THREE, UP), 3)
+        self.assertEqual(summary.more, "Only kvcli salvage can recover the data.")
+        (note,) = salvage_notes([verdict], ())
+        self.assertIn("a majority of partition 5 are lost", note)
+        self.assertFalse(verdict_of(WELL).needs_salvage)
