@@ -80,7 +80,8 @@ def decommission(
 
     Other members get their replicas first, so no partition has fewer than before. Then the nodes
     end with status 0. Name all members that shall leave in one command. Then none of them gets
-    replicas from another one.
+    replicas from another one. If a member that has just joined must take their place, the command
+    first waits until that one is active.
 
     The cluster does this by itself, also after Ctrl-C. "kvcli member recommission" cancels it.
 
@@ -90,8 +91,9 @@ def decommission(
 
     peers = invocation.peers
     wait = waiting(is_waiting, wait_seconds)
+    join_wait = wait or waiting(True, None)
     invocation.run(
-        lambda client, printer: work(client, printer, peers, names, wait),
+        lambda client, printer: work(client, printer, peers, names, wait, join_wait),
         is_write=wait is None,
     )
 
@@ -123,7 +125,10 @@ def remove(invocation: Invocation, name: str) -> None:
     from kvtwist.cli.members import remove as work
 
     peers = invocation.peers
-    invocation.run(lambda client, printer: work(client, printer, peers, name), is_write=True)
+    join_wait = waiting(True, None)
+    invocation.run(
+        lambda client, printer: work(client, printer, peers, name, join_wait), is_write=True
+    )
 
 
 @cli.group()

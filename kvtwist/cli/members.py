@@ -8,21 +8,26 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
+from typing import Final
 
 from kvtwist.cli.cluster import no_cluster
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.show import Printer, counted, table
-from kvtwist.cli.waiting import Wait
+from kvtwist.cli.waiting import LOOK_SECONDS, Wait
 from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.goal import remaining
 from kvtwist.core.groups import LEAVING, NEW, partition_of_group
-from kvtwist.core.members import SETTINGS
+from kvtwist.core.members import SETTINGS, awaited_members
+from kvtwist.core.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.topology import Topology
 from kvtwist.core.words import names as listed
 from kvtwist.core.words import size
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.survey import Survey
+
+JOIN_SECONDS_MAX: Final = 3 * ACTIVE_AFTER_SECONDS
+"""How long a member that should leave waits for a joining one. Then the cluster refuses."""
 
 
 async def survey_and_map(client: Client, peers: str) -> tuple[Survey, Topology]:
@@ -126,8 +131,12 @@ async def decommission(
     peers: str,
     names: Sequence[str],
     wait: Wait | None,
+    join_wait: Wait | None = None,
 ) -> int:
-    topology = await changeable(client, peers)
+    """:param wait: waits until the members have left.
+    :param join_wait: waits for joining members that must take their place.
+    """
+    topology = await _map_after_joins(client, peers, names, wait or join_wait)
     members, strangers = _known(topology, names)
     if members:
         await client.change_map(
@@ -140,8 +149,26 @@ async def decommission(
     return _report_strangers(printer, topology, strangers)
 
 
-async def remove(client: Client, printer: Printer, peers: str, name: str) -> int:
+async def _map_after_joins(
+    client: Client, peers: str, names: Collection[str], wait: Wait | None
+) -> Topology:
+    """The map, as soon as the members *names* need no joining member to become active."""
     topology = await changeable(client, peers)
+    if wait is not None:
+        for _ in range(int(JOIN_SECONDS_MAX / LOOK_SECONDS)):
+            joining = awaited_members(topology, names)
+            if not joining:
+                break
+            await wait.pause(f"waiting for {listed(joining)} to become active")
+            topology = await changeable(client, peers)
+        wait.end()
+    return topology
+
+
+async def remove(
+    client: Client, printer: Printer, peers: str, name: str, join_wait: Wait | None = None
+) -> int:
+    topology = await _map_after_joins(client, peers, [name], join_wait)
     members, strangers = _known(topology, [name])
     if members:
         await client.change_map("remove", members[name])

@@ -106,6 +106,12 @@ def join(topology: Topology, node: Member, seen: Seen, replaces: bool = False) -
     twin = next((each for each in topology.members if each.identity == node.identity), None)
     if twin is not None:
         raise Refused(f"{twin.name} has this identity: start {node.name} with an empty --data-dir")
+    if old is None and replaces:
+        members = listed((each.name for each in topology.members), "or")
+        raise Refused(
+            f"{node.name} is not a member, so it replaces none: give the --id of the member whose "
+            f"disk is lost ({members}), or leave out --replace to add a member"
+        )
     if old is None:
         _check_room(topology, seen)
         return _with_member(topology, replace(node, state=JOINING))
@@ -143,6 +149,11 @@ def decommission(topology: Topology, names: Collection[str]) -> Topology:
     """
     after = _with_state(topology, names, LEAVING)
     needed, left = topology.replicas_in_force, len(after.active)
+    if joining := awaited_members(topology, names):
+        raise Refused(
+            f"too few members would remain until {listed(joining)} can take replicas: try again "
+            "when kvcli member list shows no joining member"
+        )
     if not left:
         raise Refused("no member would remain: add one first")
     if left < needed:
@@ -151,6 +162,15 @@ def decommission(topology: Topology, names: Collection[str]) -> Topology:
             "lower the number with kvcli cluster set replicas"
         )
     return after
+
+
+def awaited_members(topology: Topology, names: Collection[str]) -> list[str]:
+    """The joining members that must become active before the members *names* can leave. Empty if
+    they can leave now, or if too few would remain even then."""
+    after = _with_state(topology, names, LEAVING)
+    joining = [each.name for each in after.members if each.state == JOINING]
+    lacking = topology.replicas_in_force - len(after.active)
+    return joining if 0 < lacking <= len(joining) else []
 
 
 def recommission(topology: Topology, names: Collection[str]) -> Topology:

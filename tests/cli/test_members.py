@@ -395,3 +395,37 @@ class EndlessCopyTests(MembersTestCase):
         self.set_rate(1 << 20)
         self.cluster.run(5.0)
         self.assertEqual(self.complaints(), [])
+
+
+class JustJoinedTests(MembersTestCase):
+    """A fourth member has joined, and is not active yet."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.join(4)
+
+    def test_decommission(self) -> None:
+        """The command waits for it, also without --wait."""
+        (line,) = self.lines_of(members.decommission, PEERS, ["node-3"], None, self.wait())
+        self.assertIn("node-3 is leaving", line)
+        self.assertEqual(self.rows()["node-4"]["state"], "active")
+
+    def test_remove(self) -> None:
+        self.cluster.crash(3)
+        (line,) = self.lines_of(members.remove, PEERS, "node-3", self.wait())
+        self.assertIn("node-3 is removed", line)
+
+    def test_never_active(self) -> None:
+        """The wait ends, and the refusal names the member."""
+        self.patch(members, "JOIN_SECONDS_MAX", 3)
+        self.cluster.crash(4)
+        with self.assertRaises(Refused) as caught:
+            self.lines_of(members.decommission, PEERS, ["node-3"], None, self.wait())
+        self.assertIn("until node-4 can take replicas", str(caught.exception))
+
+    def test_too_few_even_then(self) -> None:
+        began = self.cluster.network.clock.now
+        with self.assertRaises(Refused) as caught:
+            self.lines_of(members.decommission, PEERS, ["node-2", "node-3"], None, self.wait())
+        self.assertIn("add one first", str(caught.exception))
+        self.assertLess(self.cluster.network.clock.now - began, 1.0)

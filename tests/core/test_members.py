@@ -59,6 +59,19 @@ class JoinTests(MembersTestCase):
         again = change(joined, "join", request, Seen())
         self.assertEqual([member.name for member in again.members].count("node-4"), 1)
 
+    def test_replace_unknown(self) -> None:
+        """A mistyped --id must not add a member, and leave the lost one in the map."""
+        with self.assertRaises(Refused) as caught:
+            join(topology(3), new_member(4), Seen(silent_seconds={"node-3": 9}), replaces=True)
+        self.assertIn("node-4 is not a member", str(caught.exception))
+        self.assertIn("(node-1, node-2 or node-3)", str(caught.exception))
+
+    def test_replace_repeated(self) -> None:
+        """The request of a replacement that has succeeded changes nothing."""
+        other = replace(new_member(2), identity="f" * 32)
+        after = join(topology(3), other, Seen(silent_seconds={"node-2": 9}), replaces=True)
+        self.assertIs(join(after, other, Seen(), replaces=True), after)
+
     def test_name_in_use(self) -> None:
         """Two nodes cannot have one name."""
         other = replace(new_member(2), identity="f" * 32)
