@@ -179,21 +179,21 @@ class _Rows:
         """The row in which *replica* must go, and another one takes its place:
 
         * a leaving replica that still runs, because it has the data
-        * else a new one on another member. Without such a member, the row stays as it is.
+        * else a new one on another member.
 
-        Some replicas go first. When they are dropped, their members can get new ones:
+        Without such a member the row stays as it is, but some replicas go first. When they are
+        dropped, their members can get new ones:
 
-        * one that has stopped
-        * a new one, if there is no other member. It may wait for a leaving replica of the only
-          member that could take its place.
+        * one that has stopped. Until then its group has one voter less, even if a restart has made
+          the replica run again.
+        * a new one. It may wait for a leaving replica of the only member that could take its place.
         """
-        running = (each.member for each in row.leaving if self._seen.is_present(row, each))
-        member = next(running, None)
-        has_stopped = (row.id, replica.id) in self._seen.stopped
-        if len(row.voters) > self._length(row) or (has_stopped and member is None):
+        if len(row.voters) > self._length(row):
             return row.without_voter(replica.id)
-        member = member or next(iter(self._free_members(row, replica.member)), None)
-        if member is None and replica.role == NEW:
+        running = (each.member for each in row.leaving if self._seen.is_present(row, each))
+        member = next(running, None) or next(iter(self._free_members(row, replica.member)), None)
+        has_stopped = (row.id, replica.id) in self._seen.stopped
+        if member is None and (has_stopped or replica.role == NEW):
             return row.without_voter(replica.id)
         return self._exchanged(row, replica, member)
 

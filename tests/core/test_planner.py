@@ -174,9 +174,9 @@ class RepairTests(SynchronousTestCase):
             self.assertIsNone(next_map(topology(size), Seen()))
 
     def test_stopped_replica(self) -> None:
-        """A stopped replica must go. When its group has removed it, its member gets a new one."""
-        for size, group in ((3, GROUP), (4, META)):
-            cluster = self.cluster(size)
+        """Without a spare member, a stopped replica goes first. Then its member gets a new one."""
+        for group in (GROUP, META):
+            cluster = self.cluster(3)
             before = cluster.topology.groups[group]
             member = before.member_of(2)
             cluster.stopped.add((group, 2))
@@ -185,6 +185,19 @@ class RepairTests(SynchronousTestCase):
             after = cluster.settle().groups[group]
             self.assertEqual((after.members, after.voters), (before.members, (1, 3, 4)))
             self.assertEqual(after.member_of(4), member)
+
+    def test_successor_first(self) -> None:
+        """With a spare member, the row never wants fewer voters. In the end it is as before."""
+        for group in (GROUP, META):
+            cluster = self.cluster(4)
+            before = cluster.topology.groups[group]
+            cluster.stopped.add((group, 2))
+            cluster.plan()
+            row = cluster.topology.groups[group]
+            self.assertEqual(([each.id for each in row.leaving], row.voters), ([2], (1, 3, 4)))
+            self.assertNotIn(row.member_of(4), before.members)
+            after = cluster.settle().groups[group]
+            self.assertEqual((after.members, after.voters), (before.members, (1, 3, 5)))
 
     def test_stopped_during_its_move(self) -> None:
         """If the new replica stops, the old one stays: the move must not wait for ever."""
