@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 
@@ -18,27 +17,18 @@ from tests.sim.simulation import Failure, Simulation, run
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 
-SECONDS = float(os.environ.get("KVTWIST_SIM_SECONDS", "60"))
-FIRST_SEED = int(os.environ.get("KVTWIST_SIM_SEED", "0"))
-SEEDS_MIN = 60
+SEEDS = range(300)
 
 
 class BatchTests(SynchronousTestCase):
     def test_batch(self) -> None:
-        """No run finds an error (R1 to R17). There are as many runs as the time allows.
-
-        The output has the seed and the command that shows a failed run. ``KVTWIST_SIM_SECONDS`` is
-        the CPU time in seconds (60), and ``KVTWIST_SIM_SEED`` the first seed (0).
-        """
+        """No run finds an error (R1 to R17). A failure prints the command that replays it."""
         counts: Counter[str] = Counter()
-        end, seed = time.process_time() + SECONDS, FIRST_SEED
-        while time.process_time() < end or seed < FIRST_SEED + SEEDS_MIN:
+        for seed in SEEDS:
             try:
                 counts.update(run(seed).counts)
             except Failure as failure:
                 self.fail(explain(failure))
-            seed += 1
-        print(f"{seed - FIRST_SEED} seeds, {counts['events']} events")
         self.assertEqual(too_little(counts), [], "X1: the batch has shown nothing")
 
 

@@ -17,6 +17,8 @@ clients' histories are checked.
 * `ledger`: the true state of the cluster: entries, leaders, and the data on each disk
 * `invariants`: what must always hold
 * `watching`: calls the invariants at the right moments
+* `status_check`: compares ``kvcli status`` with the truth
+* `salvaging`: ends a run that has lost too many disks
 * `judging`: checks the clients' histories
 * `surroundings`: lower limits
 * `simulation`: one run

@@ -11,8 +11,9 @@ from kvtwist.core.address import Address
 from kvtwist.errors import StoreFailed
 from kvtwist.node.replication.replica import Replica
 from kvtwist.testing.clock import Clock
-from kvtwist.testing.disk import failed, full
-from kvtwist.testing.network import Network
+from kvtwist.testing.connections import SimulatedTransport
+from kvtwist.testing.disk import Disk, failed, full
+from kvtwist.testing.network import Cut, Network
 from kvtwist.testing.trace import Trace
 from tests.sim.network import SHAPES, between
 from tests.simnodes.clients import ClientProcess
@@ -29,6 +30,8 @@ VISITOR_IP = "10.0.3.1"
 """The address of the client that sends requests after the faults."""
 BREAKING_POINTS = ("tick", "step", "collect_writes", "batch_written", "apply", "_carry_out")
 """The methods in which a replica can meet an unexpected error."""
+AWAY = ("dead", "dead", "frozen", "cut off", "deaf", "walled in", "walled out", "misadvertised")
+"""How a minority can be away while the partitions must work."""
 
 
 class Nemesis:
@@ -37,6 +40,7 @@ class Nemesis:
     :param inspector: knows all replicas.
     :param addresses: of all nodes. Clients get this list when they start.
     :ivar counts: the number of each fault.
+    :ivar still_full: the member whose disk has stayed full after `stop`, if there is one.
     """
 
     def __init__(
@@ -70,6 +74,8 @@ class Nemesis:
         self._cuts = 0
         self._breaking: list[tuple[Replica, str]] = []
         self._aims: dict[str, bool] = {}
+        self._full: tuple[SupervisedMachine, Disk] | None = None
+        self.still_full: SupervisedMachine | None = None
         self.operator = Operator(
             random, network, machines, inspector, self._note, self._in, self._tell_addresses
         )
@@ -100,6 +106,10 @@ class Nemesis:
     def _seconds(self, most: float) -> float:
         """A random duration. Most are short."""
         return 0.02 + most * self._random.random() ** 2
+
+    def _long_seconds(self) -> float:
+        """A duration that outlasts all timeouts, and often the other faults."""
+        return 3 + 7 * self._random.random()
 
     def _members(self) -> list[SupervisedMachine]:
         """The machines that should run a member now."""
@@ -222,6 +232,21 @@ class Nemesis:
                     client.crash()
                     client.start()
 
+    def _wrong_advertise(self) -> None:
+        """A node restarts with an ``--advertise`` where nothing listens, and stays so for long."""
+        machine = self._someone()
+        if machine is not None and machine.node.cluster.saved is not None:
+            self._note("wrong_advertise", machine.name)
+            self._misadvertise(machine)
+            self._in(self._long_seconds(), lambda: self._advertise_rightly(machine))
+
+    def _misadvertise(self, machine: SupervisedMachine) -> None:
+        machine.advertise(replace(machine.address, port=PORT - 1 - self._machines.index(machine)))
+
+    def _advertise_rightly(self, machine: SupervisedMachine) -> None:
+        if machine.config.advertise is not None:
+            machine.advertise(None)
+
     def _tell_addresses(self) -> None:
         """Programs that start from now on get the new addresses in ``--peers``."""
         self._addresses[:] = [machine.address for machine in self._members()]
@@ -259,6 +284,14 @@ class Nemesis:
 
         self._in(seconds, has_room)
 
+    def _disk_stays_full(self) -> None:
+        """Nobody makes room on one disk. See `stop`."""
+        machine = self._someone()
+        if machine is not None and machine.disk.trouble is None and self._full is None:
+            self._note("disk_stays_full", machine.name)
+            machine.disk.trouble = full()
+            self._full = machine, machine.disk
+
     # -- the network ----------------------------------------------------------------------------
 
     def _cut(self) -> None:
@@ -290,6 +323,30 @@ class Nemesis:
         self._note(f"cut: {shape}", "network", sorted(cut))
         self._in(self._seconds(5.0), lambda: self._mend(number))
 
+    def _one_way(self) -> None:
+        """For long, a firewall lets connections of one member pass in one direction only: those
+        with one other member, or with all."""
+        ip = self._random.choice(self._members()).ip
+        others = [each.ip for each in self._members() if each.ip != ip]
+        if others and self._random.random() < 0.5:
+            others = [self._random.choice(others)]
+        is_inward = self._random.random() < 0.5
+        walls = frozenset((other, ip) if is_inward else (ip, other) for other in others)
+        self._note("one_way", "network", sorted(walls))
+        self._raise(walls)
+
+        def tear_down() -> None:
+            if self._network.walls is walls:
+                self._network.walls = frozenset()
+
+        self._in(self._long_seconds(), tear_down)
+
+    def _raise(self, walls: Cut) -> None:
+        self._network.walls = walls
+        for caller, to in sorted(walls):
+            for transport in self._network.transports(caller, to):
+                _reset(transport)
+
     def _flapping_cut(self) -> None:
         """The network breaks and recovers again and again."""
         self.counts["flapping_cut"] += 1
@@ -312,9 +369,7 @@ class Nemesis:
         self._note("resets", one, other)
         for transport in self._network.transports(one, other):
             if self._random.random() < 0.7:
-                transport.loses_data = transport.other.loses_data = True
-                transport.reset_soon()
-                transport.other.reset_soon()
+                _reset(transport)
 
     def _half_open(self) -> None:
         """A connection delivers nothing any more, in one or both directions."""
@@ -376,7 +431,7 @@ class Nemesis:
 
     # -- moves ----------------------------------------------------------------------------------
 
-    def _replica_stop(self) -> None:
+    def _replica_stop(self, point: str = "") -> Replica | None:
         """One replica meets an unexpected error. Its node and the other replicas there go on.
 
         The others of its group have a majority. Otherwise no new replica could take its place.
@@ -388,17 +443,50 @@ class Nemesis:
             if not machine.is_frozen
             and self._inspector.can_spare(replica.group, {replica.raft.replica})
         ]
-        if running:
-            replica = self._random.choice(running)
-            point = self._random.choice(BREAKING_POINTS)
-            self._note("replica_stop", f"group {replica.group}", f"{replica.raft.replica}: {point}")
+        if not running:
+            return None
+        replica = self._random.choice(running)
+        point = point or self._random.choice(BREAKING_POINTS)
+        self._note("replica_stop", f"group {replica.group}", f"{replica.raft.replica}: {point}")
 
-            def breaks(*_: object) -> None:
-                raise Breakdown(f"planted in {point}")
+        def breaks(*_: object) -> None:
+            raise Breakdown(f"planted in {point}")
 
-            setattr(replica, point, breaks)
-            self._breaking.append((replica, point))
-            self._inspector.will_stop(replica)
+        setattr(replica, point, breaks)
+        self._breaking.append((replica, point))
+        self._inspector.will_stop(replica)
+        return replica
+
+    def _double_fault(self) -> None:
+        """A replica stops, and runs again after the map has given it up. About when its group
+        removes it, another replica of the group loses its disk."""
+        replica = self._replica_stop("tick")
+        if replica is None:
+            return
+        group, id, inspector = replica.group, replica.raft.replica, self._inspector
+        machines = {each.name: each for each in self._machines}
+        machine = machines[inspector.ledger.group(group).name_of(id)]
+
+        def restart(looks_left: int) -> None:
+            if inspector.must_go(replica) and machine.is_up:
+                machine.crash("killed")
+                machine.start()
+                self._in(0.3 + 1.2 * self._random.random(), lose_disk)
+            elif looks_left:
+                self._in(0.05, lambda: restart(looks_left - 1))
+
+        def lose_disk() -> None:
+            assert inspector.topology is not None
+            others = [
+                machines[name]
+                for name in inspector.topology.groups[group].members
+                if name != machine.name and machines[name].is_up and inspector.can_lose(name)
+            ]
+            if others:
+                self._note("double_fault", f"group {group}")
+                self.operator.replace(self._random.choice(others))
+
+        restart(60)
 
     def _aimed_crash(self) -> None:
         """Let replicas move, and crash the node that does a certain step of that: before anything
@@ -427,18 +515,27 @@ class Nemesis:
     # -- the end --------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """End all faults. Stopped nodes restart, and frozen ones continue."""
+        """End all faults. Stopped nodes restart, and frozen ones continue. A disk stays full if
+        each group has a majority without it."""
         self._is_over = True
         for replica, point in self._breaking:
             replica.__dict__.pop(point, None)
-        self._network.cuts = frozenset()
+        self._network.cuts = self._network.walls = frozenset()
+        if self._full is not None:
+            machine, disk = self._full
+            if machine.disk is disk and self.operator.can_retire(machine):
+                self.still_full = machine
+            else:
+                disk.trouble = None
         self._network.quality = replace(self._plan.links, late=0.0)
         self._trace.add("calm", "all")
         for machine in self._machines:
             disk = machine.disk
             disk.stalled_until = 0.0
-            if not isinstance(disk.trouble, StoreFailed) or not machine.is_up:
+            has_failed = isinstance(disk.trouble, StoreFailed) and machine.is_up
+            if not has_failed and machine is not self.still_full:
                 disk.trouble = None
+            self._advertise_rightly(machine)
             if machine.is_up:
                 machine.host.slow_seconds = 0.0
                 if machine.host.is_frozen:
@@ -459,7 +556,7 @@ class Nemesis:
         rest = [machine.ip for machine in members if machine not in self._away]
         if self._random.random() < 0.5:
             rest += [client.ip for client in self._clients] + [VISITOR_IP]
-        how = self._random.choice(("dead", "dead", "frozen", "cut off", "deaf"))
+        how = self._random.choice(AWAY)
         self._note(f"away: {how}", " ".join(machine.name for machine in self._away))
         if how == "dead":
             for machine in self._away:
@@ -468,6 +565,18 @@ class Nemesis:
             for machine in self._away:
                 if machine.is_up:
                     machine.host.freeze()
+        else:
+            self._cut_off(how, ips, rest)
+
+    def _cut_off(self, how: str, ips: list[str], rest: list[str]) -> None:
+        """The minority runs, but its links with the *rest* fail in one or both directions."""
+        if how == "misadvertised":
+            for machine in self._away:
+                self._misadvertise(machine)
+        elif how == "walled in":
+            self._raise(between(rest, ips))  # type: ignore[arg-type]
+        elif how == "walled out":
+            self._raise(between(ips, rest))  # type: ignore[arg-type]
         else:
             cut = between(rest, ips)  # type: ignore[arg-type]
             if how == "cut off":
@@ -481,9 +590,17 @@ class Nemesis:
 
     def heal(self) -> None:
         """All nodes are back."""
-        self._network.cuts = frozenset()
+        self._network.cuts = self._network.walls = frozenset()
         for machine in self._away:
+            self._advertise_rightly(machine)
             if not machine.is_up:
                 machine.start()
             elif machine.host.is_frozen:
                 machine.host.thaw()
+
+
+def _reset(transport: SimulatedTransport) -> None:
+    """Reset a connection at both ends."""
+    transport.loses_data = transport.other.loses_data = True
+    transport.reset_soon()
+    transport.other.reset_soon()

@@ -58,6 +58,7 @@ class Inspector:
     :ivar on_step: called with a node's name and the step of a move that it does now.
     :ivar broken: the replicas that have stopped after a `Breakdown`, by group. They have not
         returned, and the map still has them.
+    :ivar at_risk: the groups that have lost a disk while they were about to lose a voter, too.
     :ivar counts: the moves, and the stopped replicas that were replaced.
     """
 
@@ -79,6 +80,7 @@ class Inspector:
         self.committed: Topology | None = None
         self.on_step: Callable[[str, str], None] = lambda name, step: None
         self.broken: dict[int, set[int]] = {}
+        self.at_risk: set[int] = set()
         self.counts: Counter[str] = Counter()
         self.violation: Violation | None = None
 
@@ -169,29 +171,48 @@ class Inspector:
         if change == Remove(replica.raft.replica):
             self.wrong("leader_does_not_remove_itself", f"group {replica.group}: {change}")
 
-    def can_spare(self, group: int, replicas: Iterable[int]) -> bool:
+    def can_spare(self, group: int, replicas: Iterable[int], for_good: bool = False) -> bool:
         """Whether a group has a majority without these replicas. Those that have stopped, or whose
         disk is lost or given up, do not count.
 
         Learners among them count as voters. The leader notices only after a moment that they are
-        gone, and may promote them until then. For the same reason, voters do not count if their row
-        shrinks: a replica that had stopped is removed, even if it runs again.
+        gone, and may promote them until then.
+
+        :param for_good: whether it keeps this majority. If its row shrinks, a replica that had
+            stopped is removed, even if it runs again.
         """
         known = self.ledger.group(group)
-        gone = {*replicas, *self.broken.get(group, ())}
-        lost = {
-            id
-            for id, holder in known.holders.items()
-            if not self.ledger.has_disk(holder) or holder.identity in self._given_up
-        }
-        gone |= lost
-        row = self.committed.groups[group] if self.committed else None
+        gone = {*replicas, *self.broken.get(group, ()), *self._lost(group)}
+        row = self.committed.groups[group] if self.committed and for_good else None
         if row is not None and row.leaving and all(each.role != NEW for each in row.replicas):
             gone |= {each.id for each in row.leaving}
         return all(
             2 * len({*each.voters} - gone) > len({*each.voters} | gone.intersection(each.learners))
             for each in known.configurations
         )
+
+    def _lost(self, group: int) -> set[int]:
+        """The replicas whose disk is lost or given up."""
+        return {
+            id
+            for id, holder in self.ledger.group(group).holders.items()
+            if not self.ledger.has_disk(holder) or holder.identity in self._given_up
+        }
+
+    def will_lose(self, name: str) -> None:
+        """The disk of this node is about to be lost."""
+        groups = self.ledger.groups
+        self.at_risk |= {id for id in groups if not self.can_spare(id, self._on(name, id), True)}
+
+    def beyond_repair(self) -> set[int]:
+        """The groups that a double fault has left without a majority of disks. No other group may
+        ever be so."""
+        return {
+            group
+            for group in self.at_risk
+            for each in self.ledger.group(group).configurations
+            if 2 * len({*each.voters} - self._lost(group)) <= len(each.voters)
+        }
 
     def to_restart(self) -> set[str]:
         """The nodes whose replica has stopped, in a group without a majority. The log asks people
@@ -200,18 +221,19 @@ class Inspector:
             self.ledger.group(group).holders[id][0]
             for group, broken in self.broken.items()
             for id in broken
-            if not self.can_spare(group, ())
+            if not self.can_spare(group, (), for_good=True)
         }
 
-    def can_lose(self, name: str) -> bool:
+    def can_lose(self, name: str, for_good: bool = False) -> bool:
         """Whether each group has a majority without the disk of this node."""
-        identity = self.ledger.identity_on_disk(name)
-        return identity is not None and all(
-            self.can_spare(
-                id, [at for at, each in known.holders.items() if each == (name, identity)]
-            )
-            for id, known in self.ledger.groups.items()
+        return self.ledger.identity_on_disk(name) is not None and all(
+            self.can_spare(id, self._on(name, id), for_good) for id in self.ledger.groups
         )
+
+    def _on(self, name: str, group: int) -> list[int]:
+        """The replicas of a group that the present disk of a node has, or had."""
+        holder = (name, self.ledger.identity_on_disk(name))
+        return [id for id, each in self.ledger.group(group).holders.items() if each == holder]
 
     def must_go(self, replica: Replica) -> bool:
         """Whether the latest map does not want this replica."""

@@ -34,6 +34,7 @@ from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Effect
 from kvtwist.core.state.outcomes import Changed, Found
 from kvtwist.core.state.sessions import Session, Sessions
+from kvtwist.core.status import ClusterStatus
 from kvtwist.core.topology import Member, Topology
 from kvtwist.errors import KvtwistError, SessionRefused, Unavailable
 from kvtwist.node import router
@@ -700,6 +701,12 @@ def stopped_new_replica_awaited(patch: Patch) -> None:
         return _must_go
 
     patch.replace(_Rows, "_must_go", made)
+
+
+@mutant
+def status_ignores_links(patch: Patch) -> None:
+    """Status asks only leaders, which do not see the links between their followers."""
+    patch.replace(ClusterStatus, "_links", instead(lambda self: (set(), [])))
 
 
 @mutant

@@ -113,12 +113,13 @@ class Operator:
             seconds = 2 * self._random.random() ** 2
             self._later(seconds, lambda: self._begin("recommission", name))
 
-    def replace(self) -> None:
+    def replace(self, machine: SupervisedMachine | None = None) -> None:
         """A member loses its disk. It comes back with an empty one. Sometimes the old disk is found
         again, and somebody puts it back."""
-        machine = self._expendable()
+        machine = machine or self._expendable()
         if machine is not None:
             self._note("replace", machine.name)
+            self._inspector.will_lose(machine.name)
             machine.crash(self._random.choice(("killed", "power")))
             old = machine.disk
             self._renew(machine, replaces=True)
@@ -130,6 +131,7 @@ class Operator:
         """Exchange the disk of a machine for one that it had before, if it can be spared."""
         if not machine.is_spare and self._inspector.can_lose(machine.name):
             self._note("old disk", machine.name)
+            self._inspector.will_lose(machine.name)
             machine.crash("power")
             self._other_disks[machine.name] = machine.disk
             self._insert(machine, disk)
@@ -141,6 +143,7 @@ class Operator:
         machine = self._expendable()
         if machine is not None:
             self._note("remove", machine.name)
+            self._inspector.will_lose(machine.name)
             machine.crash(self._random.choice(("killed", "power")))
             self._insert(machine, machine.empty_disk())
             machine.is_spare = True
@@ -150,6 +153,33 @@ class Operator:
             removing = deferLater(self._host, seconds, lambda: None)
             removing.addCallback(lambda _: Deferred.fromCoroutine(self._remove(machine)))
             removing.addBoth(self._task_ended)
+
+    def can_retire(self, machine: SupervisedMachine) -> bool:
+        """Whether this is an active member that the cluster can do without from now on."""
+        return (
+            self._state(machine) == ACTIVE
+            and not machine.is_spare
+            and machine.name not in self._other_disks
+            and self._inspector.ledger.map_on_disk(machine.name) is not None
+            and self._inspector.can_lose(machine.name, for_good=True)
+        )
+
+    def retire(self, machine: SupervisedMachine) -> None:
+        """Decommission a member whose disk is full. Make room only if the cluster refuses."""
+        self._tasks += 1
+        Deferred.fromCoroutine(self._retire(machine)).addBoth(self._task_ended)
+
+    async def _retire(self, machine: SupervisedMachine) -> None:
+        while not machine.is_spare:
+            state = self._state(machine)
+            if state is None and not machine.is_up:  # it cannot start, so it never learns of it
+                machine.is_spare = True
+                self._members_changed()
+            elif state not in (None, LEAVING) and await self._ask("decommission", machine.name):
+                machine.disk.trouble = None
+                return
+            await deferLater(self._host, PAUSE_SECONDS, lambda: None)
+        self._note("left with a full disk", machine.name)
 
     def absence(self) -> None:
         """A member stays away for long. Others get its replicas. Sometimes it is removed. It comes
@@ -285,7 +315,9 @@ class Operator:
         running = (each for each in self._machines if not each.is_spare)
         others = [each.address for each in running if each is not machine]
         known = self._random.sample(others, self._random.randrange(1, len(others) + 1))
-        machine.config = replace(machine.config, founders=(), join=tuple(known), replace=replaces)
+        machine.config = replace(
+            machine.config, founders=(), join=tuple(known), replace=replaces, advertise=None
+        )
         machine.is_spare = False
         self._members_changed()
 
@@ -299,6 +331,8 @@ class Operator:
         if is_member or not isinstance(error, HasLeft | ConfigurationError):
             what = f"{machine.name}: {type(error).__name__}: {error}"
             self._inspector.wrong("nodes_do_not_give_up", what)
+        if "leave out --replace" in str(error):  # the member has left in the meantime
+            machine.config = replace(machine.config, replace=False)
         if machine.name in self._other_disks:
             self._network.clock.after(0.0, self._exchange, machine)
         elif cluster.saved is not None:

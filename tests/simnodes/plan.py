@@ -33,6 +33,10 @@ FAULTS = (
     "address",
     "replica_stop",
     "aimed_crash",
+    "one_way",
+    "wrong_advertise",
+    "disk_stays_full",
+    "double_fault",
 )
 """The faults that `tests.simnodes.faults.Nemesis` can cause."""
 CHANGES = ("join", "decommission", "recommission", "replace", "remove", "absence", "unheard")

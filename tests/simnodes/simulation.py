@@ -5,6 +5,9 @@
 3. *Recovery*: each partition must work within `RECOVERY_SECONDS` after the last fault. All moves
    must end. If a minority is sent away, the moves end before that.
 4. *Last round*: all replicas must become equal, and each key is read once more.
+
+A disk that has stayed full comes before 3: all partitions must work, and its member must leave. If
+a double fault has cost a group the majority of its disks, salvage takes the place of 3 and 4.
 """
 
 from __future__ import annotations
@@ -41,8 +44,10 @@ from tests.simnodes.keys import keys_of, one_in_each
 from tests.simnodes.ledger import Ledger, Violation
 from tests.simnodes.lock_users import LockUsers
 from tests.simnodes.plan import Plan, draw
+from tests.simnodes.salvaging import must_ask_for_salvage, salvaged
 from tests.simnodes.scanner import Scanner
 from tests.simnodes.settling import strange_data, unequal, unsettled
+from tests.simnodes.status_check import StatusCheck
 from tests.simnodes.stock import StockProcess
 from tests.simnodes.supervised import PORT, SupervisedMachine
 from tests.simnodes.surroundings import lowered
@@ -56,6 +61,7 @@ SETTLING_SECONDS = 30.0
 STEP_SECONDS = 0.05
 VISITOR_SECONDS = 3.0
 SILENCE_SECONDS = 2.0
+AWAY_SECONDS = 2.0
 EXPIRY_SECONDS = 4.0
 """Enough for each key that expires, also after a time without a leader."""
 
@@ -102,8 +108,10 @@ class Simulation:
 
     :ivar recovery_seconds: the time from the last fault until all partitions worked.
     :ivar settling_seconds: the time until all moves had ended.
+    :ivar backup: what salvage has written; empty if it was not needed.
     """
 
+    backup = b""
     recovery_seconds = 0.0
     settling_seconds = 0.0
 
@@ -163,6 +171,7 @@ class Simulation:
         self.scanner = Scanner(plan.seed, self.network, self.history, self.addresses)
         self.lock_users = LockUsers(plan.seed, self.network, self.history, self.addresses)
         self.watcher = Watcher(plan, self.network, self.history, self.addresses)
+        self.status = StatusCheck(self.network, self.machines, self.inspector)
         self._logged: list[str] = []
 
     def _clock_rate(self) -> float:
@@ -211,6 +220,7 @@ class Simulation:
             raise Violation("clients_raise_what_they_say", self.history.bugs[0])
         if overdue := self.history.overdue():
             raise Violation("every_operation_ends", f"still waiting: {overdue[:3]}")
+        self.status.look()
 
     # -- the run --------------------------------------------------------------------------------
 
@@ -223,8 +233,11 @@ class Simulation:
             with watched(self.inspector), lowered(self.plan), self._listening():
                 self._founding()
                 self._chaos()
-                self._recovery()
-                self._last_round()
+                if lost := self._lost_groups():
+                    self._salvage(lost)
+                else:
+                    self._recovery()
+                    self._last_round()
                 self._look()
         except Violation as violation:
             violation = self.inspector.violation or violation
@@ -259,7 +272,29 @@ class Simulation:
         self.nemesis.begin()
         self._run_for(self.plan.chaos_seconds)
         self.nemesis.stop()
-        if not self.plan.heals:
+
+    def _lost_groups(self) -> set[int]:
+        """The groups that only salvage can help, once it is decided which ones these are."""
+        inspector = self.inspector
+
+        def are_safe() -> bool:
+            return all(inspector.can_spare(each, (), for_good=True) for each in inspector.at_risk)
+
+        return set() if self._run_until(are_safe, RECOVERY_SECONDS) else inspector.beyond_repair()
+
+    def _salvage(self, groups: set[int]) -> None:
+        self._rest()
+        must_ask_for_salvage(self.status.survey(), groups)
+        self.backup = salvaged(self.machines, self.ledger)
+        self._judge([])  # no last read tells the sums of the counters
+
+    def _before_recovery(self) -> None:
+        if (full := self.nemesis.still_full) is not None:
+            self._new_visitor()
+            self._have_done([Kind.PUT, Kind.GET], one_in_each(self.plan.partitions))
+            self.visitor.close()
+            self.nemesis.operator.retire(full)
+        if full or not self.plan.heals:
             self._settle()
         if self.plan.falls_silent:
             self._rest()
@@ -270,6 +305,16 @@ class Simulation:
     def _recovery(self) -> None:
         """Each partition soon answers a write and a read."""
         self.host = self.network.boot(VISITOR_IP)
+        self._before_recovery()
+        self._new_visitor()
+        began = self.clock.now
+        self._have_done([Kind.PUT, Kind.GET], one_in_each(self.plan.partitions))
+        self.recovery_seconds = self.clock.now - began
+        if self.nemesis.is_minority_away:  # long enough for status to have to know it
+            self._run_for(AWAY_SECONDS - self.recovery_seconds)
+        self.nemesis.heal()
+
+    def _new_visitor(self) -> None:
         self.visitor = Client(
             self.host,
             [str(each) for each in self.addresses],
@@ -277,10 +322,6 @@ class Simulation:
             insecure=True,
             random=self.random.random,
         )
-        began = self.clock.now
-        self._have_done([Kind.PUT, Kind.GET], one_in_each(self.plan.partitions))
-        self.recovery_seconds = self.clock.now - began
-        self.nemesis.heal()
 
     def _have_done(self, kinds: list[Kind], keys: list[bytes]) -> None:
         """A client sends requests of these *kinds*, one after the other, for all *keys* in
@@ -351,9 +392,12 @@ class Simulation:
             self.inspector.same_digest(name, one)
         if strange := list(strange_data(self._members())):
             raise Violation("disk_has_only_its_groups", ", ".join(strange))
+        self._judge(self.counters)
+
+    def _judge(self, counters: list[bytes]) -> None:
         history = self.history
         operations, stale_reads = history.operations(), history.stale_reads()
-        judge(operations, stale_reads, history.changes, self.plan, self.counters)
+        judge(operations, stale_reads, history.changes, self.plan, counters)
 
     def _must_scan(self) -> None:
         """The program that scans finds everything, also after all changes."""
@@ -420,7 +464,11 @@ class Simulation:
         counts["events"] = self.clock.done
         counts["virtual seconds"] = round(self.clock.now)
         counts["recovery: ms"] = round(1000 * self.recovery_seconds)
-        counts[f"recovery: within {2 ** math.ceil(math.log2(self.recovery_seconds))} s"] = 1
+        if self.backup:
+            counts["runs that end with salvage"] = 1
+        else:
+            counts[f"recovery: within {2 ** math.ceil(math.log2(self.recovery_seconds))} s"] = 1
+        counts.update(self.status.counts)
         counts["runs with a minority away at the end"] = self.nemesis.is_minority_away
         counts["runs with nodes that lack groups"] = self.plan.nodes > self.plan.replicas
         counts["settling: ms"] = round(1000 * self.settling_seconds)

@@ -59,7 +59,14 @@ class SupervisedMachine(Machine):
     def move(self, address: Address) -> None:
         """Let the node have another address from its next start on. The machine is down."""
         self.address, self.ip = address, address.host
-        self.config = replace(self.config, listen=address)
+        self.config = replace(self.config, listen=address, advertise=None)
+
+    def advertise(self, address: Address | None) -> None:
+        """Restart the node with this ``--advertise``, or without the option."""
+        self.config = replace(self.config, advertise=address)
+        if self.is_up:
+            self.crash("killed")
+            self.start()
 
     def know(self, members: Sequence[Address]) -> None:
         """Name these members in the command line of the next start."""

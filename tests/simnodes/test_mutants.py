@@ -122,6 +122,7 @@ FOUND_BY = {
     "state_ahead_of_its_log": (
         "node.test_raft_partitions.RestartTests.test_nothing_is_answered_before_its_sync"
     ),
+    "status_ignores_links": "simnodes.test_accidents.AccidentTests.test_one_way",
     "stock_client_sees_generation": "node.test_moves.MoveTests.test_two_maps_at_once",
     "stopped_new_replica_awaited": "core.test_planner.NewReplicaTests.test_stopped",
     "strangers_are_heard": "node.test_transport.SenderTests.test_messages_of_strangers",

@@ -6,7 +6,6 @@ import gc
 import os
 import subprocess
 import sys
-import time
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -25,11 +24,8 @@ from tests.simnodes.watching import watched
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 
-SECONDS = float(os.environ.get("KVTWIST_NODES_SIM_SECONDS", "120"))
-FIRST_SEED = int(os.environ.get("KVTWIST_NODES_SIM_SEED", "0"))
-SEEDS_MIN = 3
-SEEDS_TO_COUNT = 60
-"""With fewer runs, the number of events depends too much on chance."""
+SEEDS = range(60)
+"""With fewer runs, the number of each event depends too much on chance."""
 
 
 class RunCase(SynchronousTestCase):
@@ -41,24 +37,14 @@ class RunCase(SynchronousTestCase):
 
 class BatchTests(RunCase):
     def test_batch(self) -> None:
-        """No run finds an error. There are as many runs as the time allows.
-
-        The output has the seed and the command that shows a failed run.
-        ``KVTWIST_NODES_SIM_SECONDS`` is the CPU time in seconds (120), and
-        ``KVTWIST_NODES_SIM_SEED`` the first seed (0).
-        """
+        """No run finds an error. A failure prints the command that replays it."""
         counts: Counter[str] = Counter()
-        end, seed = time.process_time() + SECONDS, FIRST_SEED
-        while time.process_time() < end or seed < FIRST_SEED + SEEDS_MIN:
+        for seed in SEEDS:
             try:
                 counts.update(run(seed).counts)
             except Failure as failure:
                 self.fail(explain(failure))
-            seed += 1
-        print(f"{seed - FIRST_SEED} seeds, {counts['operation: answered']} operations answered")
-        if seed - FIRST_SEED >= SEEDS_TO_COUNT:
-            self.assertEqual(too_little(counts), [], "X1: the batch has shown nothing")
-        self.assertGreater(counts["operation: answered"], 0)
+        self.assertEqual(too_little(counts), [], "X1: the batch has shown nothing")
 
 
 def explain(failure: Failure) -> str:
