@@ -8,6 +8,8 @@ A lock is a key. Its value names the holder, and its time to live is the *lease*
 * give back: `Client.delete` with the version.
 * wait for it: `Client.wait`. If the key is still free after a short pause, `Client.add`.
 
+A client that has waited long gets the next turn (`kvtwist.client.lock_claim`).
+
 No client can know for sure that it still has a lock: the process may freeze right after it has
 looked. So each write under a lock must carry the token, and its receiver must check it (Kleppmann,
 "How to do distributed locking", 2016). With ``held=`` the store does that.
@@ -37,6 +39,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from kvtwist.client.lock_claim import Claim
 from kvtwist.client.operations import Condition, Operation, checked_bytes, checked_ttl
 from kvtwist.client.results import BatchResult, Record
 from kvtwist.errors import (
@@ -65,6 +68,8 @@ PAUSE_SECONDS: Final = 0.005
 this time. Then most of them see that another client has the lock, and write nothing. The time
 doubles whenever another client was faster, so it fits the number of clients."""
 PAUSE_SECONDS_MAX: Final = 0.04
+YIELD_SECONDS: Final = 0.1
+"""While another waiter has claimed a free lock, a client looks at the claim this often."""
 
 _LEASE_OVER: Final = "its lease has ended before it could be renewed"
 _DELETED: Final = "its key was deleted, or has expired"
@@ -105,6 +110,11 @@ class HeldLock:
         """
         self.check()
         return self._version
+
+    @property
+    def seconds_left(self) -> float:
+        """How long the client can count on the lock if no renewal succeeds; 0 if it is lost."""
+        return 0.0 if self._why_lost else max(0.0, self._end_seconds - self._seconds())
 
     def check(self) -> None:
         """:raises LockLost: when the client no longer has the lock."""
@@ -234,6 +244,7 @@ class Lock:
         self._wait_seconds = inf if wait_seconds is None else wait_seconds
         self._name = unique_name()
         self._value = self._name if value is None else checked_bytes("value", value)
+        self._claim = Claim(client, reactor, random, self._key, self._name, ttl_seconds)
         self._is_used = False
         self._held: HeldLock | None = None
 
@@ -275,24 +286,55 @@ class Lock:
                 raise
 
     async def _take(self) -> HeldLock:
+        try:
+            self._held = await self._compete()
+        except LockTaken:
+            await self._claim.leave()  # the program may exit next
+            raise
+        except Exception:
+            self._claim.leave()
+            raise
+        self._claim.leave()
+        return self._held
+
+    async def _compete(self) -> HeldLock:
         end_seconds, pause_seconds = self._seconds() + self._wait_seconds, PAUSE_SECONDS
         while True:
-            began = self._seconds()
-            version = await self._add()
-            if version is not None and self._seconds() < began + SAFE_PART * self._ttl_seconds:
-                self._held = HeldLock(
-                    self._client, self._reactor, self._key, version, self._ttl_seconds, began
-                )
-                return self._held
-            record = await self._read()
-            if record is not None and (record.version == version or record.value == self._name):
-                # The answer was late or lost, and the lease may end at any time.
-                with suppress(VersionMismatch, OutcomeUnknown):
-                    await self._client.delete(self._key, version=record.version)
-                continue
+            if await self._claim.is_anothers():
+                record = await self._read() or await self._wait_until_taken(end_seconds)
+            else:
+                began = self._seconds()
+                version = await self._add()
+                if version is not None and self._seconds() < began + SAFE_PART * self._ttl_seconds:
+                    return HeldLock(
+                        self._client, self._reactor, self._key, version, self._ttl_seconds, began
+                    )
+                record = await self._read()
+                if record is not None and (record.version == version or record.value == self._name):
+                    # The answer was late or lost, and the lease may end at any time.
+                    with suppress(VersionMismatch, OutcomeUnknown):
+                        await self._client.delete(self._key, version=record.version)
+                    continue
             while record is not None:
+                self._claim.join(record.version)
                 record = await self._wait_until_free(record, end_seconds, pause_seconds)
             pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
+
+    async def _wait_until_taken(self, end_seconds: float) -> Record | None:
+        """Leave the free lock to the claimant. Returns the next holder, or ``None`` when it is time
+        to look at the claim again.
+
+        :raises LockTaken: at *end_seconds*.
+        """
+        left_seconds = end_seconds - self._seconds()
+        if left_seconds <= 0:
+            raise LockTaken(f"another client has waited longer for the lock {self._key!r}")
+        try:
+            return await self._client.wait(
+                self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS)
+            )
+        except TimeoutError:
+            return None
 
     def _add(self) -> Deferred[int | None]:
         """Add the key. Returns its version, or ``None`` if another client has the lock, or if there
@@ -335,7 +377,7 @@ class Lock:
             raise LockTaken(
                 f"another client has the lock {self._key!r}: {holder.value!r}"
             ) from error
-        if record is not None:
+        if record is not None or self._claim.is_mine:
             return record
         waiting = self._client.wait(self._key, 0)
         waiting.addTimeout(self._random() * pause_seconds, self._reactor)

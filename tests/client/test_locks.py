@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import sys
 import time
@@ -14,9 +15,10 @@ from typing import Any
 
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 
 from kvtwist.client import Client, Condition, Delete, HeldLock, Lock, Put
+from kvtwist.client.lock_claim import SUFFIX
 from kvtwist.core.groups import group_of
 from kvtwist.errors import (
     ConditionsFailed,
@@ -33,6 +35,7 @@ from tests.wire.loopback import Outcome
 
 OTHER_IP = "10.0.1.2"
 KEY = "{report}:lock"
+CLAIM = KEY + SUFFIX.decode()
 
 
 class LockCase(DurableCase):
@@ -53,6 +56,20 @@ class LockCase(DurableCase):
     def take(self, client: Client | None = None, **options: Any) -> tuple[Lock, HeldLock]:
         lock = (client or self.client).lock(KEY, **options)
         return lock, self.result(lock.take())
+
+    def until_add(self, client: Client) -> float:
+        """Run until *client* has looked for a claim, and adds the key. Returns that time."""
+        add, clock, times = client.add, self.cluster.network.clock, []
+
+        def noted(*arguments: Any, **options: Any) -> Deferred[Any]:
+            times.append(clock.now)
+            return add(*arguments, **options)
+
+        noting = self.patch(client, "add", noted)
+        while not times:
+            self.cluster.run(0.0005)
+        noting.restore()
+        return times[0]
 
     @contextmanager
     def cut_off(self, ip: str, one_way: bool = False) -> Iterator[None]:
@@ -191,8 +208,9 @@ class TakeTests(LockCase):
 
     def test_late_answer_to_renewal(self) -> None:
         """The same for a renewal."""
-        began = self.cluster.network.clock.now
-        _, held = self.take(ttl_seconds=3)
+        taking = self.client.lock(KEY, ttl_seconds=3).take()
+        began = self.until_add(self.client)
+        held = self.result(taking)
         self.cluster.run(0.9)
         with self.cut_off(CLIENT_IP, one_way=True):
             self.cluster.run(0.3)
@@ -209,8 +227,8 @@ class TakeTests(LockCase):
         """Take a lock whose answer needs half a second. Returns also when the request began."""
         self.result(self.client.delete(KEY))  # opens the session
         clock = self.cluster.network.clock
-        began = clock.now
         taking = self.client.lock(KEY, ttl_seconds=ttl_seconds).take()
+        began = self.until_add(self.client)
         with self.cut_off(CLIENT_IP, one_way=True):
             self.cluster.run(0.5)
         held = self.result(taking)
@@ -232,6 +250,7 @@ class TakeTests(LockCase):
         for value in (None, "web-1"):
             lock = self.client.lock(KEY, ttl_seconds=1, value=value)
             taking = Outcome(lock.take())
+            self.until_add(self.client)
             with self.cut_off(CLIENT_IP, one_way=True):
                 self.cluster.run(0.5)
                 first = self.result(self.other.get(KEY))
@@ -249,12 +268,15 @@ class TakeTests(LockCase):
         waiting.cancel()
         self.failureResultOf(waiting, CancelledError)
         self.result(self.client.delete(KEY))
-        taking = self.other.lock(KEY).take()
-        self.cluster.run(0.001)
-        taking.cancel()
-        self.failureResultOf(taking, CancelledError)
-        self.cluster.run(0.5)
-        self.assertIsNone(self.get(KEY))
+        for is_adding in (False, True):
+            taking = self.other.lock(KEY).take()
+            if is_adding:
+                self.until_add(self.other)
+            self.cluster.run(0.001)
+            taking.cancel()
+            self.failureResultOf(taking, CancelledError)
+            self.cluster.run(0.5)
+            self.assertIsNone(self.get(KEY))
 
     def test_arguments(self) -> None:
         """Wrong arguments are errors at once, and so is the wrong use of a lock."""
@@ -266,6 +288,106 @@ class TakeTests(LockCase):
         self.result(lock.give_back())
         self.assertRaises(RuntimeError, lock.take)
         self.result(self.client.lock(KEY).give_back())
+
+
+class FairnessTests(LockCase):
+    """No waiter starves."""
+
+    def loop(self, clients: list[Client], seconds: float, **options: Any) -> list[float]:
+        """Let each client hold the lock again and again. Returns the longest wait of each."""
+        clock, host = self.cluster.network.clock, self.cluster.network.host(CLIENT_IP)
+        longest, end = [0.0] * len(clients), clock.now + 20
+
+        async def work(number: int, client: Client) -> None:
+            client._random = Random(number).random
+            while (began := clock.now) < end:
+                with contextlib.suppress(LockTaken):
+                    async with client.lock(KEY, **(options if number else {})):
+                        longest[number] = max(longest[number], clock.now - began)
+                        await deferLater(host, seconds)
+
+        workers = [Outcome(Deferred.fromCoroutine(work(*each))) for each in enumerate(clients)]
+        self.cluster.run(30.0)
+        self.assertEqual([(each.ends, each.answer) for each in workers], [(1, None)] * len(clients))
+        self.assertEqual((self.get(KEY), self.get(CLAIM)), (None, None))
+        return longest
+
+    def clients(self, count: int) -> list[Client]:
+        return [self.client_at(f"10.0.2.{number}") for number in range(count)]
+
+    def test_workers_in_a_loop(self) -> None:
+        """Of four workers that hold the lock for 100 ms each, none waits for a second."""
+        self.assertLess(max(self.loop(self.clients(4), 0.1)), 1.0)
+
+    def test_a_distant_waiter(self) -> None:
+        """A waiter that loses each race, because its requests take 50 ms, gets its turns."""
+        clients = self.clients(4)
+        far, host = clients[0], self.cluster.network.host("10.0.2.0")
+        for name in ("get", "add", "put", "compare_and_set", "wait"):
+            setattr(far, name, partial(deferLater, host, 0.05, getattr(far, name)))
+        self.assertLess(self.loop(clients, 0.01)[0], 2.0)
+
+    def test_clients_that_never_wait(self) -> None:
+        """A client that tries again and again without waiting does not starve a waiter."""
+        self.assertLess(self.loop(self.clients(2), 0.1, wait_seconds=0)[0], 1.0)
+
+    def queue(self, **options: Any) -> tuple[Lock, Deferred[HeldLock], Outcome]:
+        """A holder, a waiter that has the claim, and a later waiter."""
+        lock, _ = self.take()
+        first = self.other.lock(KEY, **options).take()
+        self.cluster.run(1.0)
+        second = Outcome(self.client_at("10.0.1.3").lock(KEY).take())
+        self.cluster.run(5.0)
+        return lock, first, second
+
+    def test_the_claimant_is_next(self) -> None:
+        """The claim lasts as long as its waiter waits."""
+        lock, first, second = self.queue()
+        self.result(lock.give_back())
+        self.cluster.run(0.02)
+        self.successResultOf(first)
+        self.assertEqual(second.ends, 0)
+
+    def test_the_claimant_dies(self) -> None:
+        """A dead waiter delays the others until its claim expires."""
+        lock, _, second = self.queue()
+        self.cluster.network.crash(OTHER_IP)
+        self.result(lock.give_back())
+        self.cluster.run(4.2)
+        self.assertIsInstance(second.answer, HeldLock)
+
+    def test_the_claimant_gives_up(self) -> None:
+        """A waiter that is cancelled, or whose time is up, delays nobody."""
+        lock, first, second = self.queue()
+        first.cancel()
+        self.failureResultOf(first, CancelledError)
+        self.result(lock.give_back())
+        self.cluster.run(0.15)
+        self.assertIsInstance(second.answer, HeldLock)
+        self.cluster.run(0.1)
+        self.assertRaises(LockTaken, self.result, self.other.lock(KEY, wait_seconds=1).take())
+        self.assertIsNone(self.get(CLAIM))
+
+    def test_a_client_without_claims(self) -> None:
+        """A client of 0.1.0 only adds the key. Then the claimant waits for it."""
+        _, first, _ = self.queue()
+        self.result(self.client.batch(Delete(KEY), Put(KEY, "old client", ttl_seconds=10)))
+        self.cluster.run(5.0)
+        self.assertNoResult(first)
+        self.result(self.client.delete(KEY))
+        self.result(first)
+
+    def test_no_claim_is_possible(self) -> None:
+        """A lock works if the key of its claim is too long, or a program uses that key."""
+        self.result(self.client.put(CLAIM, "99999 of a program"))
+        for key in (KEY, "k" * 4096):
+            lock = self.client.lock(key)
+            self.result(lock.take())
+            waiting = self.other.lock(key).take()
+            self.cluster.run(3.0)
+            self.result(lock.give_back())
+            self.result(waiting)
+        self.assertEqual(self.get(CLAIM), b"99999 of a program")
 
 
 class HeldTests(LockCase):

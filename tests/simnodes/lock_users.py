@@ -22,6 +22,8 @@ STATE: Final = b"{work}:state"
 """The programs write their tokens there."""
 TTL_SECONDS: Final = 1.0
 TIMEOUT_SECONDS: Final = 2.0
+_REQUESTS: Final = 2
+"""To take a lock, a client reads the claim and adds the key. Faults must hit both."""
 
 
 class LockUsers:
@@ -60,7 +62,7 @@ class LockUsers:
             self._freeze_soon(host, 3.0 if gives_up else self._random.choice((0.0, 0.7, 1.2)))
             working = Deferred.fromCoroutine(self._work(host, client))
             if gives_up:
-                host.callLater(0.002 * self._random.random(), working.cancel)
+                host.callLater(0.002 * _REQUESTS * self._random.random(), working.cancel)
                 self._gave_up.append(host)
             try:
                 await working
@@ -109,7 +111,9 @@ class LockUsers:
         """Freeze the program for so many leases while it waits for the next answer."""
         if leases and not self.is_resting:
             end_seconds = TTL_SECONDS * leases + 0.2 * self._random.random()
-            self._network.clock.after(0.003 * self._random.random(), lambda _: host.freeze())
+            self._network.clock.after(
+                0.003 * _REQUESTS * self._random.random(), lambda _: host.freeze()
+            )
             self._network.clock.after(end_seconds, lambda _: host.thaw())
 
     def _new_client(self, host: Host) -> Client:
