@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 from typing import TYPE_CHECKING
 
 import click
@@ -14,7 +13,7 @@ from kvtwist.cli.group import bytes_argument
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import end_by, pass_on
 from kvtwist.cli.time_to_live import time_to_live
-from kvtwist.errors import ConfigurationError
+from kvtwist.errors import ConfigurationError, LockLost
 
 if TYPE_CHECKING:
     from kvtwist.client import Client
@@ -56,15 +55,21 @@ async def lock(
 
     Only one COMMAND at a time has the lock, and `kvcli get KEY` says on which machine. Its
     environment has KVTWIST_TOKEN, a number that is higher for each later holder. Signals are passed
-    on.
+    on. The lock is held until the processes that COMMAND has started have ended, too.
 
-    If the lock is lost, for example because no node can be reached, COMMAND is ended, first with
-    SIGTERM and soon with SIGKILL. Then the exit code is 5.
+    If the lock is lost, for example because no node can be reached, all of them are ended, first
+    with SIGTERM and soon with SIGKILL. Then the exit code is 5. They are also ended if kvcli is
+    killed, or is stopped for longer than the lease.
     """
+    if os.name != "posix":
+        raise ConfigurationError("kvcli lock needs Linux, macOS or another Unix")
+
     from twisted.internet import reactor
     from twisted.internet.threads import deferToThread
 
-    from kvtwist.client.locks import SAFE_PART
+    from kvtwist.cli.job import Job
+    from kvtwist.client.locks import RETRY_PART, SAFE_PART
+    from kvtwist.wire.clock import Ticker
 
     try:
         wanted = client.lock(key, ttl_seconds=ttl, wait_seconds=wait)
@@ -72,19 +77,21 @@ async def lock(
         raise ConfigurationError(str(error)) from error
     async with wanted as held:
         environment = {**os.environ, "KVTWIST_TOKEN": str(held.token)}
+        # The other half of the lease's margin is for the kill itself, and for clocks that differ.
+        kill_seconds = (1 - SAFE_PART) * ttl / 2
+        job = Job(command, environment, lambda: held.seconds_left, kill_seconds)
+        pass_on(job.send_signal, job.note_ctrl_c)
+        held.when_lost().addCallback(lambda _: job.renew())
+        renewals = Ticker(reactor, RETRY_PART * ttl, job.renew)
+        renewals.start()
         try:
-            process = subprocess.Popen(command, env=environment)
-        except OSError as error:
-            raise ConfigurationError(f"{command[0]} cannot be run: {error.strerror}") from error
-        pass_on(process.send_signal)
-
-        def end(_: object) -> None:
-            process.terminate()
-            # Before another client can have the lock.
-            reactor.callLater((1 - SAFE_PART) * ttl, process.kill)
-
-        held.when_lost().addCallback(end)
-        status = await deferToThread(process.wait)
+            status, is_lost = await deferToThread(job.wait)
+        finally:
+            renewals.stop()
+            job.close()
+        if is_lost:
+            held.check()
+            raise LockLost(f"the lock {key!r} is lost: its lease was renewed too late")
     if -status in (signal.SIGINT, signal.SIGTERM):
         end_by(-status)  # a loop of the shell ends, too
     return status if status >= 0 else 128 - status

@@ -19,18 +19,23 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 def end_at_signals() -> None:
     """Let signals end the process."""
     _handle(end_by)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+    _block(False)
 
 
 def raise_at_ctrl_c() -> None:
     """Let Ctrl-C raise `KeyboardInterrupt`. SIGTERM still ends the process."""
     _handle(signal.default_int_handler, (signal.SIGINT,))
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+    _block(False)
 
 
 def hold_signals() -> None:
     """Block signals until the next `end_at_signals`."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+    _block(True)
+
+
+def _block(is_blocked: bool) -> None:
+    if hasattr(signal, "pthread_sigmask"):  # Windows lacks it
+        signal.pthread_sigmask(signal.SIG_BLOCK if is_blocked else signal.SIG_UNBLOCK, _SIGNALS)
 
 
 def end_by(number: int, _: FrameType | None = None) -> NoReturn:
@@ -65,15 +70,17 @@ class Interruption:
         self._finish()
 
 
-def pass_on(send: Callable[[int], object]) -> None:
+def pass_on(send: Callable[[int], object], at_ctrl_c: Callable[[], object] = lambda: None) -> None:
     """Call *send* with the number of each signal, for another process that this one has started.
 
-    Both get the Ctrl-C of their terminal, so *send* is not called for it.
+    Both get the Ctrl-C of their terminal, so *at_ctrl_c* is called for it instead.
     """
 
     def handle(number: int, _: FrameType | None) -> None:
         if number != signal.SIGINT or not _is_in_foreground():
             send(number)
+        else:
+            at_ctrl_c()
 
     _handle(handle, (*_SIGNALS, signal.SIGHUP))
 

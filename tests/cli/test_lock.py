@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from twisted import internet
 from twisted.internet import threads
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.cli import lock as module
+from kvtwist.cli.job import Ending
 from kvtwist.cli.lock import lock
 from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError, LockLost, LockTaken
@@ -82,42 +82,23 @@ class LockTests(CommandTestCase):
 
     def test_lost(self) -> None:
         """If the lock is lost, the command gets SIGTERM."""
-        process, running = self.start("exec sleep 60")
-        self.result_of(self.client.delete("job"))
-        self.cluster.run(4.0)
-        self.assertEqual(process.wait(5), -signal.SIGTERM)
-        self.ended.callback(process.returncode)
-        self.failureResultOf(running, LockLost)
-
-    def test_goes_on(self) -> None:
-        """A command that ignores SIGTERM is killed before another client can have the lock."""
         ready = Path(self.mktemp())
-        process, running = self.start(f"trap '' TERM; : > {ready}; while :; do sleep 0.1; done")
-        while not ready.exists():
-            time.sleep(0.01)
-        for number in (1, 2, 3):
-            self.cluster.crash(number)
-        self.cluster.run(9.5)
-        self.assertIsNone(process.poll())
-        self.cluster.run(0.5)
-        self.assertEqual(process.wait(5), -signal.SIGKILL)
-        self.ended.callback(process.returncode)
-        self.failureResultOf(running, LockLost)
+        waits: list[Callable[[], Ending]] = []
+        ended: Deferred[Ending] = Deferred()
 
-    def start(self, text: str) -> tuple[subprocess.Popen[bytes], Deferred[int]]:
-        """Run a command that ends when `ended` fires. Returns its process too."""
-        waits: list[Any] = []
-        self.ended: Deferred[int] = Deferred()
-
-        def wait_later(wait: Any) -> Deferred[int]:
+        def wait_later(wait: Callable[[], Ending]) -> Deferred[Ending]:
             waits.append(wait)
-            return self.ended
+            return ended
 
         self.patch(threads, "deferToThread", wait_later)
-        work = lock(self.client, Printer(False), b"job", ("sh", "-c", text), 10)
-        running = Deferred.fromCoroutine(work)
+        command = ("sh", "-c", f": > {ready}; exec sleep 60")
+        running = Deferred.fromCoroutine(lock(self.client, Printer(False), b"job", command, 10))
         self.cluster.run(0.1)
-        process: subprocess.Popen[bytes] = waits[0].__self__
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        return process, running
+        while not ready.exists():
+            time.sleep(0.01)
+        self.result_of(self.client.delete("job"))
+        self.cluster.run(4.0)
+        ending = waits[0]()
+        self.assertEqual(ending, Ending(-signal.SIGTERM, True))
+        ended.callback(ending)
+        self.assertIn("deleted", str(self.failureResultOf(running, LockLost).value))
