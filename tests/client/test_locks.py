@@ -29,8 +29,9 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.wire.clock import lease_clock
+from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, PORT, ip_of
-from tests.durable import DurableCase
+from tests.durable import DurableCase, DurableCluster
 from tests.wire.loopback import Outcome
 
 OTHER_IP = "10.0.1.2"
@@ -376,6 +377,20 @@ class FairnessTests(LockCase):
         self.assertNoResult(first)
         self.result(self.client.delete(KEY))
         self.result(first)
+
+    def test_rights_for_the_lock_only(self) -> None:
+        """A certificate for the lock's key is enough for its claim, in another partition."""
+        cluster = DurableCluster(1, partitions=16)
+        cluster.certificates = Certificates()
+        cluster.found()
+        client = cluster.client(cert=cluster.certificates.client(write=(b"job",)))
+        result_of, lock = cluster.network.result_of, client.lock("job")
+        result_of(lock.take())
+        waiting = client.lock("job").take()
+        cluster.run(1.0)
+        self.assertIsNotNone(result_of(client.get(b"job" + SUFFIX)))
+        result_of(lock.give_back())
+        result_of(waiting)
 
     def test_no_claim_is_possible(self) -> None:
         """A lock works if the key of its claim is too long, or a program uses that key."""
