@@ -163,22 +163,20 @@ class ReplicaRecovery:
         remove the others.
 
         Each restored node has all partitions. Only now it is known which nodes have which
-        partition, and where the new versions begin. A node that has joined a cluster keeps nothing:
-        the backup is no part of that cluster's history.
+        partition, and where the new versions begin.
         """
         restored = self._directory.record.restored
         if restored is None:
             return
-        founders = [member.identity for member in self._topology.founding.members]
-        is_founder, floor = self._directory.record.identity in founders, floor_of(founders)
-        if is_founder and not floor:
+        floor = floor_of(member.identity for member in self._topology.founding.members)
+        if local and not floor:
             _log.warn(
                 "kvcli 0.1.0 restored this cluster, so it will reuse versions and fencing tokens "
                 "that were issued after the backup: restore it again with this release"
             )
         batch = Batch()
         for group in map(group_of, range(restored.partitions)):
-            if is_founder and group in local:
+            if group in local:
                 self._configure_restored(batch, group)
                 self._raise_revision(batch, group, floor)
             else:
