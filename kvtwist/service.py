@@ -11,6 +11,7 @@ This node keeps its data on disk, in ``node-1.kvtwist``.
 
 from __future__ import annotations
 
+import hashlib
 import random
 import resource
 import secrets
@@ -24,6 +25,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvtwist import __version__
@@ -50,9 +52,10 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.bootstrap import Bootstrap, OnFatalError
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.membership.join import Join
+from kvtwist.node.membership.join import Join, Rejoin
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.reachability import Reachability
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.metrics import NodeMetrics
 from kvtwist.node.partitions import MemoryPartitions, Partitions
 from kvtwist.node.replication.raft_partitions import RaftPartitions
@@ -61,7 +64,7 @@ from kvtwist.node.router import Router
 from kvtwist.node.secure_port import Accept, SecurePort
 from kvtwist.node.server import Server
 from kvtwist.node.story_log import StoryLog
-from kvtwist.storage.directory import DataDirectory
+from kvtwist.storage.directory import DataDirectory, RolledBack
 from kvtwist.storage.external import OpenEngine, check_url, open_engine
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.storage.opening import OpenStorage, Storage, open_storage
@@ -287,6 +290,8 @@ class Node(Service):
         self._config = config
         self._port: IListeningPort | None = None
         self._metrics: NodeMetrics | None = None
+        self._restarting: Deferred[None] | None = None
+        self._has_parts = False
         self._on_fatal_error: OnFatalError | None = on_fatal_error or self._stop_myself
         self._identity = identity or secrets.token_hex(16)
         self._random = random
@@ -333,8 +338,11 @@ class Node(Service):
         )
         if self._config.http is not None:
             _log.info("{me} answers HTTP on {http}", me=self._config.name, http=self._config.http)
-        self._router.start()
         self._log_warnings()
+        self._start_parts()
+
+    def _start_parts(self) -> None:
+        self._router.start()
         try:
             self.cluster.start()
         except KvtwistError as error:
@@ -346,7 +354,8 @@ class Node(Service):
         if self._metrics is not None:
             self._metrics.start()
 
-    def _build(self) -> None:
+    def _build(self, rolled_back: str = "") -> None:
+        """:param rolled_back: new evidence that the data directory is an old copy."""
         reactor, config, random = self._reactor, self._config, self._random
         elapsed_seconds = elapsed_clock(reactor)
         timeouts = Timeouts(reactor, elapsed_seconds)
@@ -366,20 +375,29 @@ class Node(Service):
             storage = self._open_storage(reactor, config.data_dir, config.name, self._identity)
         directory = None if storage is None else storage.directory
         try:
+            if directory is not None and rolled_back:
+                directory.save_rolled_back(RolledBack(rolled_back, self._another_identity()))
             self.cluster = self._make_cluster(directory, elapsed_seconds, features(limits.boxes))
-        except ConfigurationError:
+        except KvtwistError:
             if directory is not None:
                 directory.close()
             raise
+        witness = Witness(
+            self.cluster,
+            {} if directory is None or directory.rolled_back else directory.lineages,
+            int(self._another_identity()[:16], 16) if directory else 0,
+            self._rolled_back,
+            lambda: self.peers.check(),
+        )
         self.peers = Peers(
             reactor,
             self.cluster.others,
-            self.cluster.handshake,
+            witness.handshake,
             random,
             timeouts,
             limits,
             write_batch,
-            self.cluster.check_peer,
+            witness.check_peer,
             self._tls,
         )
         liveness = NodeLiveness(
@@ -390,13 +408,15 @@ class Node(Service):
             elapsed_seconds,
             random,
         )
-        transport = RaftTransport(config.name, self.peers, self.events, liveness, elapsed_seconds)
+        transport = RaftTransport(
+            config.name, self.peers, self.events, liveness, witness, elapsed_seconds
+        )
         self._records = None
         if self._engine is not None:
             grouped = GroupedEngine(self._engine)
             self._records = ExternalRecords(reactor, grouped, self._wall_seconds, random)
         self._partitions = self._make_partitions(
-            storage, transport, liveness, write_batch, elapsed_seconds
+            storage, transport, liveness, witness, write_batch, elapsed_seconds
         )
         self._router = Router(
             reactor,
@@ -407,7 +427,7 @@ class Node(Service):
             timeouts,
             random,
         )
-        self._bootstrap = self._make_bootstrap()
+        self._bootstrap = self._make_bootstrap(directory)
         self._reachability = Reachability(reactor, config.name, self.peers, self.events)
         self._story_log = StoryLog(reactor, self.events, self.peers, elapsed_seconds)
         self.server = Server(
@@ -420,6 +440,7 @@ class Node(Service):
             node_limits,
             transport,
             liveness,
+            witness,
             self.events,
             self._security_notice,
             self._wall_seconds,
@@ -451,11 +472,14 @@ class Node(Service):
         self.cluster.when_changed(lambda _: self.server.members_changed())
         self.cluster.when_changed(self._router.follow)
         self.cluster.when_changed(self._story_log.follow)
+        self._has_parts = True
 
-    def _make_bootstrap(self) -> Bootstrap | Join | GatewayStart:
+    def _make_bootstrap(self, directory: DataDirectory | None) -> Bootstrap | Join | GatewayStart:
         config, fail = self._config, self._report_fatal_error
         if self._records is not None:
             return GatewayStart(self._reactor, self.cluster, config.settings, self._records, fail)
+        if directory is not None and directory.rolled_back and directory.topology:
+            return Rejoin(self._reactor, self.cluster, self.peers, directory.topology, fail)
         if config.join and self.cluster.saved is None:
             return Join(self._reactor, self.cluster, self.peers, config.replace, fail)
         return Bootstrap(self._reactor, self.cluster, self.peers, fail, config.join)
@@ -467,20 +491,30 @@ class Node(Service):
         own_features: tuple[str, ...],
     ) -> Cluster:
         config = self._config
+        identity, peers, rolled_back = self._identity, config.join or config.founders, ""
         if directory is not None:
             directory.check_partitions(config.settings.partitions)
             directory.check_security(self._tls is not None, config.insecure)
+            identity = directory.record.identity
+            if directory.rolled_back and directory.topology:
+                identity, rolled_back = (
+                    directory.rolled_back.identity,
+                    directory.rolled_back.evidence,
+                )
+                others = (each for each in directory.topology.members if each.name != config.name)
+                peers = tuple({*peers, *(each.address for each in others)})
         return Cluster(
-            self._member(self._identity if directory is None else directory.record.identity),
-            config.join or config.founders,
+            self._member(identity),
+            peers,
             config.settings,
             elapsed_seconds,
             int(self._wall_seconds() * 1000),
             own_features,
-            bool(config.join),
+            bool(config.join or rolled_back),
             config.zone,
             *_saved_arguments(directory, config.data_dir),
             self._engine.name if self._engine else "",
+            rolled_back,
         )
 
     def _make_partitions(
@@ -488,6 +522,7 @@ class Node(Service):
         storage: Storage | None,
         transport: RaftTransport,
         liveness: NodeLiveness,
+        witness: Witness,
         write_batch: WriteBatch,
         elapsed_seconds: Callable[[], float],
     ) -> Partitions:
@@ -510,6 +545,7 @@ class Node(Service):
             storage.store,
             transport,
             liveness,
+            witness,
             write_batch,
             self._report_fatal_error,
             elapsed_seconds,
@@ -530,24 +566,63 @@ class Node(Service):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        self.events.add("stopping")
-        self._bootstrap.stop()
-        self._reachability.stop()
-        await self._partitions.hand_over()
-        self._router.stop()
+        await _wait_for(self._restarting)
+        if self._has_parts:
+            self.events.add("stopping")
+            self._bootstrap.stop()
+            self._reachability.stop()
+            await self._partitions.hand_over()
+            self._router.stop()
         if self._port is not None:
             port, self._port = self._port, None
             await _wait_for(port.stopListening())
-        await self.server.drain()
-        await self._partitions.stop(Unavailable(f"{self._config.name} is stopping"))
+        if self._has_parts:
+            await self.server.drain()
+            await self._partitions.stop(Unavailable(f"{self._config.name} is stopping"))
+            await self._stop_rest()
+        if self._http is not None:
+            await self._http.stop()
+        _log.info("{me} has stopped", me=self._config.name)
+
+    async def _stop_rest(self) -> None:
         await self.peers.stop()
         self._story_log.stop()
         self.events.stop()
-        if self._http is not None:
-            await self._http.stop()
         if self._metrics is not None:
             self._metrics.stop()
-        _log.info("{me} has stopped", me=self._config.name)
+
+    def _rolled_back(self, evidence: str) -> None:
+        _log.error(
+            "{place} is an old copy: {evidence}. {me} does not vote, and rebuilds its replicas "
+            "from the other members",
+            place=self._config.data_dir,
+            evidence=evidence,
+            me=self._config.name,
+        )
+        if self.running:
+            self._restarting = Deferred.fromCoroutine(self._restart(evidence))
+            self._restarting.addErrback(lambda failure: _log.failure("a bug", failure))
+
+    async def _restart(self, rolled_back: str) -> None:
+        """Exchange all objects but the ports for those of a node that has yet to join."""
+        self._has_parts = False
+        await deferLater(self._reactor, 0, lambda: None)  # the caller is one of these objects
+        self._bootstrap.stop()
+        self._reachability.stop()
+        self._router.stop()
+        await self._partitions.stop(Unavailable(f"{self._config.name} has an old copy of its data"))
+        await self.server.drain()
+        await self._stop_rest()
+        try:
+            self._build(rolled_back)
+            self._start_parts()
+        except KvtwistError as error:
+            self._report_fatal_error(error)
+
+    def _another_identity(self) -> str:
+        """It differs also if a VM snapshot has brought back the state of the random numbers."""
+        seed = f"{self._identity} {self._random()} {self._wall_seconds()}"
+        return hashlib.sha256(seed.encode()).hexdigest()[:32]
 
     def trouble(self) -> str:
         """Why this node should get no requests now; empty if it should.
@@ -615,7 +690,7 @@ class Node(Service):
     def _accept(self, address: object, principal: Principal) -> Connection | None:
         """Pass a connection on to the server, which does not exist yet when the node starts to
         listen."""
-        return self.server.buildProtocol(address, principal)
+        return self.server.buildProtocol(address, principal) if self._has_parts else None
 
     def _log_warnings(self) -> None:
         listen = self._config.listen
@@ -694,7 +769,8 @@ def _saved_arguments(
         return None, lambda _: None, "", ""
     restored = directory.record.restored
     digest = restored.digest if restored else ""
-    return directory.topology, directory.save_first_map, digest, str(path)
+    saved = None if directory.rolled_back else directory.topology
+    return saved, directory.save_first_map, digest, str(path)
 
 
 async def _wait_for(result: Deferred[None] | None) -> None:

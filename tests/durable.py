@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from io import BytesIO
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -9,11 +11,14 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
+from kvtwist.core.state.snapshot import restore
 from kvtwist.core.topology import ClusterSettings
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.service import Node
+from kvtwist.storage.backup import BackupReader
 from kvtwist.storage.record_cache import RecordCache
 from kvtwist.storage.records import StoredRecords
+from kvtwist.storage.salvage import Salvage, read_disk
 from kvtwist.testing.disk import Disk, DiskQuality
 from tests.cluster import SimulatedCluster
 
@@ -49,7 +54,7 @@ class DurableCluster(SimulatedCluster):
     def __init__(self, size: int, partitions: int, replicas: int = 3) -> None:
         super().__init__(size, partitions=partitions)
         self.settings = ClusterSettings(partitions=partitions, replicas=replicas, durable=True)
-        self.disks = {number: SteadyDisk() for number in range(1, size + 1)}
+        self.disks: dict[int, Disk] = {number: SteadyDisk() for number in range(1, size + 1)}
 
     def start_node(self, number: int, **changes: Any) -> Node:
         self.open_storage = self.disks[number].open
@@ -98,6 +103,19 @@ class DurableCase(SynchronousTestCase):
 
     def replicas(self, number: int = 1) -> MultiRaft:
         return replicas_of(self.cluster.nodes[number])
+
+
+def salvaged_values(*disks: Disk) -> dict[bytes, bytes]:
+    """All keys and values of the backup that ``kvcli salvage`` makes from these disks."""
+    left = [read_disk(Path(f"disk-{at}"), each.synced, each.marks) for at, each in enumerate(disks)]
+    stream = BytesIO()
+    Salvage(left, lambda _: None, lambda _, __: None).write(stream, 0, without_missing=True)
+    stream.seek(0)
+    return {
+        key: record.value
+        for _, _, chunks in BackupReader(stream).partitions()
+        for key, record in restore(chunks).items(b"", None)
+    }
 
 
 def replicas_of(node: Node) -> MultiRaft:

@@ -6,6 +6,7 @@ The commands that read or write keys are answered by `router` and `bulk_requests
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -28,6 +29,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.memory_limit import ConnectionMemoryLimit
 from kvtwist.node.partitions import Partitions
 from kvtwist.node.replication.transport import RaftTransport
@@ -85,6 +87,7 @@ class Server(Factory):
         limits: Limits,
         transport: RaftTransport,
         liveness: NodeLiveness,
+        witness: Witness,
         events: NodeEvents,
         security_notice: Callable[[], str],
         wall_seconds: Callable[[], float],
@@ -96,6 +99,7 @@ class Server(Factory):
         self._wall_seconds = wall_seconds
         self._transport = transport
         self._liveness = liveness
+        self._witness = witness
         self._write_batch = write_batch or WriteBatch()
         self._cluster = cluster
         self._partitions = partitions
@@ -314,7 +318,10 @@ class Server(Factory):
                 f"{admission_refusal}",
                 setting=_setting_in(admission_refusal),
             )
-        connection.handshake = theirs
+        if theirs.name:
+            mine = self._witness.handshake()
+            self._witness.greeted(theirs)
+        connection.handshake = replace(theirs, lineages=b"")  # they can be long
         self._transport.add_connection(connection, self._connections[connection])
         return mine.arguments()
 
@@ -386,6 +393,8 @@ class Server(Factory):
             ],
             "security": self._security_notice(),
             "unknown_peers": [str(address) for address in self._cluster.unknown_peers],
+            "rolled_back": self._cluster.rolled_back or None,
+            "diverged": self._witness.diverged_members() or None,
             **self._request_counts(),
             **(node_status._asdict() if node_status is not None else {}),
         }

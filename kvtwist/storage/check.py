@@ -21,6 +21,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TypeAlias
 
+from kvtwist.core import lineage
 from kvtwist.core.raft import Configuration, EntryKind, HardState
 from kvtwist.core.state.commands import decode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
@@ -48,7 +49,6 @@ WATCH_KEYS = 4096
 """The number of keys between two progress reports."""
 
 _TIME_BYTES = 9
-_LAST = b"\xff"
 _NAMES = {
     layout.STORE: "format",
     layout.NODE: "node",
@@ -61,6 +61,7 @@ _NAMES = {
     layout.ANSWER: "answer",
     layout.RECORD: "record",
     layout.DUE: "expiry",
+    layout.LINEAGE[:1]: "lineage",
 }
 
 
@@ -252,19 +253,23 @@ def _pairs(view: EngineView, report: Report) -> Iterator[tuple[bytes, bytes]]:
     start, latest = b"", b""
     while True:
         try:
-            for key, frame in view.scan(start, _LAST):
+            for key, frame in view.scan(start, layout.END):
                 latest = key
                 yield key, frame
             return
         except StorageError as error:
             report.is_complete = False
             at = max(start, latest)
-            group = group_of(at) if len(at) > 8 else None
+            group = _group_in(at)
             report.add(_NAMES.get(at[:1], "key"), group, f"from {at[:40].hex()} on: {error}")
             following = bisect_right(boundaries, at)
             if following == len(boundaries):
                 return
             start = boundaries[following]
+
+
+def _group_in(key: bytes) -> int | None:
+    return group_of(key) if len(key) > 8 and key < layout.LINEAGE else None
 
 
 def _boundaries(view: EngineView) -> list[bytes]:
@@ -299,10 +304,16 @@ class _Walk:
         }
 
     def visit(self, key: bytes, frame: bytes) -> None:
-        kind, group = key[:1], group_of(key) if len(key) > 8 else None
+        kind, group = key[:1], _group_in(key)
         try:
             if key in (layout.STORE, layout.NODE, layout.MAP):
                 return  # `_check_directory` reads them
+            if key.startswith(layout.LINEAGE):
+                lineage.decode(decode_frame(key, frame))
+                return
+            if key == layout.ROLLED_BACK:
+                decode_frame(key, frame)
+                raise StoreDamaged("this directory is an old copy, and waits to be replaced")
             visit, lengths = self._visit.get(kind, (None, range(0)))
             if visit is None or group is None or len(key) not in lengths:
                 raise StoreDamaged(f"the key {key[:40].hex()} is unknown")

@@ -5,7 +5,9 @@ record: its name, its random *identity*, and how often it was started. Once the 
 cluster, the database has the map of that cluster, too.
 
 Other nodes know a voter by its identity, not by its name or address. So two nodes must never use
-the same identity, and a directory must never go back to an earlier state (R11, S7).
+the same identity, and a directory must never go back to an earlier state (R11, S7). The watermarks
+show if only the database did. Other members notice if the whole directory did
+(`kvtwist.core.lineage`).
 """
 
 from __future__ import annotations
@@ -16,18 +18,22 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from kvtwist.core import lineage
+from kvtwist.core.lineage import Lineage
 from kvtwist.core.meta import decode, encode
 from kvtwist.core.raft import Restored
 from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
-from kvtwist.storage.layout import FORMAT, MAP, NODE, STORE
+from kvtwist.storage.layout import FORMAT, LINEAGE, MAP, NODE, ROLLED_BACK, STORE
+from kvtwist.storage.states import remove_group
 from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
 
 NODE_MARK = 0
 """The key of the node's own watermark (`DataDirectory.map_watermark`). Raft groups begin at 1."""
 _EPOCH_BYTES = 8
+_LINEAGES = LINEAGE, LINEAGE + b"\xff"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +46,18 @@ class RestoredFrom:
 
     digest: str
     partitions: int
+
+
+@dataclass(frozen=True, slots=True)
+class RolledBack:
+    """The directory is an old copy. Its replicas must never run again.
+
+    :ivar evidence: how the node knows, for people.
+    :ivar identity: with which the node joins its cluster again.
+    """
+
+    evidence: str
+    identity: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +89,8 @@ class DataDirectory:
 
     :ivar topology: the map of the cluster when the directory was opened; ``None`` if the node did
         not belong to one.
+    :ivar lineages: those that the node knew then, by identity.
+    :ivar rolled_back: ``None`` unless the directory is known to be an old copy.
     """
 
     def __init__(
@@ -88,6 +108,8 @@ class DataDirectory:
             self.record = read_node(self.engine, path) or NodeRecord(name, new_identity)
             self._check_name(name)
             self.topology = read_map(self.engine)
+            self.lineages = read_lineages(self.engine)
+            self.rolled_back = read_rolled_back(self.engine)
             self.watermarks = open_watermarks(path / "marks")
         except BaseException:
             self.engine.close()
@@ -120,11 +142,28 @@ class DataDirectory:
         return Watermark(term=self.record.start_count, committed=epoch)
 
     def save_first_map(self, topology: Topology) -> None:
-        """The node belongs to a cluster now: save its map, durably."""
-        batch = Batch()
+        """The node belongs to a cluster now: save its map, durably.
+
+        An old copy gets its new identity in the same batch, and loses all its replicas.
+        """
+        batch, record = Batch(), self.record
         put_map(batch, topology)
-        self.engine.commit(batch, sync=True)
+        if self.rolled_back is not None:
+            for group in topology.groups:
+                remove_group(batch, group)
+            batch.delete(ROLLED_BACK)
+            batch.delete_range(*_LINEAGES)
+            record = replace(record, identity=self.rolled_back.identity, restored=None)
+        self._save(record, batch)
+        self.rolled_back = None
         self.watermarks.raise_to({NODE_MARK: self.map_watermark(topology.epoch)})
+
+    def save_rolled_back(self, rolled_back: RolledBack) -> None:
+        """Save durably that this is an old copy. Its data stays until `save_first_map`."""
+        batch = Batch()
+        batch.put(ROLLED_BACK, encode_frame(ROLLED_BACK, json.dumps(asdict(rolled_back)).encode()))
+        self.engine.commit(batch, sync=True)
+        self.rolled_back = rolled_back
 
     def save_restored(self, restored: RestoredFrom) -> None:
         """Save that all data of the backup is here. This sync also makes all earlier commits
@@ -269,6 +308,33 @@ def read_map(view: EngineView) -> Topology | None:
 def put_map(batch: Batch, topology: Topology) -> None:
     epoch = topology.epoch.to_bytes(_EPOCH_BYTES, "big")
     batch.put(MAP, encode_frame(MAP, epoch + encode(topology)))
+
+
+def read_rolled_back(view: EngineView) -> RolledBack | None:
+    """:raises StoreDamaged: the record is damaged."""
+    frame = view.get(ROLLED_BACK)
+    return None if frame is None else RolledBack(**json.loads(decode_frame(ROLLED_BACK, frame)))
+
+
+def read_lineages(engine: Engine) -> dict[str, Lineage]:
+    """Return all lineages that the node knows, by identity.
+
+    :raises StoreDamaged: one is damaged.
+    """
+    found: dict[str, Lineage] = {}
+    with engine.view() as view:
+        for key, frame in view.scan(*_LINEAGES):
+            found |= lineage.decode(decode_frame(key, frame))
+    return found
+
+
+def put_lineage(batch: Batch, identity: str, table: bytes) -> None:
+    """:param table: has only the lineage of *identity*. An empty one deletes it."""
+    key = LINEAGE + identity.encode()
+    if table:
+        batch.put(key, encode_frame(key, table))
+    else:
+        batch.delete(key)
 
 
 def _encode(record: NodeRecord) -> bytes:

@@ -14,6 +14,10 @@ bytes, big-endian::
     a group data_version session seq     an answer that the session keeps
     d group data_version key             a record
     x group data_version time key        a record that expires at that time
+    0xFF L identity                      the lineage of a data directory (`kvtwist.core.lineage`)
+    0xFF R                               the directory is an old copy, and waits to be replaced
+
+Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.
 
 The *data version* changes when a snapshot replaces the group's data (R13). Each replica counts its
 own. It has nothing to do with the partition's generation, which all replicas share.
@@ -40,6 +44,10 @@ SESSION: Final = b"e"
 ANSWER: Final = b"a"
 RECORD: Final = b"d"
 DUE: Final = b"x"
+LINEAGE: Final = b"\xffL"
+ROLLED_BACK: Final = b"\xffR"
+END: Final = b"\xff\xff"
+"""All keys come before this one."""
 
 VERSIONED_KINDS: Final = (SESSION, ANSWER, RECORD, DUE)
 """The kinds that a snapshot replaces; their keys have a data version."""

@@ -8,6 +8,9 @@ If its data is damaged, the next best replica is used (S3).
 leader would commit them, too. An acknowledged write can only be missing if no majority of the
 voters is left.
 
+**Rollbacks.** A directory that is known to be an old copy does not count for that majority.
+Directories that have diverged are not combined: their terms and indexes cannot be compared.
+
 The directories are only read. Changes of the state stay in memory, and the records are copied as in
 an ordinary backup, one after the other.
 """
@@ -16,11 +19,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from itertools import combinations
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from kvtwist import __version__
 from kvtwist.core.groups import FIRST_GENERATION, group_of
+from kvtwist.core.lineage import Lineage, contradicts, is_behind
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.quorum import majority
@@ -32,7 +37,14 @@ from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, Unavailable
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupHeader, BackupWriter, new_file
-from kvtwist.storage.directory import check_format, read_map, read_node, watermark_of
+from kvtwist.storage.directory import (
+    check_format,
+    read_lineages,
+    read_map,
+    read_node,
+    read_rolled_back,
+    watermark_of,
+)
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import StoredState, load_state
@@ -98,6 +110,8 @@ class Disk(NamedTuple):
     :ivar name: of its node.
     :ivar topology: its map of the cluster.
     :ivar marks: its watermarks; ``None`` if they cannot be read.
+    :ivar lineages: of itself and of other directories, by identity.
+    :ivar is_rolled_back: whether its node has found that it is an old copy.
     """
 
     path: Path
@@ -105,6 +119,9 @@ class Disk(NamedTuple):
     name: str
     topology: Topology
     marks: Mapping[int, Watermark] | None
+    identity: str
+    lineages: Mapping[str, Lineage]
+    is_rolled_back: bool
 
 
 def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None) -> Disk:
@@ -117,7 +134,8 @@ def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None)
     record, topology = read_node(engine, path), read_map(engine)
     if record is None or topology is None:
         raise ConfigurationError(f"{path} belongs to no cluster: leave it out")
-    return Disk(path, engine, record.name, topology, marks)
+    lineages, is_old = read_lineages(engine), read_rolled_back(engine) is not None
+    return Disk(path, engine, record.name, topology, marks, record.identity, lineages, is_old)
 
 
 def _open_disk(path: Path, stack: ExitStack) -> Disk:
@@ -147,7 +165,24 @@ def _latest_map(disks: Sequence[Disk]) -> Topology:
     return max((disk.topology for disk in disks), key=lambda each: each.epoch)
 
 
-def _survivor(at: int, disk: Disk, group: int) -> Survivor | None:
+def _check_lineages(disks: Sequence[Disk]) -> None:
+    for one, other in combinations(disks, 2):
+        if any(contradicts(each, other.lineages.get(id, ())) for id, each in one.lineages.items()):
+            raise ConfigurationError(
+                f"{one.path} and {other.path} have diverged, because a node ran from an old copy "
+                "of its directory: each may have writes that the other lacks. Salvage them "
+                "separately"
+            )
+
+
+def _is_old_copy(disk: Disk, disks: Sequence[Disk]) -> bool:
+    own = disk.lineages.get(disk.identity, ())
+    return disk.is_rolled_back or any(
+        is_behind(own, each.lineages.get(disk.identity, ())) for each in disks
+    )
+
+
+def _survivor(at: int, disk: Disk, group: int, is_old_copy: bool) -> Survivor | None:
     """Return the replica of *group* on this disk; ``None`` if it has none."""
     id = disk.topology.groups[group].replica_of(disk.name)
     if id is None:
@@ -158,7 +193,7 @@ def _survivor(at: int, disk: Disk, group: int) -> Survivor | None:
     base = restored.compacted_index, restored.compacted_term
     log = Log(restored.configuration, *base, restored.entries)
     stored = {group: watermark_of(id, restored)}
-    is_old = disk.marks is None or bool(groups_behind(disk.marks, stored))
+    is_old = is_old_copy or disk.marks is None or bool(groups_behind(disk.marks, stored))
     return Survivor(at, id, (log.last_term, log.last_index), log.configuration, is_old)
 
 
@@ -262,12 +297,14 @@ def salvage(
 class Salvage:
     """Makes a backup from disks that are open.
 
-    :raises ConfigurationError: they belong to different clusters.
+    :raises ConfigurationError: they belong to different clusters, or have diverged.
     """
 
     def __init__(self, disks: Sequence[Disk], warn: Warn, watch: Watch) -> None:
         self._disks = disks
         self._topology = _latest_map(disks)
+        _check_lineages(disks)
+        self._is_old_copy = [_is_old_copy(each, disks) for each in disks]
         self._warn = warn
         self._watch = watch
         self._read_bytes = 0
@@ -297,7 +334,7 @@ class Salvage:
         group, survivors = group_of(partition), []
         for at, disk in enumerate(self._disks):
             try:
-                survivors.append(_survivor(at, disk, group))
+                survivors.append(_survivor(at, disk, group, self._is_old_copy[at]))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
         wanted = {each.id for each in self._topology.groups[group].replicas}

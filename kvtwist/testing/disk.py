@@ -23,6 +23,7 @@ from twisted.python.failure import Failure
 from kvtwist.errors import DiskFull, StorageError, StoreFailed
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, NotCached
+from kvtwist.storage.layout import END
 from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import Store
@@ -159,6 +160,13 @@ class Disk:
         self._keep(kept)
         self.unsynced.clear()
 
+    def copy(self) -> Disk:
+        """A snapshot of this disk, with what is synced now."""
+        copy = Disk(self._random, self.quality)
+        copy.synced.commit(_everything(self.synced), sync=True)
+        copy.marks, copy.counts = {**self.marks}, self.counts
+        return copy
+
     def open_directory(self, name: str, new_identity: str) -> DataDirectory:
         """The node's data directory on this disk."""
         return DataDirectory(
@@ -190,10 +198,7 @@ class SimulatedEngine(MemoryEngine):
         super().__init__()
         self._disk = disk
         self.views = 0
-        everything = Batch()
-        for key, value in disk.synced.scan(b"", b"\xff"):
-            everything.put(key, value)
-        super().commit(everything, sync=True)
+        super().commit(_everything(disk.synced), sync=True)
 
     def get_cached(self, key: bytes) -> bytes | NotCached | None:  # type: ignore[override]
         """Sometimes the key is not in memory."""
@@ -287,6 +292,13 @@ class SimulatedWorker:
         done.callback(result)  # a `Failure` calls the errback
         if self.under_way is None and self._waiting:
             self._begin()
+
+
+def _everything(engine: MemoryEngine) -> Batch:
+    batch = Batch()
+    for key, value in engine.scan(b"", END):
+        batch.put(key, value)
+    return batch
 
 
 def failed() -> StorageError:

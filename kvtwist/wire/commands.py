@@ -175,6 +175,8 @@ class Hello(amp.Command):
       have the same name, it decides which of them must stop.
     * ``features``: the optional features of the sender, 32 at most. The receiver ignores unknown
       ones.
+    * ``lineages`` (optional): only between nodes. What the sender knows of the data directories of
+      all members, in the format of `kvtwist.core.lineage`.
 
     Each text has at most 260 characters.
     """
@@ -189,6 +191,7 @@ class Hello(amp.Command):
         (b"zone", amp.Unicode()),
         (b"started_ms", Natural()),
         (b"features", amp.ListOf(amp.Unicode())),
+        (b"lineages", Blob(optional=True)),
     ]
     response: ClassVar[_Pairs] = arguments
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(HelloRefused)
@@ -363,6 +366,8 @@ class Status(amp.Command):
     * ``held`` and ``leads``: how many partitions it holds a replica of, and how many it leads.
     * ``condition``: ``open`` if its store works, otherwise a word for what is wrong.
     * ``trouble``: a text that explains the condition.
+    * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
+    * ``diverged``: the members that it refuses, because each may have writes that the other lacks.
 
     Those of a gateway are about its external engine.
     """
@@ -389,6 +394,8 @@ class Status(amp.Command):
         (b"held", Natural(optional=True)),
         (b"condition", amp.Unicode(optional=True)),
         (b"trouble", amp.Unicode(optional=True)),
+        (b"rolled_back", amp.Unicode(optional=True)),
+        (b"diverged", amp.ListOf(amp.Unicode(), optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS
 
@@ -833,6 +840,7 @@ class RaftMessages(amp.Command):
       shows that the sender is alive.
     * ``willing`` (optional): whether the sender accepts leadership. Without it, nothing has
       changed.
+    * ``lineages`` (optional): as in `Hello`, but only the sender's own, or those that have changed.
 
     If one byte is wrong, or the kind of one message is unknown, the receiver refuses all messages
     of the box. The connection stays open.
@@ -842,6 +850,7 @@ class RaftMessages(amp.Command):
         (b"cluster", Blob()),
         (b"messages", Blob()),
         (b"willing", amp.Boolean(optional=True)),
+        (b"lineages", Blob(optional=True)),
     ]
     response: ClassVar[_Pairs] = []
     errors: ClassVar[_Errors] = {}

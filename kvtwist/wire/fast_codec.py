@@ -70,8 +70,9 @@ _END: Final = b"\0\0"
 _STALE_AND_END: Final = _name(b"consistency") + _name(b"%d" % STALE) + _END
 _RAFT: Final = _name(COMMAND) + _name(RAFT) + _name(b"cluster") + bytes((0, CLUSTER_ID_BYTES))
 _MESSAGES: Final = _name(b"messages")
-_WILLING: Final = _name(b"willing") + _name(b"True") + _END
-_UNWILLING: Final = _name(b"willing") + _name(b"False") + _END
+_WILLING: Final = _name(b"willing") + _name(b"True")
+_UNWILLING: Final = _name(b"willing") + _name(b"False")
+_LINEAGES: Final = _name(b"lineages")
 
 # The length of a short value is below 256. So its first byte is 0, and is compared with the name.
 _ASK_SHORT: Final = _name(ASK) + b"\0"
@@ -91,6 +92,7 @@ _TO_VALUE: Final = len(_VALUE) + 2
 _TO_REQUEST_ID: Final = len(_REQUEST_ID)
 _TO_CLUSTER: Final = len(_RAFT)
 _TO_MESSAGES: Final = len(_MESSAGES) + 2
+_TO_LINEAGES: Final = len(_LINEAGES) + 2
 assert len(_GET) == len(_PUT)
 _NAME_BYTES: Final = len(GET)
 
@@ -262,9 +264,20 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
         end = messages_end + len(_UNWILLING)
         if stream[messages_end:end] != _UNWILLING:
             return None
-    cluster, messages = stream[cluster_at:cluster_end], stream[messages_at:messages_end]
-    arguments: Values = {"cluster": cluster, "messages": messages, "willing": is_willing}
-    return RAFT, None, arguments, len(messages), end
+    lineages, lineages_at = None, end + _TO_LINEAGES
+    if stream[end : lineages_at - 2] == _LINEAGES and lineages_at <= len(stream):
+        end = lineages_at + (stream[lineages_at - 2] << 8 | stream[lineages_at - 1])
+        lineages = stream[lineages_at:end]
+    if stream[end : end + 2] != _END:
+        return None
+    messages = stream[messages_at:messages_end]
+    arguments: Values = {
+        "cluster": stream[cluster_at:cluster_end],
+        "messages": messages,
+        "willing": is_willing,
+        "lineages": lineages,
+    }
+    return RAFT, None, arguments, len(messages), end + 2
 
 
 def put_answer(version: int) -> bytes:

@@ -39,9 +39,10 @@ class Handshake:
     zone: str = ""
     started_ms: int = 0
     features: tuple[str, ...] = ()
+    lineages: bytes = b""
 
     def arguments(self) -> dict[str, Any]:
-        return asdict(self)
+        return asdict(self) | {"lineages": self.lineages or None}
 
     @classmethod
     def from_arguments(cls, arguments: dict[str, Any]) -> Handshake:
@@ -58,7 +59,7 @@ class Handshake:
                 f"Hello: a text has at most {TEXT_LENGTH_MAX} characters, "
                 f"and there are at most {FEATURES_MAX} features"
             )
-        return cls(**values | {"features": features})
+        return cls(**values | {"features": features, "lineages": values["lineages"] or b""})
 
     @property
     def joins_fragments(self) -> bool:

@@ -18,12 +18,16 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.core import groups as core_groups
+from kvtwist.core.address import Address
 from kvtwist.core.raft import Configuration, Raft, RaftSettings, Role, SnapshotMetadata
 from kvtwist.core.raft.messages import Message
 from kvtwist.core.state.commands import Command, Write
 from kvtwist.core.state.operations import Put
+from kvtwist.core.topology import ClusterSettings, Member
 from kvtwist.errors import KvtwistError, NoAnswer, NotSent, Refused
 from kvtwist.node.events import NodeEvents
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.replica import Replica
@@ -120,6 +124,17 @@ class FakeTransport:
         pass
 
 
+def _unexpected(evidence: str) -> None:
+    raise AssertionError(f"no disk was rolled back, but {evidence}")
+
+
+def lone_witness(number: int) -> Witness:
+    """The witness of a node that belongs to no cluster, and so compares no lineages."""
+    me = Member(f"node-{number}", f"{number:032x}", Address("127.0.0.1", 1))
+    cluster = Cluster(me, (), ClusterSettings(durable=True), lambda: 0.0, 0)
+    return Witness(cluster, {}, number, _unexpected, lambda: None)
+
+
 class GroupNode:
     def __init__(self, group: Group, number: int) -> None:
         self.group = group
@@ -135,6 +150,7 @@ class GroupNode:
             self.host,
             self.store,
             FakeTransport(),
+            lone_witness(number),
             WriteBatch(),
             self._make,
             self._failed,

@@ -148,7 +148,7 @@ class MovedMemberTests(MovedCase):
 
     def test_an_old_copy_of_a_node_that_has_moved(self) -> None:
         """If an old copy of a data directory is started at the earlier address of a member, the
-        others refuse it, and stay with the member."""
+        others stay with the member, and the copy ends."""
         self.cluster.crash(3)
         copy = deepcopy(self.cluster.disks[3])
         self.now[3] = Address(ip_of(9), OTHER_PORT)
@@ -156,9 +156,9 @@ class MovedMemberTests(MovedCase):
         self.cluster.run(5.0)
         node, disk = self.cluster.nodes[3], self.cluster.disks[3]
         self.cluster.disks[3] = copy
-        old = self.cluster.start_node(3)
+        self.cluster.start_node(3)
         self.cluster.run(5.0)
-        self.assertEqual([link.connection for link in old.peers.control()], [None, None])
+        self.assertIn(f"node-3 runs at {self.now[3]}", str(self.cluster.fatal_errors["node-3"]))
         self.cluster.network.crash(ip_of(3))
         self.cluster.nodes[3], self.cluster.disks[3] = node, disk
         self.cluster.fatal_errors.clear()

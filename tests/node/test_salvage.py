@@ -78,6 +78,17 @@ class SalvageTests(SalvageCase):
         self.assertEqual((found.keys, self.warnings), (40, []))
         self.assertEqual(self.restored(self.values), self.written)
 
+    def test_a_rolled_back_directory(self) -> None:
+        """A directory that was rolled back does not count for a majority."""
+        copy = self.cluster.disks[2].copy()
+        self.write_without(3, "new")
+        self.cluster.run(0.1)
+        self.stop()
+        self.cluster.disks[2] = copy
+        found = self.salvage(self.disk(2), self.disk(1))
+        self.assertEqual({each.is_complete for each in found.sources}, {False})
+        self.assertEqual(self.restored(self.values), self.written)
+
     def test_one_disk_is_left(self) -> None:
         """It has what it had. Whether that is everything cannot be known."""
         before = self.written

@@ -32,6 +32,7 @@ from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.handshake import Handshake
 from kvtwist.wire.raft_codec import read_messages, write_messages
+from tests.node.groups import lone_witness
 
 NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = tuple(
@@ -50,6 +51,7 @@ class FakeLink:
     def __init__(self, member: Member) -> None:
         self.connection: FakeConnection | None = FakeConnection(member.name, member.identity)
         self.told: list[dict[str, Any]] = []
+        self.is_first_attempt = False
 
     def send_one_way(self, command: object, arguments: dict[str, Any]) -> bool:
         self.told.append(arguments)
@@ -102,7 +104,12 @@ class TransportCase(SynchronousTestCase):
             "node-1", identity, 1, self.events, lambda: 0.0, Random(1).random
         )
         self.transport = RaftTransport(
-            "node-1", cast(Any, self.peers), self.events, self.liveness, self.clock.seconds
+            "node-1",
+            cast(Any, self.peers),
+            self.events,
+            self.liveness,
+            lone_witness(0),
+            self.clock.seconds,
         )
         self.came: list[tuple[int, Message]] = []
         self.silent: list[str] = []

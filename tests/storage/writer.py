@@ -35,6 +35,7 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication import compaction
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
@@ -95,13 +96,16 @@ class Writer:
         liveness = NodeLiveness(
             NAME, IDENTITY, directory.record.start_count, events, time.monotonic, random.random
         )
+        nonce = random.getrandbits(64)
+        witness = Witness(self._cluster, directory.lineages, nonce, say, peers.check)
         self._partitions = RaftPartitions(
             self._clock,
             NAME,
             directory,
             store,
-            RaftTransport(NAME, peers, events, liveness, time.monotonic),
+            RaftTransport(NAME, peers, events, liveness, witness, time.monotonic),
             liveness,
+            witness,
             WriteBatch(),
             self._failed,
             time.monotonic,

@@ -167,7 +167,7 @@ class CommandTests(SynchronousTestCase):
             {
                 "Hello": [
                     "version_min", "version_max", "cluster_id", "name", "identity", "address",
-                    "zone", "started_ms", "features",
+                    "zone", "started_ms", "features", "lineages",
                 ],
                 "Ping": [],
                 "Fragment": ["number", "last", "piece"],
@@ -198,7 +198,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenBackup": ["partition"],
                 "ReadBackup": ["backup", "number"],
                 "CloseBackup": ["backup"],
-                "RaftMessages": ["cluster", "messages", "willing"],
+                "RaftMessages": ["cluster", "messages", "willing", "lineages"],
                 "OfferSnapshot": [
                     "group", "sender", "to", "term", "index", "snapshot_term", "configuration",
                 ],
@@ -214,7 +214,7 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(
             {command.__name__: marked(command.response) for command in COMMANDS},
             {
-                "Hello": names(commands.Hello.arguments),
+                "Hello": [*names(commands.Hello.arguments)[:-1], "lineages?"],
                 "Ping": [],
                 "Fragment": [],
                 "GetBootstrapState": [
@@ -232,6 +232,7 @@ class CommandTests(SynchronousTestCase):
                     *member, "software", "uptime_ms", "cluster_id", "epoch", "key_count", "owned",
                     "waiting_for", "unreachable", "silent", "seen", "unknown_peers", "security?",
                     "reads?", "writes?", "durations?", "leads?", "held?", "condition?", "trouble?",
+                    "rolled_back?", "diverged?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "ReadEvents": ["name", "started_ms", "latest", "events"],

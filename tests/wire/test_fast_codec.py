@@ -84,8 +84,10 @@ TOLD: list[Pairs] = [
         (b"cluster", CLUSTER),
         (b"messages", MESSAGES),
         (b"willing", willing),
+        *more,
     ]
     for willing in (b"True", b"False")
+    for more in ([], [(b"lineages", b"table")])
 ]
 FORMS = REQUESTS + ANSWERS + TOLD
 KEYS = sorted(
@@ -274,10 +276,12 @@ class ReadingTests(SynchronousTestCase):
     @quickly
     def test_messages(self, before: bytes, messages: bytes, willing: bool, after: bytes) -> None:
         """It reads the Raft messages of our nodes, also those with exactly one full piece."""
-        arguments = {"cluster": CLUSTER, "messages": messages, "willing": willing}
-        stream = before + bytes(codec_of(RaftMessages).one_way_request(arguments))
-        read = fast_codec.read_request(stream + after, len(before))
-        self.assertEqual(read, (b"RaftMessages", None, arguments, len(messages), len(stream)))
+        for lineages in (None, b"", messages):
+            arguments = {"cluster": CLUSTER, "messages": messages, "willing": willing}
+            arguments |= {"lineages": lineages}
+            stream = before + bytes(codec_of(RaftMessages).one_way_request(arguments))
+            read = fast_codec.read_request(stream + after, len(before))
+            self.assertEqual(read, (b"RaftMessages", None, arguments, len(messages), len(stream)))
 
     def test_messages_in_pieces(self) -> None:
         """It does not read messages with several pieces."""

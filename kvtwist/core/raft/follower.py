@@ -60,7 +60,7 @@ def on_heartbeat(state: State, heartbeat: Heartbeat) -> None:
     """The leader is alive. If it is quiescent and this log is complete, this replica becomes
     quiescent, too."""
     _note_leader(state, heartbeat.sender)
-    state.log.commit(min(heartbeat.commit, state.log.last_index))
+    state.log.commit(heartbeat.commit)
     if heartbeat.quiesce and state.log.commit_index == state.log.last_index == heartbeat.commit:
         state.is_quiescent = True
     state.send_when_voted(

@@ -34,6 +34,10 @@ class InvalidMessage(ValueError):
     """A message that must not be accepted. It had no effect."""
 
 
+class LostEntries(InvalidMessage):
+    """The message shows that this replica has lost entries that it had acknowledged (S7)."""
+
+
 def check(state: State, message: Message) -> None:
     """Check a message of the replica's own term, or of a later one.
 
@@ -57,6 +61,12 @@ def check(state: State, message: Message) -> None:
         _check_append(state, message)
     elif isinstance(message, InstallSnapshot):
         _check_term(message.snapshot.term, message.term)
+    elif isinstance(message, Heartbeat) and message.commit > state.log.last_index:
+        # A heartbeat commits only what its receiver has acknowledged.
+        raise LostEntries(
+            f"it has acknowledged entry {message.commit}, and its log ends at "
+            f"{state.log.last_index}"
+        )
 
 
 def _check_append(state: State, request: AppendRequest) -> None:

@@ -129,11 +129,12 @@ class Progress:
         """Note that the replica lacks the entry at *index*, and may have the one at *hint_index*.
 
         Returns whether that is new. An old rejection does not change what the leader has learned
-        since.
+        since. Neither does one of a replica that has lost entries: another probe would only be
+        rejected again.
         """
+        if index <= self.match:
+            return False
         if self.sending is SendMode.REPLICATE:
-            if index <= self.match:
-                return False
             self._become(SendMode.PROBE)
             self.next = self.match + 1
             return True

@@ -45,10 +45,13 @@ class Cluster:
     :param restored: the digest of the backup that this node was restored from; empty if it was not.
     :param data_dir: for error messages; empty for a node in memory.
     :param engine: the name of the external engine, if this node is a gateway.
+    :param rolled_back: the evidence that its data directory is an old copy, if it is one. The node
+        then joins with a new identity.
     :raises ConfigurationError: when the founding cannot succeed, or this node has returned at an
         address that the other members cannot reach.
 
     :ivar me: this node.
+    :ivar rolled_back: empty once it has joined.
     :ivar saved: the latest map that this node has saved; ``None`` until the cluster is founded.
     :ivar topology: the same map, with the addresses and zones that the members have now.
     """
@@ -68,8 +71,10 @@ class Cluster:
         restored: str = "",
         data_dir: str = "",
         engine: str = "",
+        rolled_back: str = "",
     ) -> None:
         self.me = me
+        self.rolled_back = rolled_back
         self._zone = zone
         self.saved = saved
         self._latest_members: tuple[Member, ...] = ()  # of the last map seen, saved or not
@@ -260,7 +265,7 @@ class Cluster:
         :raises StorageError: when the map cannot be saved.
         """
         self._save_first_map(topology)
-        self.saved = topology
+        self.saved, self.rolled_back = topology, ""
         settings, record = topology.settings, topology.founding
         self._founding = BootstrapRules(self.me, self._peers, settings, record)
         self._finish_founding()
@@ -281,9 +286,11 @@ class Cluster:
         if self.topology is not None:
             return self.topology
         missing = self.waiting_for()
+        why = "the cluster is not founded yet"
+        if self.rolled_back:
+            why = "this data directory is an old copy, and is not replaced yet"
         raise Unavailable(
-            f"the cluster is not founded yet: {self.me.name} waits for {', '.join(missing)}",
-            waiting_for=missing,
+            f"{why}: {self.me.name} waits for {', '.join(missing)}", waiting_for=missing
         )
 
     # -- changes ------------------------------------------------------------------------------

@@ -15,18 +15,21 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
+from kvtwist.core.groups import LEAVING
 from kvtwist.core.meta import decode
 from kvtwist.core.topology import Topology
-from kvtwist.errors import ConfigurationError, KvtwistError, Refused
+from kvtwist.errors import ConfigurationError, KvtwistError, Refused, Unavailable
 from kvtwist.node.membership.bootstrap import OnFatalError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
-from kvtwist.wire.commands import ChangeMap, ReadTopology
+from kvtwist.wire.commands import ChangeMap, ReadTopology, Status
 from kvtwist.wire.survey import brief
 
 PAUSE_SECONDS: Final = 0.2
 ANSWER_SECONDS: Final = 5.0
 LOG_SECONDS: Final = 5.0
+SETTLED_MS: Final = 3000
+"""By then a member that has stopped is silent."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -89,10 +92,13 @@ class Join:
         me, link = self._cluster.me, self._peers.bulk(address)
         subjects = [me.name, me.identity, str(me.address), "replace" if self._replaces else ""]
         await link.call(ChangeMap, {"change": "join", "subjects": subjects}, ANSWER_SECONDS)
-        answer = await link.call(ReadTopology, {}, ANSWER_SECONDS)
-        topology = decode(answer["topology"], answer["epoch"])
+        topology = await self._read_map(address)
         identities = {member.identity for member in topology.members}
         return topology if me.identity in identities else None
+
+    async def _read_map(self, address: Address) -> Topology:
+        answer = await self._peers.bulk(address).call(ReadTopology, {}, ANSWER_SECONDS)
+        return decode(answer["topology"], answer["epoch"])
 
     def _failed(self, failure: Failure) -> None:
         if failure.check(CancelledError):
@@ -101,3 +107,56 @@ class Join:
             self._on_fatal_error(failure.value)  # type: ignore[arg-type]
         else:
             _log.failure("a bug: this node does not join", failure)
+
+
+class Rejoin(Join):
+    """Lets a node whose data directory is an old copy take its own place, with a new identity.
+
+    To the cluster, its disk is lost. The controller agrees only while each group has a majority
+    without it. Until then the node keeps asking, and keeps its data for ``kvcli salvage``.
+
+    :param old_map: the map in the copy.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        cluster: Cluster,
+        peers: Peers,
+        old_map: Topology,
+        on_fatal_error: OnFatalError,
+    ) -> None:
+        super().__init__(reactor, cluster, peers, True, on_fatal_error)
+        self._old_map = old_map
+
+    async def _ask(self, address: Address) -> Topology | None:
+        me, old_map = self._cluster.me, self._old_map
+        topology = await self._read_map(address)
+        if topology.cluster_id != old_map.cluster_id or topology.epoch < old_map.epoch:
+            raise Unavailable("it has an earlier map, or that of another cluster")
+        members = {member.identity: member for member in topology.members}
+        if me.identity in members:
+            return topology
+        old = members.get(old_map.member(me.name).identity)
+        if old is None:
+            raise Refused(
+                f"this data directory is an old copy, and {me.name} has been removed or replaced "
+                "since: start it with its present --data-dir, or with --join and an empty one"
+            )
+        if old.address != me.address and await self._is_heard_by(address):
+            raise Refused(
+                f"this data directory is an old copy, and {me.name} runs at {old.address}: "
+                "do not start the copy"
+            )
+        if old.state == LEAVING:
+            raise Unavailable(f"{me.name} is leaving the cluster")
+        try:
+            return await super()._ask(address)
+        except Refused as error:
+            raise Unavailable(str(error)) from error
+
+    async def _is_heard_by(self, address: Address) -> bool:
+        """Whether the member at *address* hears another process under the name of this node."""
+        status = await self._peers.bulk(address).call(Status, {}, ANSWER_SECONDS)
+        is_settled = min(self._cluster.uptime_ms, status["uptime_ms"]) > SETTLED_MS
+        return is_settled and self._cluster.me.name not in status["silent"]

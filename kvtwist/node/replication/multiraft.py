@@ -58,6 +58,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.groups import partition_of_group
 from kvtwist.core.raft import InvalidMessage, Message
+from kvtwist.core.raft.message_check import LostEntries
 from kvtwist.errors import (
     KvtwistError,
     OutcomeUnknown,
@@ -98,6 +99,20 @@ class Transport(Protocol):
     def tick(self) -> None: ...
 
 
+class Lineages(Protocol):
+    """Detects rolled-back disks: `kvtwist.node.membership.witness.Witness`."""
+
+    def number_sync(self, batch: Batch) -> int: ...
+
+    def synced(self, number: int) -> None: ...
+
+    def collect(self, batch: Batch) -> None: ...
+
+    def save_again(self) -> None: ...
+
+    def rolled_back(self, evidence: str) -> None: ...
+
+
 class MultiRaft:
     """The replicas of a node.
 
@@ -117,6 +132,7 @@ class MultiRaft:
         reactor: Any,
         store: Store,
         transport: Transport,
+        lineages: Lineages,
         write_batch: WriteBatch,
         make_replica: Callable[[int, Callable[[Replica], None]], Replica],
         on_fatal_error: Callable[[KvtwistError], None],
@@ -126,6 +142,7 @@ class MultiRaft:
         self._reactor = reactor
         self._store = store
         self._transport = transport
+        self._lineages = lineages
         self._write_batch = write_batch
         self._on_tick = on_tick
         self._events = events
@@ -212,6 +229,8 @@ class MultiRaft:
             return
         try:
             replica.step(message)
+        except LostEntries as why:
+            self._lineages.rolled_back(f"in group {group}, {why}")
         except InvalidMessage as why:
             self.invalid_message_count += 1
             self._events.dropped("invalid Raft messages")
@@ -309,6 +328,7 @@ class MultiRaft:
         if self._is_save_due:
             self._is_save_due = False
             self._collect_changes()
+            self._lineages.collect(self._batch)
         if not self._batch:
             return
         batch, self._batch = self._batch, Batch()
@@ -322,9 +342,10 @@ class MultiRaft:
         sync = any(receipt.sync for _, receipt in written)
         if sync and not self._is_committing:
             self._is_committing, self._commit_tick = True, self._ticks
+        number = self._lineages.number_sync(batch) if sync else 0
         committed = self._store.write(batch, sync=sync, watermarks=marks, at_once=True)
         committed.addCallbacks(
-            lambda _: self._written(written, sync),
+            lambda _: self._written(written, number),
             self._not_written,
             errbackArgs=(written, sync),
         )
@@ -343,9 +364,11 @@ class MultiRaft:
                 if receipt is not None:
                     self._receipts.append((replica, receipt))
 
-    def _written(self, written: list[tuple[Replica, BatchReceipt]], sync: bool) -> None:
-        if sync:
+    def _written(self, written: list[tuple[Replica, BatchReceipt]], sync_number: int) -> None:
+        """:param sync_number: 0 if the batch was not synced."""
+        if sync_number:
             self._is_committing = False
+            self._lineages.synced(sync_number)
         for replica, receipt in written:
             if self._replicas.get(replica.group) is replica:
                 try:
@@ -500,4 +523,5 @@ class MultiRaft:
         they had in memory. Those that have stopped because of an error stay stopped."""
         self._stop_all(OutcomeUnknown("the disk was full: unanswered writes may be lost"))
         self._fetching.clear()
+        self._lineages.save_again()
         self.add(group for group in groups if group not in self._stopped)

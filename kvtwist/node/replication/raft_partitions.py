@@ -31,6 +31,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.gossip import MapGossip, Report
 from kvtwist.node.membership.map_requests import MapRequests
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.callbacks import SubmittedRequest
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
 from kvtwist.node.replication.meta_group import MetaGroup
@@ -84,6 +85,7 @@ class RaftPartitions:
         store: Store,
         transport: RaftTransport,
         liveness: NodeLiveness,
+        witness: Witness,
         write_batch: WriteBatch,
         on_fatal_error: Callable[[KvtwistError], None],
         seconds: Callable[[], float],
@@ -116,6 +118,7 @@ class RaftPartitions:
             reactor,
             store,
             transport,
+            witness,
             write_batch,
             self._make_replica,
             on_fatal_error,

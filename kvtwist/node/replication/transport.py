@@ -13,6 +13,9 @@ soon send at the same moment, and an idle node wakes up once for all of them.
 A message is accepted only from the member that has the sending replica (R11). All others are
 dropped. Messages may get lost: a message that cannot be sent now is not kept.
 
+After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
+them may know that its directory is an old copy (`kvtwist.node.membership.witness`).
+
 `kvtwist.node.liveness` learns from here which members send messages, and whose ports are closed.
 """
 
@@ -32,6 +35,7 @@ from kvtwist.errors import MalformedRequest, Unavailable
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
+from kvtwist.node.membership.witness import Witness
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
@@ -41,6 +45,8 @@ from kvtwist.wire.raft_codec import read_messages, write_messages
 PULSE_SECONDS: Final = 0.195
 """The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little
 less than four ticks, because ticks are not exact."""
+NEWS_TICKS: Final = 20
+"""So often does a node pass on the lineages that have changed."""
 LARGE_BYTES: Final = 64 << 10
 """Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
@@ -93,12 +99,15 @@ class RaftTransport:
         peers: Peers,
         events: NodeEvents,
         liveness: NodeLiveness,
+        witness: Witness,
         seconds: Callable[[], float],
     ) -> None:
         self._seconds = seconds
         self._name = name
         self._events = events
         self._liveness = liveness
+        self._witness = witness
+        self._has_tried_all = False
         self._peers_of_node = peers
         self._peers: dict[str, _Peer] = {}
         self._groups: Mapping[int, Group] = {}
@@ -133,8 +142,8 @@ class RaftTransport:
         self._on_message, self._on_return = on_message, on_return
         self._on_unwilling = on_unwilling
         self.follow(topology)
-        if self._peers:
-            self._peers_of_node.on_change(self._link_changed)
+        self._note_attempts()
+        self._peers_of_node.on_change(self._link_changed)
 
     def follow(self, topology: Topology) -> None:
         """Send messages to the members where this topology says that they are."""
@@ -205,14 +214,17 @@ class RaftTransport:
                 large, peer.large = peer.large, []
                 self._send(peer, peer.bulk, large)
 
-    def _send(self, peer: _Peer, link: Link, items: list[tuple[int, Message]]) -> None:
+    def _send(
+        self, peer: _Peer, link: Link, items: list[tuple[int, Message]], news: bytes = b""
+    ) -> None:
         if not leads_to(link, peer.member.name):
             return
         for payload in write_messages(items) if items else (b"",):
             arguments = {
                 "cluster": self._cluster_id,
                 "messages": payload,
-                "willing": self.is_willing,
+                "willing": self.is_willing and self._has_tried_all,
+                "lineages": news or self._witness.own or None,
             }
             if not link.send_one_way(RaftMessages, arguments):
                 self._events.dropped("over tell_bytes_unsent_max")
@@ -238,10 +250,14 @@ class RaftTransport:
             self._events.dropped("Raft messages of a node that is no member")
             return {}
         self._raft_connections.add(connection)
+        if not self._accepts(connection, arguments.get("lineages")):
+            return {}
         self._message_received(self._peers[name], arguments["willing"])
         if not arguments["messages"]:  # a pulse: send ours at the same moment
             self._send_due_pulses(PULSE_SECONDS / 2)
             return {}
+        if not self._has_tried_all:
+            return {}  # the sender repeats them when this node has become willing
         groups, me = self._groups, self._name
         for id, message in read_messages(arguments["messages"]):
             group = groups.get(id)
@@ -254,6 +270,18 @@ class RaftTransport:
             else:
                 self.dropped_message_count += 1  # as a replica moves, this is normal
         return {}
+
+    def _accepts(self, connection: Connection, lineages: bytes | None = None) -> bool:
+        assert connection.handshake is not None
+        is_accepted = self._witness.accepts(connection.handshake, lineages)
+        if self._witness.has_urgent_news:
+            self._send_news()  # before anything that relies on it
+        return is_accepted
+
+    def _send_news(self) -> None:
+        if news := self._witness.take_news():
+            for peer in self._peers.values():
+                self._send(peer, peer.control, [], news)
 
     def carries_raft(self, connection: Connection) -> bool:
         """Whether Raft messages have arrived on *connection*."""
@@ -343,8 +371,11 @@ class RaftTransport:
         *to*.
 
         :raises MalformedRequest: when that is not so.
+        :raises Unavailable: when this node accepts no Raft message from there now.
         """
         name, group = self._name_of(connection), self._groups.get(id)
+        if not (self._has_tried_all and self._accepts(connection)):
+            raise Unavailable(f"{self._name} accepts no snapshot from {name} now")
         if group is None or (group.member_of(sender), group.member_of(to)) != (name, self._name):
             raise MalformedRequest(f"{name} may not send as replica {sender} of group {id} to {to}")
 
@@ -364,7 +395,10 @@ class RaftTransport:
     def tick(self) -> None:
         """Send pulses, and notice members that have become silent."""
         self._tick += 1
+        self._note_attempts()
         self._send_due_pulses(PULSE_SECONDS)
+        if self._tick % NEWS_TICKS == 0:
+            self._send_news()
         self._liveness.tick()
 
     def _send_due_pulses(self, after_seconds: float) -> None:
@@ -390,11 +424,21 @@ class RaftTransport:
         if self._liveness.heard(name, is_willing):
             self._on_return(name)
 
+    def _note_attempts(self) -> None:
+        if not self._has_tried_all:
+            self._has_tried_all = not any(
+                peer.control.is_first_attempt for peer in self._peers.values()
+            )
+
     def _link_changed(self, link: Link) -> None:
         """Report a node as silent when its connection is lost and the first new attempt fails too.
 
         Then no program listens there, and waiting for missing pulses would only cost time.
         """
+        had_tried_all = self._has_tried_all
+        self._note_attempts()
+        if self._has_tried_all and not had_tried_all:
+            self.send_pulses()
         for peer in [each for each in self._peers.values() if each.control is link]:
             if leads_to(link, peer.member.name):
                 peer.failed_dials = 0

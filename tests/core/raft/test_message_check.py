@@ -59,6 +59,12 @@ class MessageCheckTests(SynchronousTestCase):
         self.assertEqual(all_of(one), before)
         return str(error)
 
+    def test_a_heartbeat_beyond_the_log(self) -> None:
+        """The replica has acknowledged an entry that it does not have any more (S7)."""
+        self.assertIn(
+            "acknowledged entry 4", self.refused(self.follower(), Heartbeat(2, 1, 3, 4, 0))
+        )
+
     def test_two_leaders_in_a_term(self) -> None:
         """A second leader in the same term is refused (Election Safety)."""
         one = self.follower()

@@ -82,6 +82,14 @@ class ProbeTests(SynchronousTestCase):
         self.assertEqual(progress.next, 7)
         self.assertFalse(progress.may_send)
 
+    def test_a_replica_that_has_lost_entries(self) -> None:
+        """It would reject each probe. So the next one waits for a heartbeat, and nothing spins."""
+        progress = replicating()
+        progress.probe()
+        progress.sent(10, 0)
+        self.assertFalse(progress.rejected(10, 4))
+        self.assertFalse(progress.may_send)
+
     def test_rejection_of_what_is_known(self) -> None:
         """It never goes back behind acknowledged entries (R12)."""
         progress = replicating(10)

@@ -1,0 +1,104 @@
+"""The lineage of a data directory: which process made which of its syncs.
+
+Raft needs disks that never forget a vote or an acknowledged entry. A directory that is put back
+from a copy or a VM snapshot has forgotten, and looks sound in itself (S7). Only other members can
+know.
+
+So a node numbers the syncs of its logs, and stores the number in the same batch. Each process draws
+a nonce, and its syncs are one `Run`. Members remember each other's runs. After a rollback,
+
+* the directory is behind what others have seen of it (`is_behind`), until it syncs again;
+* from then on, two runs have the same numbers (`contradicts`).
+
+Lineages travel and are stored as a *table*: for each directory its identity (16 bytes), the number
+of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 bytes, big-endian.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from struct import Struct
+from typing import Final, NamedTuple, TypeAlias
+
+RUNS_MAX: Final = 8
+"""A lineage has only the latest runs. A member that has missed more restarts has no evidence."""
+LINEAGES_MAX: Final = 320
+"""A table has room for all members, and for some former ones."""
+NUMBER_BYTES: Final = 8
+"""A table ends with the number of the last sync of its last run, in so many bytes."""
+
+_HEAD: Final = Struct(">16sB")
+_RUN: Final = Struct(">QQQ")
+
+
+class Run(NamedTuple):
+    """The syncs from *first* to *last*, which one process has made."""
+
+    nonce: int
+    first: int
+    last: int
+
+
+Lineage: TypeAlias = tuple[Run, ...]
+"""Oldest first. Runs may be missing."""
+
+
+def last_sync(lineage: Lineage) -> int:
+    return lineage[-1].last if lineage else 0
+
+
+def contradicts(one: Lineage, other: Lineage) -> bool:
+    """Whether two processes have made a sync with the same number."""
+    return any(
+        a.first <= b.last and b.first <= a.last and (a.nonce, a.first) != (b.nonce, b.first)
+        for a in one
+        for b in other
+    )
+
+
+def is_behind(own: Lineage, seen: Lineage) -> bool:
+    """Whether a directory lacks a sync that another member has *seen* it make."""
+    return last_sync(own) < last_sync(seen) or contradicts(own, seen)
+
+
+def merged(one: Lineage, other: Lineage) -> Lineage:
+    """All that is known from two lineages that do not contradict each other."""
+    longest = {run.first: run for run in sorted((*one, *other), key=lambda run: run[1:])}
+    return tuple(longest.values())[-RUNS_MAX:]
+
+
+def encode(table: Mapping[str, Lineage]) -> bytes:
+    """:param table: by the identity of the directory."""
+    return b"".join(
+        _HEAD.pack(bytes.fromhex(identity), len(lineage))
+        + b"".join(_RUN.pack(*run) for run in lineage)
+        for identity, lineage in table.items()
+        if lineage
+    )
+
+
+def decode(data: bytes) -> dict[str, Lineage]:
+    """:raises ValueError: when *data* is not a table."""
+    table: dict[str, Lineage] = {}
+    at = 0
+    for _ in range(LINEAGES_MAX):
+        if len(data) - at < _HEAD.size:
+            break
+        identity, count = _HEAD.unpack_from(data, at)
+        start = at + _HEAD.size
+        at = start + count * _RUN.size
+        if not 1 <= count <= RUNS_MAX or at > len(data):
+            raise ValueError("a lineage is cut off, or has a wrong number of runs")
+        table[identity.hex()] = _checked(tuple(map(Run._make, _RUN.iter_unpack(data[start:at]))))
+    if at != len(data):
+        raise ValueError("a table of lineages is cut off, or too long")
+    return table
+
+
+def _checked(lineage: Lineage) -> Lineage:
+    before = 0
+    for run in lineage:
+        if not before < run.first <= run.last:
+            raise ValueError("the runs of a lineage are not in order")
+        before = run.last
+    return lineage

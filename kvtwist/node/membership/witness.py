@@ -1,0 +1,248 @@
+"""Detects data directories that were rolled back, by their lineages (`kvtwist.core.lineage`).
+
+Members send each other the lineages that they know: all of them in `Hello`, their own with each
+Raft message, and those that have changed once a second. Nothing is announced before it is durable,
+so a crash never looks like a rollback.
+
+Rule 1. A node whose own directory is behind what any member has seen of it was **rolled back**. It
+takes no part in Raft any more, and replaces itself (`kvtwist.node.membership.join.Rejoin`).
+
+Rule 2. Two nodes that know contradicting lineages of a directory have **diverged**: each has relied
+on another version of it, so each may have committed entries that the other lacks. They refuse each
+other. So neither overwrites the other's data, and both keep it for ``kvcli salvage``.
+
+Rule 3. Otherwise a node adopts what it is told. So evidence reaches members that were away.
+
+Members of release 0.1.0 send no lineages and keep none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from twisted.logger import Logger
+
+from kvtwist.core import lineage
+from kvtwist.core.address import Address
+from kvtwist.core.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run
+from kvtwist.errors import HelloRefused, MalformedRequest
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.storage.directory import put_lineage
+from kvtwist.storage.engine import Batch
+from kvtwist.wire.handshake import Handshake
+
+_log = Logger(namespace="kvtwist.node")
+
+
+class Divergence(NamedTuple):
+    """Why this node refuses a member.
+
+    :ivar started_ms: of that member's process. Another one may have another directory.
+    """
+
+    started_ms: int
+    why: str
+
+
+class Witness:
+    """What one node knows of the lineages of all data directories.
+
+    :param stored: the lineages in this node's directory, with its own.
+    :param nonce: a random number of at most 64 bits, new for each process.
+    :param on_rolled_back: called once, with the evidence.
+    :param on_diverged: called when the node begins to refuse a member.
+
+    :ivar own: the table with the latest durable run of this node; empty if there is none.
+    :ivar is_rolled_back: see rule 1.
+    :ivar diverged: by identity; see rule 2.
+    :ivar has_urgent_news: whether `take_news` has a run that others may not know.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        stored: Mapping[str, Lineage],
+        nonce: int,
+        on_rolled_back: Callable[[str], None],
+        on_diverged: Callable[[], None],
+    ) -> None:
+        self._cluster = cluster
+        self._on_rolled_back = on_rolled_back
+        self._on_diverged = on_diverged
+        self._me = cluster.me.identity
+        self._others = {**stored}
+        self._earlier_runs = self._others.pop(self._me, ())
+        self._nonce = nonce
+        self._numbered = self._durable = lineage.last_sync(self._earlier_runs)
+        self._first = self._numbered + 1
+        run = (Run(nonce, self._first, 0),)
+        self._own_head = _head(self._me, run)
+        self._stored_head = _head(self._me, (*self._earlier_runs, *run)[-lineage.RUNS_MAX :])
+        self._heads: dict[str, bytes] = {}  # of the runs that members have last sent of themselves
+        self._unread: dict[str, bytes] = {}  # later tables with these heads
+        self._unsaved: dict[str, None] = {}
+        self._news: dict[str, None] = {}
+        self.own = b""
+        self.is_rolled_back = False
+        self.diverged: dict[str, Divergence] = {}
+        self.has_urgent_news = False
+
+    # -- the disk -------------------------------------------------------------------------------
+
+    def number_sync(self, batch: Batch) -> int:
+        """Put the next number into a batch that will be synced. Returns it for `synced`."""
+        self._numbered += 1
+        put_lineage(batch, self._me, self._stored_head + self._numbered.to_bytes(NUMBER_BYTES))
+        return self._numbered
+
+    def synced(self, number: int) -> None:
+        self._durable = number
+        self.own = self._own_head + number.to_bytes(NUMBER_BYTES)
+
+    def collect(self, batch: Batch) -> None:
+        """Put into *batch* what has changed in the lineages of other directories."""
+        self._read_unread()
+        unsaved, self._unsaved = self._unsaved, {}
+        for identity in unsaved:
+            table = lineage.encode({identity: self._others.get(identity, ())})
+            put_lineage(batch, identity, table)
+
+    def save_again(self) -> None:
+        """Batches may have been lost, because the disk was full."""
+        self._unsaved |= dict.fromkeys(self._others)
+
+    def _own_lineage(self) -> Lineage:
+        if self._durable < self._first:
+            return self._earlier_runs
+        return lineage.merged(self._earlier_runs, (Run(self._nonce, self._first, self._durable),))
+
+    # -- handshakes -----------------------------------------------------------------------------
+
+    def handshake(self) -> Handshake:
+        """This node's `Hello` for other nodes."""
+        self._read_unread()
+        table = lineage.encode({**self._others, self._me: self._own_lineage()})
+        return replace(self._cluster.handshake(), lineages=table)
+
+    def greeted(self, theirs: Handshake) -> None:
+        """A program has just sent `Hello`.
+
+        :raises MalformedRequest: when its lineages cannot be decoded.
+        """
+        before = self.diverged.get(theirs.identity)
+        if self._cluster.has_member(theirs):
+            if before is not None and before.started_ms != theirs.started_ms:
+                del self.diverged[theirs.identity]
+            self._compare(theirs, theirs.lineages)
+
+    def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
+        """As `Cluster.check_peer`. A member that has diverged is refused, too."""
+        if self._cluster.has_member(theirs):
+            try:
+                self._compare(theirs, theirs.lineages)
+            except MalformedRequest as error:
+                return HelloRefused(str(error), reason="version")
+            if divergence := self.diverged.get(theirs.identity):
+                return HelloRefused(divergence.why, reason="diverged")
+        return self._cluster.check_peer(address, theirs)
+
+    def diverged_members(self) -> list[str]:
+        """The names of the members that this node refuses."""
+        members = self._cluster.topology.members if self._cluster.topology else ()
+        return [each.name for each in members if each.identity in self.diverged]
+
+    # -- Raft messages --------------------------------------------------------------------------
+
+    def take_news(self) -> bytes:
+        """The table of the other lineages that have changed since the last call."""
+        news, self._news, self.has_urgent_news = self._news, {}, False
+        return lineage.encode({each: self._others.get(each, ()) for each in news})
+
+    def accepts(self, theirs: Handshake, table: bytes | None = None) -> bool:
+        """Whether Raft messages of a member count. They came with this *table*.
+
+        :raises MalformedRequest: when the table cannot be decoded.
+        """
+        identity = theirs.identity
+        if table:
+            if table[:-NUMBER_BYTES] != self._heads.get(identity):
+                self._compare(theirs, table)
+            elif table > self._unread.get(identity, b""):
+                self._unread[identity] = table  # the usual case, and much faster
+        return not self.is_rolled_back and identity not in self.diverged
+
+    def rolled_back(self, evidence: str) -> None:
+        """This node has forgotten something that it had acknowledged."""
+        if not self.is_rolled_back:
+            self.is_rolled_back = True
+            self._on_rolled_back(evidence)
+
+    # -- the rules ------------------------------------------------------------------------------
+
+    def _compare(self, theirs: Handshake, data: bytes) -> None:
+        try:
+            table = lineage.decode(data)
+        except ValueError as error:
+            raise MalformedRequest(str(error)) from None
+        self._read_unread()
+        if lineage.is_behind(self._own_lineage(), table.pop(self._me, ())):
+            self.rolled_back(f"{theirs.name} has seen a later state of it")
+        if self.is_rolled_back or theirs.identity in self.diverged:
+            return
+        for identity, told in table.items():
+            if lineage.contradicts(self._others.get(identity, ()), told):
+                self._diverge(theirs, identity)
+                return
+        for identity, told in table.items():
+            self._adopt(identity, told)
+        if [*table] == [theirs.identity]:
+            self._heads[theirs.identity] = data[:-NUMBER_BYTES]
+
+    def _read_unread(self) -> None:
+        """Only the end of a known run has moved. Runs end where the next one begins."""
+        unread, self._unread = self._unread, {}
+        for identity, table in unread.items():
+            known, last = self._others.get(identity, ()), int.from_bytes(table[-NUMBER_BYTES:])
+            is_latest = known and _head(identity, known[-1:]) == table[:-NUMBER_BYTES]
+            if is_latest and last > known[-1].last:
+                self._adopt(identity, (known[-1]._replace(last=last),))
+
+    def _adopt(self, identity: str, told: Lineage) -> None:
+        known = self._others.get(identity, ())
+        both = lineage.merged(known, told)
+        if both == known or not (known or self._make_room(identity)):
+            return
+        self._others[identity] = both
+        self._unsaved[identity] = self._news[identity] = None
+        self.has_urgent_news |= not known or known[-1].first != both[-1].first
+
+    def _make_room(self, identity: str) -> bool:
+        """Former members are remembered as long as possible: a node that returns may have relied on
+        another version of their directories."""
+        if len(self._others) < LINEAGES_MAX - 1:
+            return True
+        members = {each.identity for each in self._cluster.founded().members}
+        if identity not in members:
+            return False
+        former = next(each for each in self._others if each not in members)
+        del self._others[former]
+        self._unsaved[former] = None
+        return True
+
+    def _diverge(self, theirs: Handshake, identity: str) -> None:
+        members = self._cluster.founded().members
+        name = next((each.name for each in members if each.identity == identity), "a former member")
+        why = (
+            f"{self._cluster.me.name} and {theirs.name} have diverged, because {name} ran from an "
+            "old copy of its data directory"
+        )
+        self.diverged[theirs.identity] = Divergence(theirs.started_ms, why)
+        _log.error("{why}. Acknowledged writes may be lost: see kvcli status", why=why)
+        self._on_diverged()
+
+
+def _head(identity: str, runs: Lineage) -> bytes:
+    """The table of one lineage, without the number of its last sync."""
+    return lineage.encode({identity: runs})[:-NUMBER_BYTES]
