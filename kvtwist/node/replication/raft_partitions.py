@@ -54,7 +54,7 @@ from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage.directory import NODE_MARK, DataDirectory, put_map, read_map
 from kvtwist.storage.engine import Batch, Engine
-from kvtwist.storage.states import remove_group, scan_group
+from kvtwist.storage.states import remove_group, scan_end, scan_group
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.wire.connection.connection import Connection, Responder
 from kvtwist.wire.connection.link import Link
@@ -253,7 +253,7 @@ class RaftPartitions:
         replica = self._leading_replica(number)
 
         def read(engine: Engine) -> ScanPage:
-            with engine.view() as view:
+            with engine.view(scan_end(engine, replica.group, wanted)) as view:
                 return scan_group(view, replica.group, wanted)
 
         page = replica.when_saved().addCallback(lambda _: self._store.read(read))

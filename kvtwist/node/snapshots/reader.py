@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.errors import StorageError, Unavailable
 from kvtwist.storage.engine import Engine, EngineView
-from kvtwist.storage.snapshots import read_snapshot
+from kvtwist.storage.snapshots import read_snapshot, snapshot_ends
 from kvtwist.storage.states import load_header
 from kvtwist.storage.store import Store
 
@@ -43,7 +43,7 @@ class PartitionReader:
         """Runs on the store's thread."""
         self._store = store
         self._views = ExitStack()
-        view = self._views.enter_context(engine.view())
+        view = self._views.enter_context(engine.view(*snapshot_ends(group)))
         header = load_header(group, view)
         if header is None:
             raise Unavailable(f"group {group} has no state here")
