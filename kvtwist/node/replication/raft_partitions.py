@@ -30,7 +30,7 @@ from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.gossip import MapGossip, Report
 from kvtwist.node.membership.map_requests import MapRequests
-from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.callbacks import SubmittedRequest
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
@@ -40,6 +40,7 @@ from kvtwist.node.replication.parked_reads import WaitingRead
 from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.stalls import Stalls
 from kvtwist.node.replication.status import (
     NodeStatus,
     PartitionFigures,
@@ -126,6 +127,7 @@ class RaftPartitions:
             events,
         )
         self._reconfiguration = Reconfiguration(liveness, events)
+        self._stalls = Stalls()
         self._gossip = MapGossip(cluster, peers, self.follow, liveness.receive)
         self._meta_group = MetaGroup(
             cluster,
@@ -279,7 +281,16 @@ class RaftPartitions:
     def describe(self, first: int, count: int) -> StatusPage:
         """Status of at most *count* replicas, from group *first* on."""
         replicas = {**self._multiraft.all(), **self._multiraft.stopped()}
-        return status_page(replicas, self._groups, self._liveness.is_alive, first, count)
+        return status_page(replicas, self._groups, self._is_linked, first, count, self._stalls)
+
+    def _is_linked(self, name: str) -> bool:
+        """Whether messages travel to the member and back."""
+        if not self._liveness.is_alive(name):
+            return False
+        return leads_to(self._peers.control_to(self._cluster.founded().member(name).address), name)
+
+    def _can_store(self, name: str) -> bool:
+        return self._is_linked(name) and self._liveness.alive_ticks(name) > 0
 
     def node_status(self) -> NodeStatus:
         return node_status(self._multiraft.all(), self._store)
@@ -287,7 +298,7 @@ class RaftPartitions:
     def figures(self) -> PartitionFigures:
         replicas = {**self._multiraft.all(), **self._multiraft.stopped()}
         can_write = self._store.condition is StoreCondition.OPEN
-        return partition_figures(replicas, self._groups, self._liveness.is_alive, can_write)
+        return partition_figures(replicas, self._groups, self._can_store, can_write, self._stalls)
 
     def trouble(self) -> str:
         """The disk accepts no writes, or this node does not hear a majority of the members that
@@ -331,6 +342,7 @@ class RaftPartitions:
         self._leading_ticks = self._leading_ticks + 1 if is_controller else 0
         if number % BALANCE_TICKS == 0:
             self._check_leaders()
+            self._stalls.look(number, self._led_groups())
             self._gossip.report(self._report())
         self._reconfiguration.tick()
 
