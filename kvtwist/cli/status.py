@@ -201,10 +201,13 @@ def _strangers(
 
 
 def _other_peers(survey: ClusterStatus) -> Iterator[str]:
-    """Report addresses in ``--peers`` where no member is."""
+    """Report addresses in ``--peers`` where no member is. A member may answer there and advertise
+    another address: then ``--peers`` is not what is wrong."""
+    members = survey.by_name().values()
+    answered = {str(address) for address, answer in survey.answers.items() if answer in members}
     listed_by: dict[str, list[str]] = {}
     for name, answer in survey.by_name().items():
-        for address in answer["unknown_peers"]:
+        for address in {*answer["unknown_peers"]} - answered:
             listed_by.setdefault(address, []).append(name)
     for address, who in sorted(listed_by.items()):
         yield f"no member is at {address}: correct --peers at the next start of {names(who)}"

@@ -59,6 +59,7 @@ class LinkTests(EvidenceCase):
             text = f"{USABLE} node-1 and node-2 cannot reach node-3 at 10.0.0.3:8002."
             self.assertEqual(said["summary"]["text"], text)
             self.assertIn("check --advertise of node-3", said["summary"]["more"])
+        self.assertNotIn("--peers", "".join(self.status(PEERS)))
 
     def test_wrong_advertise_and_no_answer(self):
         """kvcli knows only the wrong address, but the others hear the node."""
