@@ -30,6 +30,8 @@ VISITOR_IP = "10.0.3.1"
 """The address of the client that sends requests after the faults."""
 BREAKING_POINTS = ("tick", "step", "collect_writes", "batch_written", "apply", "_carry_out")
 """The methods in which a replica can meet an unexpected error."""
+AT_LEAST_ONCE = ("disk_stays_full", "double_fault")
+"""These seldom have their full effect, so each run whose plan has them tries them."""
 AWAY = ("dead", "dead", "frozen", "cut off", "deaf", "walled in", "walled out", "misadvertised")
 """How a minority can be away while the partitions must work."""
 
@@ -86,6 +88,10 @@ class Nemesis:
         self.operator.begin()
         if self._plan.faults or self._plan.changes:
             self._later()
+        for fault in AT_LEAST_ONCE:
+            if fault in self._plan.faults:
+                seconds = self._plan.chaos_seconds * self._random.random()
+                self._in(seconds, getattr(self, f"_{fault}"))
 
     def _later(self) -> None:
         seconds = 2 * self._plan.fault_seconds * self._random.random()

@@ -184,7 +184,7 @@ class Inspector:
         known = self.ledger.group(group)
         gone = {*replicas, *self.broken.get(group, ()), *self._lost(group)}
         row = self.committed.groups[group] if self.committed and for_good else None
-        if row is not None and row.leaving and all(each.role != NEW for each in row.replicas):
+        if row is not None and _shrinks(row):
             gone |= {each.id for each in row.leaving}
         return all(
             2 * len({*each.voters} - gone) > len({*each.voters} | gone.intersection(each.learners))
@@ -517,6 +517,13 @@ class Inspector:
             what = f"{self._names[replica]}: group {replica.group}: a read at "
             what += f"{replica.applied_index}, though {committed} was committed before it"
             self.wrong("read_is_fresh", what)
+
+
+def _shrinks(row: Group) -> bool:
+    """Whether a leaving replica has no successor. A voter that was leaving and stays after all has
+    the role of a new one, but leaves the row with an even number."""
+    has_successor = any(each.role == NEW for each in row.replicas) and len(row.voters) % 2 == 1
+    return bool(row.leaving) and not has_successor
 
 
 def _disks_of(topology: Topology) -> set[str]:

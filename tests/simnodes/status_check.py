@@ -87,6 +87,10 @@ class StatusCheck:
 
     def _note_links(self) -> None:
         now, before = self._network.clock.now, self._broken_since
+        network, is_advertised = self._network, any(one.config.advertise for one in self._machines)
+        if not (network.cuts or network.walls or is_advertised):
+            self._broken_since = {}
+            return
         steady = [each for each in self._running() if not each.host.slow_seconds]
         keys = (_key(*pair) for pair in permutations(steady, 2) if not self._reaches(*pair))
         self._broken_since = {key: before.get(key, now) for key in keys}
