@@ -23,8 +23,9 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -69,6 +70,8 @@ RETRY_DELAY_SECONDS: Final = 0.02
 
 _READS: Final = frozenset((Get, GetMany))
 
+_log = Logger(namespace="kvtwist.node")
+
 
 class Router:
     """The responder of all data commands.
@@ -94,6 +97,7 @@ class Router:
         self._reactor = reactor
         self._cluster = cluster
         self.partitions = partitions
+        self.late_writes: dict[tuple[int, bytes], DataRequest] = {}
         self._peers = peers
         self._limits = limits
         self._timeouts = timeouts
@@ -149,6 +153,8 @@ class Router:
 
     def _failed(self, failure: Failure, request: DataRequest) -> None:
         assert failure.value is not None
+        if request.incoming is None and not failure.check(KvtwistError, CancelledError):
+            _log.failure("a bug: a request failed after its answer", failure)
         request.fail(failure.value)
 
     def timeout_error(self, request: DataRequest) -> KvtwistError:
@@ -327,8 +333,7 @@ class Router:
         """Have *leader* carry out *request*. *leader* may be this node."""
         request.target, request.last_error = leader, ""
         if leader.name == self._cluster.me.name:
-            self.partitions.submit(request.partition, request)
-            request.is_sent = True
+            request.submit()
             return
         request.is_sent = True
         answer = await self.forward(

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -181,7 +181,7 @@ class Watches:
             return maybeDeferred(self._partitions.catch_up, number).addErrback(not_caught_up)
 
         behind = [number for number, after in revisions.items() if self._is_behind(number, after)]
-        await DeferredList([catch_up(number) for number in behind])
+        await gatherResults([catch_up(number) for number in behind], consumeErrors=True)
         for number in failed:
             del revisions[number]
         return not failed
