@@ -112,6 +112,10 @@ class BulkRequest(Generic[_Key, _Result]):
             )
         return arguments
 
+    def value_bytes(self, indexes: Sequence[int]) -> int:
+        """The size of the values to write."""
+        return sum(sum(map(len, map(column.__getitem__, indexes))) for column in self._columns[1:])
+
     def single_arguments(self, index: int) -> Values:
         columns = (column[index] for column in self._columns)
         return dict(zip(("key", "value"), columns, strict=False)) | self.common

@@ -2,6 +2,9 @@
 
 First each leader gets the keys that it leads, together in one or a few boxes. Then the client sends
 each key that has no result yet as a request of its own, with the usual retries.
+
+Boxes pass a window of their node (`kvtwist.client.window`). The keys of a box that is shed fail at
+once: sent one by one, they would only add to the load.
 """
 
 from __future__ import annotations
@@ -16,11 +19,17 @@ from twisted.python.failure import Failure
 from kvtwist.client.bulk_request import BulkRequest
 from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.request import Request
-from kvtwist.client.runner import ATTEMPT_SECONDS, RequestRunner, attempt_timeout_ms, kvtwist_error
+from kvtwist.client.runner import (
+    ATTEMPT_SECONDS,
+    CONGESTION_ERRORS,
+    RequestRunner,
+    attempt_timeout_ms,
+    kvtwist_error,
+)
 from kvtwist.client.sessions import WriteAttempts
+from kvtwist.client.window import Window, weight_of
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
-from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.link import Link
 
 MANY_IN_FLIGHT: Final = 64
@@ -29,6 +38,16 @@ MANY_IN_FLIGHT: Final = 64
 _Item = TypeVar("_Item")
 _Key = TypeVar("_Key")
 _Result = TypeVar("_Result")
+
+
+class _Place(Deferred[None]):
+    """Fires when a box has its place in a window: a `kvtwist.client.window.Waiter`."""
+
+    def admitted(self, window: Window) -> None:
+        self.callback(None)
+
+    def end(self, error: BaseException) -> None:
+        self.errback(error)
 
 
 class BulkSender(Generic[_Key, _Result]):
@@ -49,7 +68,11 @@ class BulkSender(Generic[_Key, _Result]):
         self._runner = runner
         self._sessions = runner.sessions
         self._leaders = leaders
+        self._seconds = runner.windows.seconds
+        self._began = self._seconds()
         self._deadline = runner.deadline()
+        self._has_sessions = False
+        self._has_waited = False
         self._is_write = request.command in commands.WRITES
 
     async def outcome(self) -> dict[_Key, _Result]:
@@ -64,11 +87,10 @@ class BulkSender(Generic[_Key, _Result]):
         links = leaders.links_for(bool(request.common.get("consistency")))
         await leaders.wait_for_first_attempts(links, self._runner.attempt_seconds(self._deadline))
         try:
-            has_sessions = self._is_write and self._sessions.are_used_for(self._single_command)
-            if has_sessions:
+            if self._is_write and self._sessions.are_used_for(self._single_command):
+                self._has_sessions = True
                 await self._open_sessions()
-            send = self._send_writes if has_sessions else self._send_box
-            await for_each(request.boxes(links), send)
+            await for_each(request.boxes(links), self._begin_box)
             await for_each(request.unfinished(), self._send_single)
         finally:
             request.end()
@@ -90,35 +112,61 @@ class BulkSender(Generic[_Key, _Result]):
         opening = for_each(keys, lambda number: Deferred.fromCoroutine(open_session(number)))
         return Deferred.fromCoroutine(opening)
 
-    def _send_writes(self, box: tuple[Link, list[int]]) -> Deferred[None]:
-        async def reserve_and_send() -> None:
-            if await self._request.begin_writes(box[1], self._sessions, self._deadline):
-                await self._send_box(box)
-                # Now, and not after the last box: another box may wait for their places.
-                await for_each(self._request.unfinished(box[1]), self._send_single)
+    def _begin_box(self, box: tuple[Link, list[int]]) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._pass_window(*box))
 
-        return Deferred.fromCoroutine(reserve_and_send())
-
-    def _send_box(self, box: tuple[Link, list[int]]) -> Deferred[None]:
-        link, indexes = box
+    async def _pass_window(self, link: Link, indexes: list[int]) -> None:
         request = self._request
+        size_bytes = request.value_bytes(indexes)
+        weight = weight_of(len(indexes), size_bytes)
+        kind = link.address, self._is_write, request.common.get("consistency")
+        window = self._runner.windows.for_boxes(kind)
+        if self._has_waited and window.is_late(self._began, self._deadline):
+            request.failed_for_good(indexes, window.shed_error())
+            return
+        if not window.try_enter(weight):
+            self._has_waited = True
+            place = _Place()
+            window.wait(place, weight, self._began, self._deadline)
+            try:
+                await place
+            except KvtwistError as error:
+                request.failed_for_good(indexes, error)
+                return
+        try:
+            if self._has_sessions and not await request.begin_writes(
+                indexes, self._sessions, self._deadline
+            ):
+                return
+            await self._send_box(link, indexes, window, size_bytes)
+        finally:
+            window.leave(weight)
+        if self._has_sessions:
+            # Now, and not after the last box: another box may wait for their places.
+            await for_each(request.unfinished(indexes), self._send_single)
+
+    async def _send_box(
+        self, link: Link, indexes: list[int], window: Window, size_bytes: int
+    ) -> None:
+        request, weight = self._request, weight_of(len(indexes), size_bytes)
         arguments = request.arguments(indexes)
-        size_bytes = sum(map(len, arguments.get("values", ())))
         seconds = (
             attempt_timeout_ms(size_bytes, 0) / 1000 if self._is_write else 2 * ATTEMPT_SECONDS
         )
-        answer = self._runner.call_once(link, request.command, arguments, self._deadline, seconds)
-        context = (indexes, link)
-        return answer.addCallbacks(
-            self._box_answered, self._box_failed, context, errbackArgs=context
-        )
-
-    def _box_answered(self, answer: Values, indexes: list[int], link: Link) -> None:
-        for index, error in self._request.answered(answer, indexes).items():
-            self._failed([index], error, link)
-
-    def _box_failed(self, failure: Failure, indexes: list[int], link: Link) -> None:
-        self._failed(indexes, kvtwist_error(failure), link)
+        sent_at = self._seconds()
+        seconds = max(seconds, min(window.answer_seconds(), (self._deadline - sent_at) / 2))
+        try:
+            answer = await self._runner.call_once(
+                link, request.command, arguments, self._deadline, seconds
+            )
+        except KvtwistError as error:
+            if isinstance(error, CONGESTION_ERRORS):
+                window.congested(error, weight)
+            self._failed(indexes, error, link)
+            return
+        window.answered(sent_at, weight)
+        for index, key_error in request.answered(answer, indexes).items():
+            self._failed([index], key_error, link)
 
     def _failed(self, indexes: list[int], error: KvtwistError, link: Link) -> None:
         for key in self._request.keys_at(indexes):

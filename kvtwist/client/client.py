@@ -158,7 +158,7 @@ class Client:
             reactor,
             peer_addresses(peers),
             random,
-            Timeouts(reactor, seconds),
+            Timeouts(reactor, seconds, forgives_pauses=True),
             _tls(cert, insecure),
             insecure,
         )
@@ -556,7 +556,9 @@ class Client:
 
     def close(self) -> Deferred[None]:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
-        return self._links.stop()
+        stopping = self._links.stop()
+        self._runner.windows.close(self._links.why_stopped)
+        return stopping
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
@@ -627,20 +629,22 @@ class Client:
     async def _ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values
     ) -> tuple[Member, Values]:
-        runner, seconds = self._runner, self._timeout_seconds
+        runner = self._runner
         deadline, partition_map = runner.deadline(), self._leaders.partition_map
         named, avoided = "", None
         for attempt in count():
             # Members may have moved since the last attempt, or new ones may have joined.
             if partition_map is None or attempt:
-                partition_map = await runner.topology()
+                partition_map = await runner.topology(deadline)
             replicas = partition_map.replicas[partition]
             known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
             possible = [each for each in known if each is not None and each.name != avoided]
             member = (possible or replicas)[0]
+            seconds = max(0.0, deadline - self._seconds())
             try:
                 return member, await self._ask(member.address, command, dict(arguments), seconds)
             except (NotLeader, Unavailable) as error:
+                await runner.pause(attempt, deadline)
                 if self._seconds() >= deadline or self._links.is_stopped:
                     raise Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
@@ -648,16 +652,15 @@ class Client:
                         waiting_for=[member.name],
                     ) from error
                 named, avoided = getattr(error, "leader", ""), member.name
-            await runner.pause(attempt, deadline)
         raise AssertionError("unreachable: counting never ends")
 
     async def _change_map(self, change: str, subjects: Sequence[str]) -> None:
         deadline, may_be_done = self._runner.deadline(), False
         for attempt in count():
-            timeout_ms = min(ATTEMPT_MS << attempt, whole_ms(deadline - self._seconds()))
-            arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
             try:
-                link = await self._links.any(timeout_ms / 1000)
+                link = await self._links.any(self._runner.attempt_seconds(deadline))
+                timeout_ms = min(ATTEMPT_MS << attempt, whole_ms(deadline - self._seconds()))
+                arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
                 await link.call(commands.ChangeMap, arguments, timeout_ms / 1000 + GRACE_SECONDS)
                 return
             except Refused:
@@ -676,7 +679,10 @@ class Client:
         self, address: Address, command: type[amp.Command], arguments: Values, seconds: float
     ) -> Values:
         link = self._links.to(address)
-        await link.when_first_attempt_ended(min(seconds, ATTEMPT_SECONDS))
+        if link.is_first_attempt:
+            deadline = self._seconds() + seconds
+            await link.when_first_attempt_ended(min(seconds, ATTEMPT_SECONDS))
+            seconds = max(GRACE_SECONDS, deadline - self._seconds())
         try:
             return await link.call(command, arguments, seconds)
         except OutcomeUnknown as error:

@@ -27,10 +27,10 @@ from typing import Any
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.python.failure import Failure
 
-from kvtwist.client.links import Links
+from kvtwist.client.links import Links, log_if_bug
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import KvtwistError, NotSent, OutcomeUnknown
+from kvtwist.errors import NotSent, OutcomeUnknown
 from kvtwist.wire import commands
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.values import read_topology
@@ -151,9 +151,7 @@ class LeaderGuesses:
     def _map_fetched(self, result: PartitionMap | Failure) -> None:
         """Give all callers the map, or the error."""
         callers, self._waiting_for_map = self._waiting_for_map, []
-        for waiting in callers:
-            if not waiting.called:  # it is called already if its time was up
-                waiting.callback(result)
+        _give_to_all(callers, result)
 
     async def _fetch_map(self, seconds: float) -> PartitionMap:
         link = await self._all_links.any(seconds)
@@ -178,7 +176,7 @@ class LeaderGuesses:
         """Fetch the partition map in the background."""
         if self._seconds() >= self._next_look_seconds:
             self._next_look_seconds = self._seconds() + LOOK_SECONDS
-            self.look_now().addErrback(_ignore_errors)
+            self.look_now().addErrback(log_if_bug)
 
     def look_now(self) -> Deferred[None]:
         """Fetch the partition map, and keep the guesses unless the members have changed.
@@ -194,9 +192,7 @@ class LeaderGuesses:
 
     def _looked(self, result: Failure | None) -> None:
         callers, self._looking = self._looking, []
-        for looking in callers:
-            if not looking.called:  # it may have been cancelled
-                looking.callback(result)
+        _give_to_all(callers, result)
 
     async def _use_if_changed(self) -> None:
         link = await self._all_links.any(LOOK_SECONDS)
@@ -232,8 +228,13 @@ class LeaderGuesses:
             links[partition_map.partition_of(key)] = self._all_links.to(leader.address)
 
 
-def _ignore_errors(failure: Failure) -> None:
-    failure.trap(KvtwistError)
+def _give_to_all(callers: list[Deferred[Any]], result: object) -> None:
+    """Fire those that were not cancelled, and whose time is not up."""
+    if isinstance(result, Failure) and all(each.called for each in callers):
+        log_if_bug(result)
+    for each in callers:
+        if not each.called:
+            each.callback(result)
 
 
 def _is_down(link: Link) -> tuple[bool, bool]:

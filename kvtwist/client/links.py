@@ -9,10 +9,11 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
-from kvtwist.errors import ConfigurationError, HelloRefused, NotSent
+from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
@@ -26,6 +27,8 @@ LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_M
 """A client reads the largest values that any node can be configured to accept."""
 
 _Item = TypeVar("_Item")
+
+_log = Logger(namespace="kvtwist.client")
 
 
 class Links:
@@ -54,7 +57,7 @@ class Links:
         self._reactor = reactor
         self.cluster_id = ""
         self._random = random
-        self._timeouts = timeouts
+        self.timeouts = timeouts
         self._write_batch = WriteBatch()
         self.is_stopped = False
         self.why_stopped = "the client is closed"
@@ -91,7 +94,7 @@ class Links:
             address,
             self._make_handshake,
             self._random,
-            self._timeouts,
+            self.timeouts,
             limits=LIMITS,
             write_batch=self._write_batch,
             check_peer=self._check_peer,
@@ -179,8 +182,8 @@ class Links:
         self.is_stopped = True
         for pause in list(self._pauses):
             pause.callback(None)
-        stopping = DeferredList([link.stop() for link in self._links.values()], consumeErrors=True)
-        return stopping.addCallback(lambda _: None)
+        stopping = [link.stop().addErrback(log_if_bug) for link in self.all()]
+        return DeferredList(stopping).addCallback(lambda _: None)
 
     def forked(self) -> None:
         """This is a new process, and the connections belong to its parent. Close them here without
@@ -202,7 +205,7 @@ class Links:
 
         def cancel_others(result: Any) -> Any:
             for waiter in waiting:
-                waiter.addErrback(lambda _: None)
+                waiter.addErrback(log_if_bug)
                 waiter.cancel()
             return result
 
@@ -227,6 +230,12 @@ class Links:
 
     def _make_handshake(self) -> Handshake:
         return Handshake(cluster_id=self.cluster_id, features=features(LIMITS.boxes))
+
+
+def log_if_bug(failure: Failure) -> None:
+    """The errback of work whose result nobody needs any more."""
+    if not failure.check(KvtwistError, CancelledError):
+        _log.failure("a bug in the client", failure)
 
 
 _in_this_process: WeakSet[Links] = WeakSet()

@@ -2,10 +2,10 @@
 
 ::
 
-    Client.put --> Request --> RequestRunner.run --> Connection --> a node
-                      |              ^                                |
-                      |              +-- failed: another attempt? ----+
-                      +<-- answered: the result ----------------------+
+    Client.put --> Request --> Window --> RequestRunner --> Connection --> a node
+                      |                        ^                             |
+                      |                        +-- failed: another attempt? -+
+                      +<-- answered: the result -----------------------------+
 
 A `Request` is the Deferred that the caller gets, and also the call on the wire. One object does
 both jobs for all attempts, because a coroutine for each request would cost more time.
@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.client.results import result_of
 from kvtwist.client.sessions import WriteAttempts
+from kvtwist.client.window import BYTES_PER_WEIGHT, Window, weight_of
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.connection.call import Call
@@ -28,6 +29,9 @@ from kvtwist.wire.connection.link import Link
 
 class Runner(Protocol):
     """Makes the attempts: `kvtwist.client.runner.RequestRunner`."""
+
+    def start(self, request: Request) -> None:
+        """The request has its place in a window: make the first attempt."""
 
     def failed(self, request: Request, error: KvtwistError) -> None:
         """An attempt has failed: make another one, or fail the request."""
@@ -51,6 +55,8 @@ class Request(Call):
     :ivar attempts: how many attempts have failed.
     :ivar last_error: the error of the last failed attempt.
     :ivar preparing: runs while the client prepares the next attempt.
+    :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
+    :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
     """
 
     is_stale = False
@@ -58,6 +64,8 @@ class Request(Call):
     attempts = 0
     last_error: KvtwistError | None = None
     preparing: Deferred[None] | None = None
+    is_retrying = False
+    weight = 1
 
     def __init__(
         self,
@@ -74,10 +82,20 @@ class Request(Call):
         self.key: bytes = arguments["key"]
         self.end_seconds = end_seconds
         self.write_attempts = write_attempts
+        self.window: Window | None = None
+        self.sent_at = 0.0
         if arguments.get("consistency"):
             self.is_stale = True
+        elif (value := arguments.get("value")) and len(value) >= BYTES_PER_WEIGHT:
+            self.weight = weight_of(1, len(value))
+
+    def admitted(self, window: Window) -> None:
+        self.window = window
+        self.runner.start(self)
 
     def answered(self, answer: Values) -> None:
+        if self.window is not None:
+            self.window.answered(self.sent_at, self.weight)
         if answer["leader"]:
             self.runner.set_leader(self.key, answer["leader"], self.is_stale)
         try:
@@ -85,9 +103,9 @@ class Request(Call):
         except KvtwistError as error:
             self.runner.failed(self, error)
             return
-        if self.write_attempts is not None:
-            self.write_attempts.end()
-        self.callback(result)
+        self._release()
+        if not self.called:
+            self.callback(result)
 
     def failed(self, error: KvtwistError) -> None:
         """One attempt has failed. The runner decides whether there is another one."""
@@ -103,14 +121,34 @@ class Request(Call):
 
     def end(self, error: BaseException) -> None:
         """Fail the request: there is no other attempt."""
-        if self.write_attempts is not None:
-            self.write_attempts.end()
-        self.errback(Failure(error))
+        self._release()
+        if not self.called:
+            self.errback(Failure(error))
+
+    def begin_retries(self) -> None:
+        """An attempt has failed, and there will be another one."""
+        if self.window is not None and not self.is_retrying:
+            self.is_retrying = True
+            self.window.begin_retries(self.weight)
 
     def cancelled(self) -> None:
         super().cancelled()
         preparing, self.preparing = self.preparing, None
         if preparing is not None:
             preparing.cancel()
+        self._release()
+
+    def _release(self) -> None:
+        """Free the request's places in its session and in its window.
+
+        Other requests take them at once. Their callbacks may even cancel this one.
+        """
         if self.write_attempts is not None:
             self.write_attempts.end()
+        window, self.window = self.window, None
+        if window is None:
+            return
+        if self.is_retrying:
+            window.end_retries(self.weight)
+        else:
+            window.leave(self.weight)

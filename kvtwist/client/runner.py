@@ -5,12 +5,14 @@ the node proves useless, the client guesses another leader, for all its requests
 `kvtwist.wire.retry_policy` decides whether a request may be sent again. For a write in a session,
 `kvtwist.client.sessions` also takes the earlier attempts into account.
 
-A new client may get thousands of requests at once. They wait in lists: for the
-partition map, for a session, and for room in a connection. A coroutine and a timer for each would
-keep the client, and Python's garbage collector, busy until all requests had timed out.
+A client may get thousands of requests at once. They wait in lists: for the partition map, for a
+place in a window (`kvtwist.client.window`), for a session, and for room in a connection. A
+coroutine and a timer for each would keep the client, and Python's garbage collector, busy until all
+requests had timed out.
 
 The client sends a write without a session only once, so this attempt may take all the time that the
 request has. All other attempts have a shorter timeout: a node that hangs costs only one attempt.
+That timeout grows with the latency, because retries would make a busy cluster even busier.
 """
 
 from __future__ import annotations
@@ -25,10 +27,12 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.client.leaders import LeaderGuesses
-from kvtwist.client.links import Links
+from kvtwist.client.links import Links, log_if_bug
 from kvtwist.client.request import Request
 from kvtwist.client.sessions import IDLE_MS, ClientSessions, WriteAttempts
+from kvtwist.client.window import LATENCIES_TO_ANSWER, Window, Windows
 from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
     KvtwistError,
     NoAnswer,
@@ -36,6 +40,7 @@ from kvtwist.errors import (
     NotLeader,
     NotSent,
     OutcomeUnknown,
+    Overloaded,
     SessionRefused,
     Unavailable,
     WrongGeneration,
@@ -56,6 +61,9 @@ SENT_TIMEOUT_SECONDS_MAX = 1e9
 """The client sends this in the place of a longer or infinite timeout. A node limits it anyway."""
 RETRY_DELAY_SECONDS = 0.05
 RETRY_DELAY_SECONDS_MAX = 1.0
+CONGESTION_ERRORS = (OutcomeUnknown, Unavailable, Overloaded)
+"""An attempt that fails with one of these shrinks its window."""
+_SLOW_SECONDS = ATTEMPT_SECONDS / LATENCIES_TO_ANSWER
 
 
 class RequestRunner:
@@ -81,9 +89,15 @@ class RequestRunner:
         self._random = random
         self._timeout_seconds = timeout_seconds
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
-        self._waiting_for_map: list[Request] = []
+        self.windows = Windows(reactor, links.timeouts, timeout_seconds)
+        self._waiting_for_map: list[Request] = []  # by deadline
         self._is_fetching_map = False
         leaders.on_partition_map = self._on_partition_map
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all requests for one key have ended."""
+        return not self._is_fetching_map and self.windows.are_idle
 
     def deadline(self) -> float:
         """The deadline of a request that starts now."""
@@ -105,25 +119,43 @@ class RequestRunner:
         return self.run(Request(self, command, arguments, end_seconds, write_attempts))
 
     def run(self, request: Request) -> Request:
-        """Make the first attempt.
+        """Make the first attempt, as soon as the request has a place in its window.
 
-        The client sends it at once if it is connected to the leader, and if a write can have its
-        place in a session at once. Otherwise it prepares these first.
+        A request that has a ``last_error`` was in a box, which had a place.
         """
         partition, link = self._leaders.connected(request.key, request.is_stale)
+        if request.last_error is not None or self._links.is_stopped:
+            self._prepare(request)
+        elif link is None and self._leaders.partition_map is None:
+            self._wait_for_map(request)
+        elif (window := self._windows_for(request)[partition]).try_enter(request.weight):
+            request.window = window
+            self._start(request, partition, link)
+        else:
+            window.wait(request, request.weight, self._seconds(), request.end_seconds)
+        return request
+
+    def start(self, request: Request) -> None:
+        """Make the first attempt of a request that needs no other place in a window."""
+        self._start(request, *self._leaders.connected(request.key, request.is_stale))
+
+    def _windows_for(self, request: Request) -> list[Window]:
+        if request.command is not commands.Get:
+            return self.windows.writes
+        return self.windows.stale_reads if request.is_stale else self.windows.reads
+
+    def _start(self, request: Request, partition: int, link: Link | None) -> None:
+        """Send *request* at once if the client is connected to the leader, and if a write can have
+        its place in a session at once. Otherwise prepare these first."""
         write_attempts = request.write_attempts
-        if link is None or request.last_error is not None:
-            if self._leaders.partition_map is None and request.last_error is None:
-                self._wait_for_map(request)
-            else:
-                self._prepare(request)
+        if link is None:
+            self._prepare(request)
         elif write_attempts is None or write_attempts.try_begin(request.command, partition):
             self._send(request, link)
         else:
             proceed = partial(self._session_opened, request)
             if not self.sessions.wait_for_opening(request.key, request.end_seconds, proceed):
                 self._prepare(request)
-        return request
 
     def failed(self, request: Request, error: KvtwistError) -> None:
         """An attempt has failed: make another one, or fail *request*."""
@@ -134,6 +166,8 @@ class RequestRunner:
         except KvtwistError as final:
             request.end(final)
             return
+        if request.called:
+            return  # a request that got its place in the window has cancelled it
         if self._seconds() < request.end_seconds:
             self._prepare(request)
         else:
@@ -142,20 +176,26 @@ class RequestRunner:
     def send_again(self, request: Request) -> None:
         """The connection may have room for *request* now."""
         assert request.link is not None
-        self._send(request, request.link)
+        self._send(request, request.link, has_waited=True)
 
     def _session_opened(self, request: Request) -> None:
         """The opening of a session has ended, well or not. Make the first attempt of *request*."""
         if request.called:
             return
         if self._seconds() < request.end_seconds:
-            self.run(request)
+            self.start(request)
         else:
             request.last_error = NotSent("no session was opened yet")
             request.end(self._final_error(request))
 
     def _wait_for_map(self, request: Request) -> None:
-        self._waiting_for_map.append(request)
+        """Wait without a timer. `_fetch_map` wakes up in time only for those that came before, so
+        a request with an earlier deadline prepares its attempt by itself."""
+        waiting = self._waiting_for_map
+        if waiting and request.end_seconds < waiting[-1].end_seconds:
+            self._prepare(request)
+            return
+        waiting.append(request)
         if not self._is_fetching_map:
             self._is_fetching_map = True
             Deferred.fromCoroutine(self._fetch_map()).addBoth(self._map_fetched)
@@ -212,15 +252,23 @@ class RequestRunner:
             self._leaders.forget()
         request.last_error = error
         request.attempts += 1
+        if isinstance(error, CONGESTION_ERRORS) and (windows := self._windows_for(request)):
+            window = windows[partition_of(request.key, len(windows))]
+            window.congested(error, request.weight)
+        request.begin_retries()
 
     def _prepare(self, request: Request) -> None:
-        request.preparing = preparing = Deferred.fromCoroutine(self._prepare_and_send(request))
+        preparing = Deferred.fromCoroutine(self._prepare_and_send(request))
+        if not preparing.called:  # otherwise a later one may have begun
+            request.preparing = preparing
         preparing.addErrback(self._prepare_failed, request)
 
     def _prepare_failed(self, failure: Failure, request: Request) -> None:
         if not request.called:
             assert failure.value is not None
             request.end(failure.value)
+        else:
+            log_if_bug(failure)
 
     async def _prepare_and_send(self, request: Request) -> None:
         """Find a node, and a place in a session for a write. Then send the request.
@@ -231,16 +279,16 @@ class RequestRunner:
             if request.last_error is not None:
                 await self._back_off(request, request.last_error)
             left_seconds = request.end_seconds - self._seconds()
-            if left_seconds <= 0 or self._links.is_stopped:
+            if left_seconds <= 0 or self._links.is_stopped or request.called:
                 raise self._final_error(request)
             try:
-                seconds = min(left_seconds, ATTEMPT_SECONDS)
-                leaders = self._leaders
+                leaders, end = self._leaders, request.end_seconds
+                seconds = self.attempt_seconds(end)
                 partition_map = leaders.partition_map or await leaders.fetch_map(seconds)
                 if request.write_attempts is not None:
                     partition = partition_map.partition_of(request.key)
-                    end = request.end_seconds
                     await request.write_attempts.begin(request.command, partition, request.key, end)
+                seconds = self.attempt_seconds(end)
                 link = await leaders.link_for(request.key, request.is_stale, seconds)
             except KvtwistError as error:
                 self._check_retryable(request, error)
@@ -249,7 +297,8 @@ class RequestRunner:
                 self._send(request, link)
                 return
 
-    def _send(self, request: Request, link: Link) -> None:
+    def _send(self, request: Request, link: Link, has_waited: bool = False) -> None:
+        """:param has_waited: for room in the connection. That is a part of its latency."""
         arguments, write_attempts, now = request.arguments, request.write_attempts, self._seconds()
         left_seconds = request.end_seconds - now
         if left_seconds <= 0:
@@ -259,6 +308,9 @@ class RequestRunner:
         if request_id is not None:
             arguments["request_id"] = request_id
         timeout_ms = attempt_timeout_ms(len(arguments.get("value", b"")), request.attempts)
+        window = request.window
+        if window is not None and window.latency_seconds > _SLOW_SECONDS:
+            timeout_ms = max(timeout_ms, whole_ms(min(window.answer_seconds(), left_seconds / 2)))
         is_only_attempt = write_attempts is not None and request_id is None
         if is_only_attempt or timeout_ms > left_seconds * 1000:
             timeout_ms = whole_ms(left_seconds)
@@ -266,7 +318,15 @@ class RequestRunner:
         request.link = link
         request.timeout_seconds = seconds = timeout_ms / 1000 + GRACE_SECONDS
         request.deadline = now + seconds
-        link.send(request, arguments)
+        # After an attempt with an unknown outcome, the answer may be that of its log entry.
+        if not has_waited and not isinstance(request.last_error, OutcomeUnknown):
+            request.sent_at = now
+        try:
+            link.send(request, arguments)
+        except Exception as error:  # a queue may be the caller: the others in it must go on
+            if request.called:
+                raise
+            request.end(error)
 
     def call_once(
         self,
@@ -291,16 +351,17 @@ class RequestRunner:
     def set_leader(self, key: bytes, leader: str, is_stale: bool) -> None:
         self._leaders.set_leader(key, leader, is_stale)
 
-    async def topology(self) -> PartitionMap:
+    async def topology(self, deadline: float | None = None) -> PartitionMap:
         """Fetch the partition map, with retries."""
-        deadline = self.deadline()
+        deadline = self.deadline() if deadline is None else deadline
         for attempt in count():
             try:
-                return await self._leaders.fetch_map(ATTEMPT_SECONDS)
+                seconds = max(GRACE_SECONDS, self.attempt_seconds(deadline))
+                return await self._leaders.fetch_map(seconds)
             except NotDone as error:
+                await self.pause(attempt, deadline)
                 if self._seconds() >= deadline or self._links.is_stopped:
                     raise self._timeout_error(error) from error
-            await self.pause(attempt, deadline)
         raise AssertionError("unreachable: counting never ends")
 
     def reconsider_leader(self, key: bytes, link: Link, error: KvtwistError) -> None:
@@ -318,11 +379,14 @@ class RequestRunner:
 
     def _open_session(self, key: bytes, deadline: float) -> Deferred[Values]:
         arguments = {"key": key, "idle_ms": IDLE_MS}
-        return self.run(Request(self, commands.OpenSession, arguments, deadline))
+        request = Request(self, commands.OpenSession, arguments, deadline)
+        self.start(request)  # the writes that wait for it may have all places in the window
+        return request
 
     def _on_partition_map(self, partition_map: PartitionMap) -> None:
         settings = partition_map.settings
         self.sessions.set_cluster(settings.partitions, settings.durable)
+        self.windows.set_partitions(settings.partitions)
 
     def _final_error(self, request: Request) -> KvtwistError:
         """The request's error when there is no time for another attempt."""
@@ -376,5 +440,5 @@ def kvtwist_error(failure: Failure) -> KvtwistError:
 def whole_ms(seconds: float) -> int:
     """The value of ``timeout_ms`` in a command: at least 1."""
     if seconds < SENT_TIMEOUT_SECONDS_MAX:
-        return int(seconds * 1000) or 1
+        return int(seconds * 1000) if seconds >= 0.001 else 1
     return int(SENT_TIMEOUT_SECONDS_MAX) * 1000

@@ -23,7 +23,7 @@ memory, a `Put` has no session and is sent once, because a session would cost mo
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -62,6 +62,7 @@ class ClientSession:
     """
 
     __slots__ = (
+        "_is_serving",
         "_next_seq",
         "_unanswered",
         "_waiting",
@@ -79,7 +80,8 @@ class ClientSession:
         self.mark = 0
         self._next_seq = 0
         self._unanswered: set[int] = set()
-        self._waiting: deque[tuple[int, Deferred[int | None]]] = deque()
+        self._waiting: OrderedDict[Deferred[int | None], int] = OrderedDict()  # with their counts
+        self._is_serving = False
         self.is_expired = False
 
     def try_reserve_seq(self) -> int | None:
@@ -98,7 +100,7 @@ class ClientSession:
         """
         assert 1 <= count <= ANSWERS_MAX, count
         waiting: Deferred[int | None] = Deferred(self._cancelled)
-        self._waiting.append((count, waiting))
+        self._waiting[waiting] = count
         self._serve()
         return waiting
 
@@ -123,21 +125,32 @@ class ClientSession:
         self._serve()
 
     def _serve(self) -> None:
-        while self._waiting:
-            count, waiting = self._waiting[0]
-            first = self._next_seq
-            if not self.is_expired and first + count - self.mark > ANSWERS_MAX:
-                return
-            self._waiting.popleft()
-            if self.is_expired:
-                waiting.callback(None)
-            else:
-                self._next_seq += count
-                self._unanswered.update(range(first, self._next_seq))
-                waiting.callback(first)
+        """Give the waiting writes their seqs.
+
+        A write may end within its callback, and so call this again. The running loop then goes on
+        instead: one level of recursion for each write would overflow the stack.
+        """
+        if self._is_serving:
+            return
+        self._is_serving = True
+        try:
+            while self._waiting:
+                waiting, count = next(iter(self._waiting.items()))
+                first = self._next_seq
+                if not self.is_expired and first + count - self.mark > ANSWERS_MAX:
+                    return
+                del self._waiting[waiting]
+                if self.is_expired:
+                    waiting.callback(None)
+                else:
+                    self._next_seq += count
+                    self._unanswered.update(range(first, self._next_seq))
+                    waiting.callback(first)
+        finally:
+            self._is_serving = False
 
     def _cancelled(self, waiting: Deferred[int | None]) -> None:
-        self._waiting = deque(item for item in self._waiting if item[1] is not waiting)
+        del self._waiting[waiting]
         self._serve()
 
 

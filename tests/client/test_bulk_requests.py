@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Client, Record
+from kvtwist.client import Client, Record, window
 from kvtwist.client.bulk_request import BOX_BYTES_MAX, BOX_KEYS_MAX
 from kvtwist.client.bulk_sender import MANY_IN_FLIGHT
 from kvtwist.client.client import TIMEOUT_SECONDS
@@ -388,6 +388,7 @@ class TroubleTests(BulkTestCase):
     def test_crash_between_boxes(self) -> None:
         """If a node crashes between two boxes, the answered keys have results, and the others are
         unknown."""
+        self.patch(window, "START_TOTAL", 3 * BOX_KEYS_MAX)  # all boxes leave at once
         lost = self.keys_of(2, 3 * BOX_KEYS_MAX)
         keys = [*lost[:BOX_KEYS_MAX], *self.keys_of(1), *lost[BOX_KEYS_MAX:]]
         self.cluster.network.bytes_per_second = 1e6  # some 25 ms for each box

@@ -64,6 +64,9 @@ class RequestTests(SynchronousTestCase):
         self.errors.append(error)
         request.end(error)
 
+    def start(self, request: Request) -> None:
+        """These requests wait in no window."""
+
     def send_again(self, request: Request) -> None:
         """The connection has always room."""
 

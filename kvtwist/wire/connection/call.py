@@ -27,6 +27,8 @@ class Call(Deferred[Any]):
 
     :cvar may_be_parked: whether the other end may park the request. Then it does not count as in
         flight here either, so it takes no room from other requests.
+    :ivar had_grace: whether its deadline was put off after a pause of this process. That happens
+        only once: the process may pause all the time.
     """
 
     may_be_parked = False
@@ -34,6 +36,7 @@ class Call(Deferred[Any]):
     calls: Calls | None = None
     tag = b""
     size_bytes = 0
+    had_grace = False
 
     def __init__(self, codec: Codec, deadline: float, timeout_seconds: float) -> None:
         Deferred.__init__(self, _cancelled)  # super() costs more

@@ -44,6 +44,7 @@ class CallsInFlight:
         self._bytes = 0
         self._last_tag = 0
         self._waiting: deque[Call] = deque()
+        self._is_giving_room = False
         self._is_closed = False
         self._unsent: set[bytes] = set()
 
@@ -124,6 +125,10 @@ class CallsInFlight:
 
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""
+        if now < (grace_until := self._timeouts.grace_until):
+            for each in self._calls.values():
+                if each.deadline <= now and not each.had_grace:
+                    each.deadline, each.had_grace = grace_until, True
         overdue = [tag for tag, call in self._calls.items() if call.deadline <= now]
         unsent = self._withdraw(overdue) if overdue else ()
         for tag in overdue:
@@ -189,12 +194,21 @@ class CallsInFlight:
             if call.may_be_parked:
                 self._calls_max -= 1
             self._bytes -= call.size_bytes
+            if self._waiting and not self._is_giving_room:
+                self._give_room()
+        return call
+
+    def _give_room(self) -> None:
+        """Let waiting calls go on. Their callbacks may end other calls: this loop sees that."""
+        self._is_giving_room = True
+        try:
             while self._waiting and not self._is_full():
                 # The call may fill the room. If it does not, the next one gets it.
                 waiting = self._waiting.popleft()
                 if not waiting.called:
                     waiting.has_room()
-        return call
+        finally:
+            self._is_giving_room = False
 
 
 def overloaded(setting: str, limit: int) -> Overloaded:

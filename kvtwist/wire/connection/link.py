@@ -129,7 +129,7 @@ class Link:
             times.reconnect_max_seconds,
             jitter=lambda: random() * times.reconnect_min_seconds,
         )
-        self._waiting: list[Deferred[Connection]] = []
+        self._waiting: dict[Deferred[Connection], None] = {}  # an ordered set
         self._waiting_for_first_attempt: list[Deferred[None]] = []
         self._listeners: list[Callable[[Link], None]] = []
         there = endpoint(reactor, address, times.connect_timeout_seconds)
@@ -196,11 +196,10 @@ class Link:
         if self.connection is not None:
             return succeed(self.connection)
         waiting: Deferred[Connection] = Deferred()
-        self._waiting.append(waiting)
+        self._waiting[waiting] = None
 
         def ended(result: Connection | Failure) -> Connection | Failure:
-            if waiting in self._waiting:
-                self._waiting.remove(waiting)
+            self._waiting.pop(waiting, None)
             if isinstance(result, Failure) and result.check(DeferredTimeoutError):
                 return Failure(self._not_sent())
             return result
@@ -259,7 +258,7 @@ class Link:
         self._failures = 0
         self._watch(connection)
         self._changed(connection, "")
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting = self._waiting, {}
         for waiter in waiting:
             waiter.callback(connection)
 
@@ -319,7 +318,7 @@ class Link:
             waiter.callback(None)
 
     def _fail_waiting(self) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting = self._waiting, {}
         for waiter in waiting:
             waiter.errback(self._not_sent())
 

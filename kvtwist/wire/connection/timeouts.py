@@ -19,6 +19,9 @@ _log = Logger(namespace="kvtwist.wire")
 
 TICK_SECONDS: Final = 0.05
 """A timeout may come this much too late."""
+PAUSE_SECONDS_MIN: Final = 0.25
+"""A longer time between two ticks means that this process was blocked or suspended."""
+PAUSE_GRACE_SECONDS_MAX: Final = 0.5
 
 
 class Expiring(Protocol):
@@ -32,9 +35,21 @@ class Timeouts:
     """The timer.
 
     :param elapsed_seconds: the clock for deadlines; by default the reactor's.
+    :param forgives_pauses: for a client, whose program may block the reactor. Meanwhile requests
+        stay in this process, and answers in its sockets. That is not the fault of a node.
+
+    :ivar grace_until: an answer that became overdue during the last pause may come until then. The
+        grace is never longer than the pause.
     """
 
-    def __init__(self, reactor: Any, elapsed_seconds: Callable[[], float] | None = None) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        elapsed_seconds: Callable[[], float] | None = None,
+        forgives_pauses: bool = False,
+    ) -> None:
+        self._forgives_pauses = forgives_pauses
+        self._ticked_at = self._resumed_at = self.grace_until = float("-inf")
         self.seconds: Callable[[], float] = elapsed_seconds or reactor.seconds
         self._watched: dict[Expiring, None] = {}  # an ordered set
         self._ticker = Ticker(reactor, TICK_SECONDS, self._tick)
@@ -42,7 +57,9 @@ class Timeouts:
     def watch(self, expiring: Expiring) -> None:
         """Call `Expiring.expire` regularly until *expiring* has no deadlines left."""
         self._watched[expiring] = None
-        self._ticker.start()
+        if not self._ticker.is_running:
+            self._ticked_at = self.seconds()
+            self._ticker.start()
 
     def forget(self, expiring: Expiring) -> None:
         """Stop watching *expiring*. The timer stops when nothing is left to watch."""
@@ -50,8 +67,17 @@ class Timeouts:
         if not self._watched:
             self._ticker.stop()
 
+    def was_paused_since(self, began: float) -> bool:
+        """Whether this process has paused since *began*, when a watched request was sent."""
+        now = self.seconds()
+        return began < self._resumed_at or now - max(began, self._ticked_at) > PAUSE_SECONDS_MIN
+
     def _tick(self) -> None:
         now = self.seconds()
+        pause_seconds, self._ticked_at = now - self._ticked_at - TICK_SECONDS, now
+        if pause_seconds > PAUSE_SECONDS_MIN and self._forgives_pauses:
+            self._resumed_at = now
+            self.grace_until = now + min(pause_seconds, PAUSE_GRACE_SECONDS_MAX)
         for expiring in tuple(self._watched):
             try:
                 has_more = expiring.expire(now)
