@@ -21,7 +21,7 @@ class Nodes:
     """
 
     def __init__(self, processes: Processes, count: int, options: Sequence[str]) -> None:
-        self._processes = processes
+        self.processes = processes
         self.ports = free_ports(count)
         self._options = options
         self._founders = count
@@ -39,18 +39,18 @@ class Nodes:
 
     def start_again(self, at: int) -> None:
         """Restart a node whose process has ended. This does not wait until it listens."""
-        self.running[at] = self._processes.start(self.name(at), self._command(at))
+        self.running[at] = self.processes.start(self.name(at), self._command(at))
 
     def join(self) -> str:
         """Start one more node, which joins the cluster. Returns its name."""
         at = len(self.ports)
         self.ports += free_ports(1)
-        self.running.append(self._processes.serve(self.name(at), self._command(at), self.ports[at]))
+        self.running.append(self.processes.serve(self.name(at), self._command(at), self.ports[at]))
         return self.name(at)
 
     def log_ends(self) -> str:
         """Return the last lines of all logs."""
-        return "\n".join(map(self._processes.log_end, map(self.name, range(len(self.ports)))))
+        return "\n".join(map(self.processes.log_end, map(self.name, range(len(self.ports)))))
 
     def _command(self, at: int) -> tuple[str, ...]:
         mine = (f"--id={self.name(at)}", f"--addr=:{self.ports[at]}")

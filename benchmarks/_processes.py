@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import FrameType
-from typing import IO, TypeAlias
+from typing import IO, Any, TypeAlias
 
 from _workload import Sample
 
@@ -124,19 +124,30 @@ class Generator:
 
         :raises PeerFailed: the answer does not come in time.
         """
-        question = f"{operation} {value_bytes} {in_flight} {seconds}\n"
-        requests, answers = _pipes(self.process)
+        self.ask(f"{operation} {value_bytes} {in_flight} {seconds}")
+        return Sample(**self.answer(seconds))
+
+    def ask(self, question: str) -> None:
+        """Start a measurement. `answer` waits for it."""
+        requests, _ = _pipes(self.process)
         try:
-            requests.write(question.encode())
+            requests.write(f"{question}\n".encode())
             requests.flush()
         except OSError:
             raise PeerFailed(f"{self.name} ended: {_last_line(self._log)}") from None
+
+    def answer(self, seconds: float) -> Any:
+        """The JSON answer to a measurement that should take *seconds*.
+
+        :raises PeerFailed: it does not come in time.
+        """
+        _, answers = _pipes(self.process)
         if not select.select([answers], [], [], seconds + ANSWER_SECONDS_MAX)[0]:
-            raise PeerFailed(f"{self.name} did not answer to {question!r}")
+            raise PeerFailed(f"{self.name} did not answer")
         answer = answers.readline()
         if not answer:
             raise PeerFailed(f"{self.name} ended: {_last_line(self._log)}")
-        return Sample(**json.loads(answer))
+        return json.loads(answer)
 
 
 def cpu_seconds(processes: Iterable[Process]) -> float:

@@ -1,0 +1,163 @@
+"""Offers a cluster ten times the puts that it can serve, and measures what becomes of them.
+
+    python benchmarks/overload.py [--clients N] [--timeout S] [--seconds S]
+                                  [--only NAME ...] [--directory DIR] [--out DIR]
+
+``benchmarks/README.md`` explains the measurement.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from twisted.internet.threads import deferToThread
+
+from _cluster import Cluster, add_places, run
+from _machine import facts
+from _nodes import Nodes
+from _options import missed, progress, seconds
+from _overload_client import Outcomes
+from _processes import Generator, PeerFailed
+from kvtwist.client import Client
+
+RATE_AIM = 0.8
+"""The part of its peak rate that an overloaded cluster should keep."""
+UNKNOWN_AIM = 0.01
+"""At most this part of the puts should end as `OutcomeUnknown`."""
+PEAK_IN_FLIGHT = 500
+SMALL_BYTES = 100
+LARGE_BYTES = 8000
+"""With these values the cluster is slow enough for Python clients to offer ten times its rate."""
+
+
+class Case(NamedTuple):
+    """One row of the report.
+
+    :ivar shape: a method of `_overload_client.Load`.
+    :ivar is_many: whether all client processes take part, or one.
+    :ivar times: the load, as a multiple of the peak rate. A burst has the puts of a whole timeout.
+    """
+
+    shape: str
+    is_many: bool
+    value_bytes: int
+    times: int = 10
+
+
+CASES = {
+    "burst": Case("burst", False, LARGE_BYTES),
+    "gather": Case("gather", False, LARGE_BYTES),
+    "bursts": Case("burst", True, LARGE_BYTES),
+    "steady": Case("steady", True, LARGE_BYTES),
+    "put-many": Case("burst_many", False, SMALL_BYTES),
+    "small-gather": Case("gather", False, SMALL_BYTES, times=2),
+    "small-bursts": Case("burst", True, SMALL_BYTES, times=2),
+    "small-burst": Case("burst", False, SMALL_BYTES),
+}
+TITLES = {"burst_many": "burst of put_many", "gather": "asyncio.gather", "steady": "steady rate"}
+
+
+def together(
+    clients: Sequence[Generator], shape: str, value_bytes: int, amount: float, length: float
+) -> Outcomes:
+    """Divide *amount* among *clients*, and add up their outcomes."""
+    for client in clients:
+        client.ask(f"{shape} {value_bytes} {math.ceil(amount / len(clients))} {length}")
+    parts = [Outcomes(**client.answer(length)) for client in clients]
+    return Outcomes(
+        began=min(part.began for part in parts),
+        last_done=max(part.last_done for part in parts),
+        ended=max(part.ended for part in parts),
+        done=sum(part.done for part in parts),
+        not_done=sum(part.not_done for part in parts),
+        unknown=sum(part.unknown for part in parts),
+    )
+
+
+def rate(outcomes: Outcomes) -> float:
+    """Successful puts in a second, from the first call to the last success."""
+    return outcomes.done / (outcomes.last_done - outcomes.began) if outcomes.done else 0.0
+
+
+def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -> str:
+    """Measure the peak rate, and right after it the overload.
+
+    :raises PeerFailed: the peak rate is 0.
+    """
+    shape, size = case.shape, case.value_bytes
+    together(clients, shape, SMALL_BYTES, PEAK_IN_FLIGHT, 0.2)  # connections and sessions
+    closed = "closed_many" if shape == "burst_many" else "closed"
+    peak = rate(together(clients, closed, size, PEAK_IN_FLIGHT, options.seconds))
+    if not peak:
+        raise PeerFailed("no put succeeded without overload")
+    if shape == "steady":
+        got = together(clients, shape, size, case.times * peak, 2 * options.timeout)
+    else:
+        got = together(clients, shape, size, case.times * peak * options.timeout, options.timeout)
+    offered = got.done + got.not_done + got.unknown
+    is_reached = rate(got) >= RATE_AIM * peak and got.unknown < UNKNOWN_AIM * offered
+    return (
+        f"{TITLES.get(shape, shape):<18}{len(clients):>8}{size:>7,}{case.times:>6}{peak:>8,.0f}"
+        f"{offered:>9,}{got.done:>8,}{got.not_done:>9,}{got.unknown / offered:>9.2%}"
+        f"{got.ended - got.began:>9.1f}{rate(got) / peak:>9.2f}{missed(is_reached)}"
+    )
+
+
+def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
+    """Measure each case. Yields the report."""
+    script = str(Path(__file__).resolve().with_name("_overload_client.py"))
+    command = sys.executable, script, ",".join(nodes.addresses), str(options.timeout)
+    clients = [nodes.processes.generator(f"client-{at}", command) for at in range(options.clients)]
+    together(clients, "burst", SMALL_BYTES, len(clients), 0.0)  # until all have started
+    yield (
+        f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>9}{'done':>8}"
+        f"{'NotDone':>9}{'unknown':>9}{'seconds':>9}{'of peak':>9}"
+    )
+    for name in options.only:
+        progress(name)
+        yield row(CASES[name], clients if CASES[name].is_many else clients[:1], options)
+    progress("")
+    yield ""
+    yield (
+        f"Puts on three nodes, with a timeout of {options.timeout:g} s. "
+        f"Aims: {RATE_AIM:.2f} of peak, under {UNKNOWN_AIM:.0%} unknown."
+    )
+    yield from (f"{fact}: {value}" for fact, value in facts().items())
+
+
+async def measure(
+    reactor: Any, nodes: Nodes, _: Generator, options: argparse.Namespace
+) -> list[str]:
+    client = Client(reactor, nodes.addresses)
+    await Cluster(reactor, client, nodes.addresses).settled()
+    await client.close()
+    report: list[str] = await deferToThread(lambda: [*lines(nodes, options)])
+    return report
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="More puts than a cluster can serve")
+    parser.add_argument("--clients", type=int, default=16, metavar="N", help="processes (16)")
+    parser.add_argument(
+        "--timeout", type=seconds, default=5.0, metavar="S", help="of the clients (5)"
+    )
+    parser.add_argument(
+        "--seconds", type=seconds, default=4.0, metavar="S", help="for each peak rate (4)"
+    )
+    parser.add_argument(
+        "--only", nargs="+", choices=CASES, default=[*CASES], metavar="NAME", help=", ".join(CASES)
+    )
+    add_places(parser)
+    options = parser.parse_args()
+    if options.clients < 1:
+        parser.error("--clients must be positive")
+    return options
+
+
+if __name__ == "__main__":
+    run("overload.txt", measure, parse_options())
