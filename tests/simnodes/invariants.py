@@ -158,9 +158,10 @@ class Inspector:
         group, log = self.ledger.group(replica.group), raft.log
         self._leads(name, replica.group, raft.replica, raft.term)
         index = log.configuration_index
-        group.used(index, log.term_at(index) or 0, raft.configuration)
+        term = log.term_at(index) or 0
+        group.used(index, term, raft.configuration)
         if index <= log.commit_index:
-            group.is_configured(index)
+            group.is_configured(index, term)
 
     def step(self, replica: Replica, step: str) -> None:
         """A replica does this step of a move."""
@@ -412,7 +413,7 @@ class Inspector:
         generation of the group at this entry (M4)."""
         known, after = self.ledger.group(group), Configuration.decode(entry.data)
         known.used(entry.index, entry.term, after)
-        known.is_configured(entry.index)
+        known.is_configured(entry.index, entry.term)
         before, known.configuration = known.configuration, after
         generation = known.generations.get(entry.index - 1, FIRST_GENERATION)
         row = set(known.wanted[generation])

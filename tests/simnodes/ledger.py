@@ -100,7 +100,7 @@ class GroupLedger:
         self.configuration = configuration
         self.promises: dict[int, Promises] = {}
         self.votes: dict[tuple[int, int], int] = {}
-        self._committed_at = 0
+        self._committed_at = 0, 0
         self._used = {(0, 0): configuration}
 
     def name_of(self, replica: int) -> str:
@@ -111,14 +111,18 @@ class GroupLedger:
 
     def used(self, index: int, term: int, configuration: Configuration) -> None:
         """A leader counts acknowledgements with the configuration in this entry."""
-        if index >= self._committed_at:
+        if self._may_count(index, term):
             self._used[index, term] = configuration
 
-    def is_configured(self, index: int) -> None:
+    def is_configured(self, index: int, term: int) -> None:
         """The configuration in this entry is committed: no leader uses an earlier one."""
-        if index > self._committed_at:
-            self._committed_at = index
-            self._used = {at: each for at, each in self._used.items() if at[0] >= index}
+        if index > self._committed_at[0]:
+            self._committed_at = index, term
+            self._used = {at: each for at, each in self._used.items() if self._may_count(*at)}
+
+    def _may_count(self, index: int, term: int) -> bool:
+        """An entry of an earlier term than a committed one before it has been overwritten."""
+        return index >= self._committed_at[0] and term >= self._committed_at[1]
 
     @property
     def configurations(self) -> tuple[Configuration, ...]:

@@ -75,7 +75,7 @@ def status_page(
     is_alive: IsAlive,
     first: int,
     count: int,
-    stalls: Stalls | None = None,
+    stalls: Stalls,
 ) -> StatusPage:
     """Describe *count* replicas, from the group *first* on, in the order of their groups."""
     numbers = sorted(group for group in replicas if group >= first)
@@ -99,7 +99,7 @@ def partition_figures(
     groups: Mapping[int, Group],
     is_alive: IsAlive,
     can_write: bool,
-    stalls: Stalls | None = None,
+    stalls: Stalls,
 ) -> PartitionFigures:
     """Compute the figures of the node that holds *replicas*.
 
@@ -134,9 +134,7 @@ def partition_figures(
     return PartitionFigures(complete, missing, key_count, waiting, applied, synced, lags)
 
 
-def describe(
-    replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls | None
-) -> ReplicaStatus:
+def describe(replica: Replica, group: Group, is_alive: IsAlive, stalls: Stalls) -> ReplicaStatus:
     """Describe one replica."""
     raft = replica.raft
     configuration = raft.configuration
@@ -168,12 +166,12 @@ def describe(
         data_bytes=replica.data_bytes,
         others=others,
         stopped=str(replica.stop_reason or ""),
-        stalled_ms=stalls.stalled_ms(replica, COMMIT, raft.commit_index) if stalls else None,
+        stalled_ms=stalls.stalled_ms(replica, COMMIT, raft.commit_index),
     )
 
 
 def _follower_progress(
-    replica: Replica, follower: int, is_node_alive: bool, stalls: Stalls | None
+    replica: Replica, follower: int, is_node_alive: bool, stalls: Stalls
 ) -> FollowerProgress | None:
     """What *replica* knows about a follower, if it leads.
 
@@ -191,5 +189,5 @@ def _follower_progress(
         has_caught_up=raft.has_caught_up(follower),
         snapshot_index=progress.pending_snapshot_index,
         outdated_snapshots=replica.followers.outdated_snapshots(follower),
-        stalled_ms=stalls.stalled_ms(replica, follower, progress.match) if stalls else 0,
+        stalled_ms=stalls.stalled_ms(replica, follower, progress.match),
     )
