@@ -76,6 +76,7 @@ class Nemesis:
         self._cuts = 0
         self._breaking: list[tuple[Replica, str]] = []
         self._aims: dict[str, bool] = {}
+        self._on_removal: Callable[[str], None] | None = None
         self._full: tuple[SupervisedMachine, Disk] | None = None
         self.still_full: SupervisedMachine | None = None
         self.operator = Operator(
@@ -477,16 +478,27 @@ class Nemesis:
             if inspector.must_go(replica) and machine.is_up:
                 machine.crash("killed")
                 machine.start()
-                self._in(0.3 + 1.2 * self._random.random(), lose_disk)
+                if self._random.random() < 0.5:
+                    self._on_removal = at_removal
+                else:
+                    self._in(0.3 + 1.2 * self._random.random(), lose_disk)
             elif looks_left:
                 self._in(0.05, lambda: restart(looks_left - 1))
 
-        def lose_disk() -> None:
+        def at_removal(leader: str) -> None:
+            rafts = (each.raft for each in inspector.present(leader) if each.group == group)
+            if any(id not in each.configuration.voters for each in rafts):
+                self._on_removal = None
+                lose_disk(leader)
+
+        def lose_disk(leader: str = "") -> None:
             assert inspector.topology is not None
             others = [
                 machines[name]
                 for name in inspector.topology.groups[group].members
-                if name != machine.name and machines[name].is_up and inspector.can_lose(name)
+                if name not in (machine.name, leader)
+                and machines[name].is_up
+                and inspector.can_lose(name)
             ]
             if others:
                 self._note("double_fault", f"group {group}")
@@ -502,6 +514,8 @@ class Nemesis:
 
     def _step(self, name: str, step: str) -> None:
         """A node does this step of a move."""
+        if step == "remove" and self._on_removal is not None and not self._is_over:
+            self._on_removal(name)
         is_at_once = self._aims.pop(step, None)
         if is_at_once is None or self._is_over:
             return
