@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import os
 import random
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from os import PathLike
@@ -32,6 +32,7 @@ from kvtwist.client import results
 from kvtwist.client.bulk_request import BulkRequest
 from kvtwist.client.bulk_sender import BulkSender
 from kvtwist.client.cursor import Position, read_cursor
+from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.links import Links
 from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
@@ -115,7 +116,8 @@ class Client:
 
     These errors can come from every method:
 
-    * `Unavailable`: the client could not reach a node that can serve the request. Nothing was done.
+    * `Unavailable`: the client could not reach a node that can serve the request, or the cluster is
+      overloaded. Nothing was done.
     * `Refused`: the cluster does not accept the request, for example because it is too large.
     * `OutcomeUnknown`, for writes only: the client sent the write and got no answer. The write may
       or may not have been done.
@@ -167,6 +169,7 @@ class Client:
             reactor, self._links, self._leaders, seconds, random, timeout_seconds
         )
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
+        close_when_dropped(self, reactor, self._links, self._runner)
 
     @property
     def is_inherited(self) -> bool:
@@ -484,7 +487,7 @@ class Client:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
         end_seconds = math.inf if timeout_seconds is None else self._seconds() + timeout_seconds
         waiting = self._waits.wait(checked_bytes("key", key), known, end_seconds)
-        return Deferred.fromCoroutine(waiting)
+        return Deferred.fromCoroutine(self._kept_open(waiting))
 
     def lock(
         self,
@@ -516,7 +519,7 @@ class Client:
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
-        return Deferred.fromCoroutine(self._runner.topology())
+        return Deferred.fromCoroutine(self._kept_open(self._runner.topology()))
 
     def status(self, address: str | Address) -> Deferred[Values]:
         """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
@@ -556,9 +559,7 @@ class Client:
 
     def close(self) -> Deferred[None]:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
-        stopping = self._links.stop()
-        self._runner.windows.close(self._links.why_stopped)
-        return stopping
+        return self._runner.close()
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
@@ -567,7 +568,11 @@ class Client:
         self, request: BulkRequest[KeyOrText, _Result], single_command: type[commands.DataCommand]
     ) -> Deferred[dict[KeyOrText, _Result]]:
         sender = BulkSender(request, single_command, self._runner, self._leaders)
-        return Deferred.fromCoroutine(sender.outcome())
+        return Deferred.fromCoroutine(self._kept_open(sender.outcome()))
+
+    async def _kept_open(self, work: Coroutine[Any, Any, _Result]) -> _Result:
+        """Refer to this client until *work* ends, so that it does not count as dropped."""
+        return await work
 
     async def _scan(self, wanted: ScanArguments, position: Position) -> AsyncGenerator[Item, None]:
         partition_map = self._leaders.partition_map or await self._runner.topology()

@@ -12,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, succe
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvtwist.client.loop_reactor import LoopReactor
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
 from kvtwist.wire.amp.boxes import BoxLimits
@@ -26,6 +27,8 @@ from kvtwist.wire.tls import Tls
 LIMITS = replace(DEFAULT_LIMITS, boxes=BoxLimits.for_values_of(VALUE_BYTES_MAX_MAX))
 """A client reads the largest values that any node can be configured to accept."""
 
+INHERITED = "this client belongs to the parent process: make one after the fork"
+
 _Item = TypeVar("_Item")
 
 _log = Logger(namespace="kvtwist.client")
@@ -39,10 +42,11 @@ class Links:
     :param insecure: whether to connect to other machines without a certificate.
     :raises ConfigurationError: when the client needs a certificate.
 
+    :ivar named: the addresses that the user has named.
     :ivar cluster_id: the cluster that this client works with; empty before the first answer.
     :ivar is_stopped: whether the client can send nothing more.
     :ivar why_stopped: the reason, for errors.
-    :ivar is_inherited: whether the process was forked after the client had connected.
+    :ivar is_inherited: whether the client belongs to the parent of this process.
     """
 
     def __init__(
@@ -66,14 +70,14 @@ class Links:
         self._links: dict[Address, Link] = {}
         self._tls = tls
         self._is_local = tls is None and not insecure
-        self._named = tuple(addresses)
-        if elsewhere := [each for each in self._named if self._is_too_far(each)]:
+        self.named = tuple(addresses)
+        if elsewhere := [each for each in self.named if self._is_too_far(each)]:
             raise ConfigurationError(
                 f"{elsewhere[0]} is on another machine, and this client has no certificate: use "
                 "--cert=FILE, or cert= in a program. With --insecure everybody in between can read "
                 "and change the data"
             )
-        for address in self._named:
+        for address in self.named:
             self.to(address)
         _in_this_process.add(self)
 
@@ -110,7 +114,7 @@ class Links:
 
     def drop_unused(self, members: Iterable[Address]) -> None:
         """Drop the links to places that members have left. Those that the user has named stay."""
-        used = {*members, *self._named}
+        used = {*members, *self.named}
         for address, link in [*self._links.items()]:
             if address not in used and link.connection is None:
                 self._links.pop(address).stop()
@@ -180,24 +184,38 @@ class Links:
     def stop(self) -> Deferred[None]:
         """Close all connections. Fires when they are closed."""
         self.is_stopped = True
+        if self.has_no_reactor:
+            self._release()
+            return succeed(None)
         for pause in list(self._pauses):
             pause.callback(None)
         stopping = [link.stop().addErrback(log_if_bug) for link in self.all()]
         return DeferredList(stopping).addCallback(lambda _: None)
 
-    def forked(self) -> None:
-        """This is a new process, and the connections belong to its parent. Close them here without
-        a word to the nodes, or to the reactor: it would stop listening for the parent, too.
+    @property
+    def has_no_reactor(self) -> bool:
+        """Whether the event loop of this client has ended."""
+        return isinstance(self._reactor, LoopReactor) and self._reactor.loop.is_closed()
 
-        A client without a connection goes on: ``twistd`` forks when it becomes a daemon.
+    def forked(self) -> None:
+        """This is a new process. The sockets and the sessions belong to its parent.
+
+        The sockets are closed without a word to the nodes, or to the reactor: it would stop
+        listening for the parent, too. Another thread may have been anywhere in the client.
+
+        A Twisted client that was never connected goes on: ``twistd`` forks to become a daemon.
         """
-        connected = [link for link in self._links.values() if link.connection is not None]
-        for link in connected:
-            link.leave()
-        if connected:
-            self._links.clear()
-            self.is_stopped = self.is_inherited = True
-            self.why_stopped = "this client belongs to the parent process: make one after the fork"
+        is_used = any(link.was_connected for link in self.all()) or bool(self.cluster_id)
+        if is_used or isinstance(self._reactor, LoopReactor):
+            self.is_inherited = True
+            if not self.is_stopped:
+                self.is_stopped, self.why_stopped = True, INHERITED
+            self._release()
+
+    def _release(self) -> None:
+        links, self._links = self.all(), {}
+        for link in links:
+            link.release(self.is_inherited)
 
     async def _first(self, seconds: float) -> Link:
         links = list(self._links.values())

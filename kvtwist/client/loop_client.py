@@ -77,6 +77,8 @@ class LoopClient:
         """
         loop, core = asyncio.get_running_loop(), self._made
         if core is None or core.is_inherited or (self._loop and self._loop.is_closed()):
+            if core is not None:
+                core.close()  # at once, without its event loop
             core = Client(
                 LoopReactor(loop),
                 self._peers,

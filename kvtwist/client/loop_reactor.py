@@ -23,6 +23,7 @@ class LoopReactor(AsyncioSelectorReactor):
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         super().__init__(loop)
+        self.loop = loop
         make_monotonic(self)
         self.installNameResolver(_NameResolver(loop))
 

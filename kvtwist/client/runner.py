@@ -22,7 +22,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -98,6 +98,16 @@ class RequestRunner:
     def is_idle(self) -> bool:
         """Whether all requests for one key have ended."""
         return not self._is_fetching_map and self.windows.are_idle
+
+    def close(self) -> Deferred[None]:
+        """Close all connections, and fail all requests."""
+        links = self._links
+        if links.is_inherited:
+            return succeed(None)
+        stopping = links.stop()
+        if not links.has_no_reactor:
+            self.windows.close(links.why_stopped)
+        return stopping
 
     def deadline(self) -> float:
         """The deadline of a request that starts now."""

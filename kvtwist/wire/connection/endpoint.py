@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
+import os
+import socket
 from typing import Any
 
 from twisted.internet.defer import Deferred, TimeoutError
@@ -21,6 +23,45 @@ from kvtwist.core.address import Address
 
 _ADDRESSES_MAX = 4
 """So many IP addresses of a name are tried in one attempt."""
+
+
+class Dialer:
+    """Stands in for the reactor of one link, and knows its socket from the first moment on."""
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+        self._connector: Any = None
+        self._is_over = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reactor, name)
+
+    def connectTCP(self, *arguments: Any, **options: Any) -> Any:
+        if self._is_over:
+            raise ConnectError(string="this link is no longer in use")
+        self._connector = self._reactor.connectTCP(*arguments, **options)
+        return self._connector
+
+    def release(self, is_inherited: bool) -> None:
+        """Close the socket without the reactor and without a shutdown, and connect no more.
+
+        :param is_inherited: whether it belongs to the parent process. A copy of the parent's
+            selector then still has its number, so the null device keeps that number in use.
+        """
+        self._is_over = True
+        transport = getattr(self._connector, "transport", None)
+        handle: socket.socket | None = getattr(transport, "socket", None)
+        if handle is None or handle.fileno() < 0:
+            return
+        if not is_inherited:
+            handle.close()
+            return
+        number = handle.detach()
+        os.close(number)  # first, because the process may be at its limit of open files
+        null = os.open(os.devnull, os.O_RDWR)
+        if null != number:
+            os.dup2(null, number, inheritable=False)
+            os.close(null)
 
 
 def endpoint(reactor: Any, address: Address, timeout_seconds: float) -> IStreamClientEndpoint:

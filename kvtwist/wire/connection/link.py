@@ -11,7 +11,7 @@ attempt.
 
 from __future__ import annotations
 
-import os
+import errno
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -40,7 +40,7 @@ from kvtwist.errors import HelloRefused, KvtwistError, NotSent
 from kvtwist.wire.commands import Hello, Ping
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection
-from kvtwist.wire.connection.endpoint import endpoint
+from kvtwist.wire.connection.endpoint import Dialer, endpoint
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
 from kvtwist.wire.connection.shared_ticker import SharedTicker
@@ -94,6 +94,7 @@ class Link:
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar round_trip_seconds: how long the last ping took; ``None`` if there is no connection.
     :ivar is_first_attempt: whether the first attempt has not ended yet.
+    :ivar was_connected: whether it has ever had a connection, with or without a handshake.
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class Link:
         self.refused: HelloRefused | None = None
         self.round_trip_seconds: float | None = None
         self.is_first_attempt = True
+        self.was_connected = False
         self._reactor = reactor
         self._tls = tls
         self._seconds = timeouts.seconds
@@ -132,7 +134,8 @@ class Link:
         self._waiting: dict[Deferred[Connection], None] = {}  # an ordered set
         self._waiting_for_first_attempt: list[Deferred[None]] = []
         self._listeners: list[Callable[[Link], None]] = []
-        there = endpoint(reactor, address, times.connect_timeout_seconds)
+        self._dialer = Dialer(reactor)
+        there = endpoint(self._dialer, address, times.connect_timeout_seconds)
         if tls is not None:
             there = SecureEndpoint(reactor, there, tls)
         self._service = _QuietClientService(
@@ -165,11 +168,10 @@ class Link:
             return succeed(None)
         return self._service.stopService()
 
-    def leave(self) -> None:
-        """Leave the connection to the parent process, which has it, too."""
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            os.close(connection.transport.getHandle().detach())
+    def release(self, is_inherited: bool) -> None:
+        """End the link without its reactor, which has ended or belongs to the parent process."""
+        self.connection = None
+        self._dialer.release(is_inherited)
 
     def disconnect(self, why: str) -> None:
         """Close the connection, if there is one, and connect again."""
@@ -243,6 +245,7 @@ class Link:
         self._changed(None, _describe(failure))
 
     def _begin_handshake(self, connection: Connection) -> None:
+        self.was_connected = True
         mine = self._make_handshake()
         connection.when_down(lambda reason: self._lost(connection, reason))
         hello = connection.call(Hello, mine.arguments(), self._times.hello_timeout_seconds)
@@ -274,6 +277,8 @@ class Link:
         self._failures += 1
         error = failure.value
         trouble = _describe(failure)
+        if not (connection.connected or connection.reads or connection.drop_reason):
+            trouble = _HUNG_UP
         if not isinstance(error, KvtwistError):
             _log.failure(
                 "a bug: the handshake with {address} failed", failure, address=self.address
@@ -388,6 +393,11 @@ def _ignore_errors(failure: Failure) -> None:
     failure.trap(KvtwistError)
 
 
+_HUNG_UP = (
+    "it closed the connection at once; a node does that at its limits "
+    "connections_per_address_max and connections_max"
+)
+
 _DESCRIPTIONS: tuple[tuple[type[Exception], str], ...] = (
     (ConnectionRefusedError, "connection refused"),
     (TimeoutError, "the connection attempt timed out"),
@@ -398,6 +408,8 @@ _DESCRIPTIONS: tuple[tuple[type[Exception], str], ...] = (
 
 
 def _describe(failure: Failure) -> str:
+    if getattr(failure.value, "osError", None) in (errno.EMFILE, errno.ENFILE):
+        return "this process cannot open another socket: too many open files (ulimit -n)"
     for kind, words in _DESCRIPTIONS:
         if failure.check(kind):
             return words

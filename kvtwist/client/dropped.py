@@ -1,0 +1,53 @@
+"""Closes a client that its program has dropped without `close`.
+
+The reactor refers to the client's links, which keep their connections alive for ever. Each counts
+against a node's ``connections_per_address_max``.
+
+**Invariant:** the reactor refers to the public `Client` object only while a call needs it. Scans,
+watches, locks and coroutines keep it alive. Requests for one key do not, because that would cost
+each of them time. So the client closes only when they have ended.
+"""
+
+from __future__ import annotations
+
+import warnings
+import weakref
+from typing import Any
+
+from twisted.internet.interfaces import IReactorCore
+
+from kvtwist.client.links import Links
+from kvtwist.client.runner import RequestRunner
+from kvtwist.wire.connection.timeouts import TICK_SECONDS
+
+
+def close_when_dropped(client: object, reactor: Any, links: Links, runner: RequestRunner) -> None:
+    """Close *client* when it is garbage, with a `ResourceWarning`. Not at the program's exit.
+
+    A simulated reactor is left alone: its runs must not depend on the garbage collector.
+    """
+    if IReactorCore.providedBy(reactor):
+        weakref.finalize(client, _dropped, reactor, links, runner).atexit = False
+
+
+def _dropped(reactor: Any, links: Links, runner: RequestRunner) -> None:
+    """Runs on any thread, between any two statements."""
+    if links.is_stopped:
+        return
+    try:
+        reactor.callFromThread(_close_when_idle, reactor, runner)
+    except RuntimeError:  # the event loop is closed
+        runner.close()
+    addresses = ", ".join(map(str, links.named))
+    warnings.warn(
+        f"unclosed kvtwist client of {addresses}: close it, or keep one for the whole program",
+        ResourceWarning,
+        stacklevel=3,
+    )
+
+
+def _close_when_idle(reactor: Any, runner: RequestRunner) -> None:
+    if runner.is_idle:
+        runner.close()
+    else:
+        reactor.callLater(TICK_SECONDS, _close_when_idle, reactor, runner)

@@ -1,0 +1,256 @@
+"""Forks at any moment, and clients that a program drops. Each test is a program of its own."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.errors import Unavailable
+from kvtwist.node.limits import Limits
+from tests.client.test_forms import NodeCase
+from tests.cluster import SimulatedCluster
+
+START = """
+import asyncio, gc, os, socket, stat, sys, threading, time, warnings
+from kvtwist import aio, blocking
+from kvtwist.errors import KvtwistError, Unavailable
+warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
+peers = sys.argv[1]
+
+def in_child(work):
+    if not (child := os.fork()):
+        work()
+        sys.exit()  # with all clean-ups of an ordinary exit
+    assert os.waitpid(child, 0)[1] == 0
+
+def tcp_sockets():
+    count = 0
+    for number in range(3, 200):
+        try:
+            if stat.S_ISSOCK(os.fstat(number).st_mode):
+                with socket.socket(fileno=os.dup(number)) as one:
+                    count += one.family == socket.AF_INET
+        except OSError:
+            pass
+    return count
+
+def until(holds):
+    end = time.monotonic() + 10
+    while not holds():
+        assert time.monotonic() < end
+        time.sleep(0.01)
+
+def fails(error, work):
+    try:
+        work()
+    except error as raised:
+        return str(raised)
+    raise AssertionError("no error")
+"""
+
+
+class ProgramCase(NodeCase):
+    def assert_prints(self, program, expected):
+        command = sys.executable, "-c", START + program, self.node.peers
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=40, check=False)
+        self.assertEqual((ended.stdout, ended.stderr, ended.returncode), (expected, "", 0))
+
+
+class ForkTests(ProgramCase):
+    def test_outage(self):
+        """The parent cannot reach the node at the fork. Later both processes can."""
+        program = """
+real, down = socket.socket.connect_ex, [True]
+socket.socket.connect_ex = lambda *arguments: 111 if down else real(*arguments)
+kv = blocking.Client(peers, timeout_seconds=2)
+fails(Unavailable, lambda: kv.get("count"))
+in_child(lambda: (down.clear(), kv.increment("count"), kv.close()))
+down.clear()
+print(kv.increment("count").number)
+"""
+        self.assert_prints(program, "2\n")
+
+    def test_handshake(self):
+        """A child keeps no socket whose handshake was under way, and closes at once."""
+        program = """
+with socket.create_server(("127.0.0.1", 0)) as silent:
+    kv = blocking.Client(f":{silent.getsockname()[1]}")
+    threading.Thread(target=fails, args=(Unavailable, lambda: kv.get("key")), daemon=True).start()
+    with silent.accept()[0]:
+        in_child(lambda: (kv.close(), print(tcp_sockets(), flush=True)))
+"""
+        self.assert_prints(program, "2\n")  # those of the server
+
+    def test_scan_watch_and_lock(self):
+        """In a child they fail at once, and ending them leaves those of the parent alone."""
+        program = """
+kv = blocking.Client(peers)
+kv.put("key", "old")
+scan = kv.scan()
+[*scan]
+scan, watch = kv.scan(), kv.watch("key", after=scan.cursor)
+
+def child():
+    for each in (scan, watch):
+        assert "parent process" in fails(Unavailable, lambda: next(each))
+        each.close()
+    kv.put("key", "new")
+
+with kv.lock("lock"):
+    in_child(child)
+    print(kv.get("lock") is not None, next(scan).key, next(watch).value)
+"""
+        self.assert_prints(program, "True b'key' b'new'\n")
+
+    def test_asyncio(self):
+        """A child uses the client in an event loop of its own, while the parent has requests in
+        flight. None is lost or done twice."""
+        program = """
+kv = aio.Client(peers)
+
+async def count():
+    await asyncio.gather(*[kv.increment("count") for _ in range(300)])
+
+async def main():
+    for _ in range(3):  # before the first connection, and later
+        counting = asyncio.create_task(count())
+        for _ in range(2):
+            await asyncio.sleep(0)
+        if not (child := os.fork()):
+            asyncio.run(count())
+            os._exit(0)
+        await counting
+        assert await asyncio.to_thread(os.waitpid, child, 0) == (child, 0)
+    print((await kv.increment("count", 0)).number)
+
+asyncio.run(main())
+"""
+        self.assert_prints(program, "1800\n")
+
+    def test_twisted_during_an_outage(self):
+        """A child must not go on with the parent's sessions: its writes would count as retries."""
+        program = """
+from twisted.internet import task
+from kvtwist.client import Client
+
+async def main(reactor):
+    client = Client(reactor, peers)
+    await client.increment("count")
+    for link in client._links.all():
+        link.disconnect("an outage")
+    if not (child := os.fork()):
+        client.increment("count").addErrback(lambda failure: print(failure.value, flush=True))
+        os._exit(0)
+    os.waitpid(child, 0)
+    print((await client.increment("count")).number)
+
+task.react(main)
+"""
+        self.assert_prints(
+            program, "this client belongs to the parent process: make one after the fork\n2\n"
+        )
+
+
+class DroppedTests(ProgramCase):
+    def assert_closes(self, program):
+        """The program drops three clients. They close, and each warns once."""
+        self.assert_prints(
+            "caught = []\nwarnings.simplefilter('always')\n"
+            "warnings.showwarning = lambda text, kind, *_: caught.append((kind, str(text)))\n"
+            f"{program}\n"
+            "print(tcp_sockets(), [(kind.__name__, text[:16]) for kind, text in caught])",
+            f"0 {[('ResourceWarning', 'unclosed kvtwist')] * 3}\n",
+        )
+
+    def test_blocking(self):
+        """Scans and locks keep their client open. Closed and unused clients do not warn."""
+        self.assert_closes("""
+blocking.Client(peers)
+with blocking.Client(peers) as kv:
+    kv.put("key", "")
+del kv
+blocking.Client(peers).put("key", "v")
+scan = blocking.Client(peers).scan()
+with blocking.Client(peers).lock("lock", ttl_seconds=1) as held:
+    time.sleep(1.0)
+    held.check()
+assert [item.value for item in scan] == [b"v"]
+del scan, held
+until(lambda: gc.collect() >= 0 and not tcp_sockets())
+""")
+
+    def test_asyncio(self):
+        """In a running event loop, and after its end."""
+        self.assert_closes("""
+async def main():
+    for _ in range(2):
+        await aio.Client(peers).put("key", "v")
+    await asyncio.to_thread(until, lambda: not tcp_sockets())
+
+asyncio.run(main())
+kv = aio.Client(peers)
+for _ in range(2):
+    asyncio.run(kv.get("key"))
+del kv
+""")
+
+    def test_twisted(self):
+        """Requests in flight end first."""
+        self.assert_closes("""
+from twisted.internet import defer, reactor, threads
+from kvtwist.client import Client
+
+async def main():
+    try:
+        await Client(reactor, peers).increment("count")
+        await Client(reactor, peers).put_many({"key": "v"})
+        assert (await Client(reactor, peers).wait("key", 0)).value == b"v"
+        await threads.deferToThread(until, lambda: not tcp_sockets())
+    finally:
+        reactor.stop()
+
+reactor.callWhenRunning(lambda: defer.Deferred.fromCoroutine(main()))
+reactor.seconds = time.monotonic
+reactor.run()
+""")
+
+
+class CauseTests(ProgramCase):
+    def test_open_files(self):
+        """A process without a free file descriptor does not blame the nodes."""
+        program = """
+import resource
+kv = blocking.Client(peers)
+kv.put("key", "v")
+resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
+kv = blocking.Client(peers, timeout_seconds=0.3)
+print("ulimit -n" in fails(Unavailable, lambda: kv.get("key")))
+"""
+        self.assert_prints(program, "True\n")
+
+    def test_threads_patched_late(self):
+        """gevent replaces the function that starts threads, maybe after the import. A real thread
+        would not work with the other things that it replaces."""
+        program = """
+import _thread
+real = _thread.start_new_thread
+_thread.start_new_thread = lambda *arguments: print("patched") or real(*arguments)
+blocking.Client(peers).put("key", "v")
+"""
+        self.assert_prints(program, "patched\n")
+
+
+class LimitTests(SynchronousTestCase):
+    def test_connections_of_one_host(self):
+        """The error names the limit. A single node closes the connection without a word."""
+        for size in (1, 3):
+            cluster = SimulatedCluster(size, Limits(connections_per_address_max=2))
+            cluster.found()
+            for _ in range(2):
+                cluster.network.result_of(cluster.client().get("key"))
+            error = self.assertRaises(
+                Unavailable, cluster.network.result_of, cluster.client().get("key")
+            )
+            self.assertIn("connections_per_address_max", str(error))
