@@ -225,3 +225,15 @@ class OnlyCopyTests(RollbackCase):
         self.assertEqual(self.cluster.nodes[1].cluster.founded().member("node-2").identity, old)
         self.assertIn("no majority without node-2", str(self.status_of(2)["waiting_for"]))
         self.assertIn("old copy", self.cluster.nodes[2].trouble())
+
+    def test_it_serves_nothing(self) -> None:
+        """It needs no vote to lead. It still waits until it has tried to reach the others."""
+        copy, key = self.cluster.disks[2].copy(), self.cluster.key_of(2)
+        self.put(key, "acknowledged")
+        self.cluster.run(0.3)
+        for number in (1, 3):
+            self.cluster.network.host(ip_of(number)).freeze()
+        self.roll_back(2, copy)
+        self.assertRaises(
+            KvtwistError, self.result, self.cluster.client(2, timeout_seconds=0.8).get(key)
+        )

@@ -230,6 +230,8 @@ class RaftPartitions:
         group = group_of(number)
         replica = self._multiraft.all().get(group)
         if replica is not None and (replica.leads or (or_voter and replica.is_voter)):
+            if not self._transport.has_tried_all:  # a member may know that this is an old copy
+                raise NotLeader(f"{self._name} is starting")
             return replica
         if group in self._multiraft.stopped() or not self._multiraft.all():
             why = self._stop_reason(group)

@@ -89,6 +89,7 @@ class RaftTransport:
 
     :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
         it is stopping.
+    :ivar has_tried_all: whether this node has tried to reach each member since its start.
     :ivar dropped_message_count: messages for a replica that is not here, or from one that the
         sender does not have.
     """
@@ -107,7 +108,7 @@ class RaftTransport:
         self._events = events
         self._liveness = liveness
         self._witness = witness
-        self._has_tried_all = False
+        self.has_tried_all = False
         self._peers_of_node = peers
         self._peers: dict[str, _Peer] = {}
         self._groups: Mapping[int, Group] = {}
@@ -223,7 +224,7 @@ class RaftTransport:
             arguments = {
                 "cluster": self._cluster_id,
                 "messages": payload,
-                "willing": self.is_willing and self._has_tried_all,
+                "willing": self.is_willing and self.has_tried_all,
                 "lineages": news or self._witness.own or None,
             }
             if not link.send_one_way(RaftMessages, arguments):
@@ -256,7 +257,7 @@ class RaftTransport:
         if not arguments["messages"]:  # a pulse: send ours at the same moment
             self._send_due_pulses(PULSE_SECONDS / 2)
             return {}
-        if not self._has_tried_all:
+        if not self.has_tried_all:
             return {}  # the sender repeats them when this node has become willing
         groups, me = self._groups, self._name
         for id, message in read_messages(arguments["messages"]):
@@ -374,7 +375,7 @@ class RaftTransport:
         :raises Unavailable: when this node accepts no Raft message from there now.
         """
         name, group = self._name_of(connection), self._groups.get(id)
-        if not (self._has_tried_all and self._accepts(connection)):
+        if not (self.has_tried_all and self._accepts(connection)):
             raise Unavailable(f"{self._name} accepts no snapshot from {name} now")
         if group is None or (group.member_of(sender), group.member_of(to)) != (name, self._name):
             raise MalformedRequest(f"{name} may not send as replica {sender} of group {id} to {to}")
@@ -425,8 +426,8 @@ class RaftTransport:
             self._on_return(name)
 
     def _note_attempts(self) -> None:
-        if not self._has_tried_all:
-            self._has_tried_all = not any(
+        if not self.has_tried_all:
+            self.has_tried_all = not any(
                 peer.control.is_first_attempt for peer in self._peers.values()
             )
 
@@ -435,9 +436,9 @@ class RaftTransport:
 
         Then no program listens there, and waiting for missing pulses would only cost time.
         """
-        had_tried_all = self._has_tried_all
+        had_tried_all = self.has_tried_all
         self._note_attempts()
-        if self._has_tried_all and not had_tried_all:
+        if self.has_tried_all and not had_tried_all:
             self.send_pulses()
         for peer in [each for each in self._peers.values() if each.control is link]:
             if leads_to(link, peer.member.name):
