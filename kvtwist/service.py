@@ -454,6 +454,7 @@ class Node(Service):
                 self.peers,
                 self._router,
                 self.server,
+                witness,
                 self.events,
                 None if storage is None else storage.store,
                 self.trouble,

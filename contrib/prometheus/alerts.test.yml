@@ -175,3 +175,28 @@ tests:
               summary: "Some nodes have no working link to node-3."
               description: "One more failure may stop partitions. Check --advertise and the firewalls. `kvcli status` names the links."
       - {eval_time: 200s, alertname: MemberUnreachable}
+
+  - name: Members that have diverged are an alert at once. A rollback is one if it is not repaired in a minute.
+    interval: 5s
+    input_series:
+      - series: 'kvtwist_diverged_members{job="kvtwist", instance="a"}'
+        values: "0x5 2x30"
+      - series: 'kvtwist_rolled_back{job="kvtwist", instance="b"}'
+        values: "0x5 1x30"
+    alert_rule_test:
+      - {eval_time: 25s, alertname: WritesMayBeLost}
+      - eval_time: 30s
+        alertname: WritesMayBeLost
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has diverged from other members."
+              description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
+      - {eval_time: 80s, alertname: NodeRolledBack}
+      - eval_time: 95s
+        alertname: NodeRolledBack
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: b, severity: warning}
+            exp_annotations:
+              summary: "b has an old copy of its data, and cannot be rebuilt."
+              description: "Each partition needs a majority without it. `kvcli status` says what is missing."

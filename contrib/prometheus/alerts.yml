@@ -13,6 +13,23 @@ groups:
           summary: "Some keys cannot be read or written."
           description: "{{ $value }} partitions have a leader. `kvcli status` names the others, and says what they need."
 
+      - alert: WritesMayBeLost
+        expr: kvtwist_diverged_members > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has diverged from other members."
+          description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
+
+      - alert: NodeRolledBack
+        expr: kvtwist_rolled_back == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has an old copy of its data, and cannot be rebuilt."
+          description: "Each partition needs a majority without it. `kvcli status` says what is missing."
+
       - alert: NodeDown
         expr: up{job="kvtwist"} == 0 or kvtwist_ready == 0
         for: 1m

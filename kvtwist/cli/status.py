@@ -47,7 +47,8 @@ async def status(
     if not printer.as_json:
         for line in _lines(survey, partition_map, verdicts, with_partitions, printer.columns_max):
             printer.line(line)
-    return EXIT_OK if all(each.is_available for each in verdicts) else EXIT_UNAVAILABLE
+    is_usable = all(each.is_available for each in verdicts) and survey.divergence() is None
+    return EXIT_OK if is_usable else EXIT_UNAVAILABLE
 
 
 async def _wait_until_complete(client: Client, peers: str, wait: Wait) -> Survey:
@@ -71,6 +72,8 @@ def _missing(survey: ClusterStatus) -> str:
     """Return what is missing first; empty if nothing is."""
     if survey.partition_map is None:
         return not_founded(survey.waiting()).text
+    if diverged := survey.divergence():
+        return diverged.text
     verdicts = survey.verdicts(range(survey.partition_map.settings.partitions))
     if any(each.trouble or each.replica_problems for each in verdicts):
         return next(_problems(verdicts))

@@ -24,6 +24,7 @@ from kvtwist.core.links import Link, LinkFault, broken_links, link_faults
 from kvtwist.core.notes import notes
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.replica_status import ReplicaStatus
+from kvtwist.core.rollbacks import divergence, rollback_notes
 from kvtwist.core.summary import UP, Summary, not_founded, summarize, summarize_gateway
 from kvtwist.core.topology import ACTIVE
 from kvtwist.core.words import duration
@@ -32,6 +33,7 @@ IS_OPEN: Final = "open"
 IS_FULL: Final = "the disk is full"
 _STATES: Final = ("unknown", "alive", "silent", "suspect", "dead")
 """How a member is, from unknown to the worst."""
+_OLD_COPY: Final = "its data directory is an old copy"
 _OF_ANOTHER: Final = "it belongs to another cluster, or to none yet"
 
 Answer: TypeAlias = dict[str, Any]
@@ -94,6 +96,15 @@ class ClusterStatus:
         gives, at any address."""
         return {answer["name"]: answer for answer in self._of_cluster().values()}
 
+    def _old_copies(self) -> dict[str, Answer]:
+        """Return the answers of the nodes that were rolled back. They belong to no cluster now."""
+        answers = (each for each in self.answers.values() if isinstance(each, dict))
+        return {each["name"]: each for each in answers if each.get("rolled_back")}
+
+    def divergence(self) -> Summary | None:
+        """Return the state of the cluster if members have diverged. Nothing is more important."""
+        return divergence(self.by_name().values())
+
     def waiting(self) -> dict[str, list[str]]:
         """Return for each node that answers which other founders it waits for."""
         return {
@@ -105,7 +116,7 @@ class ClusterStatus:
     def silent(self) -> dict[str, str]:
         """Return the members that did not answer everything, with the reasons."""
         assert self.partition_map is not None
-        answers = self.by_name()
+        answers, old_copies = self.by_name(), self._old_copies()
         silent = dict(self.undescribed)
         for member in self.partition_map.members:
             if member.name not in answers:
@@ -113,6 +124,8 @@ class ClusterStatus:
                 if isinstance(answer, dict):
                     has_moved = answer["name"] in answers
                     answer = f"{answer['name']} is there now" if has_moved else _OF_ANOTHER
+                if member.name in old_copies:
+                    answer = _OLD_COPY
                 silent[member.name] = answer
         return silent
 
@@ -131,7 +144,8 @@ class ClusterStatus:
         for name, answer in self.by_name().items():
             if answer["condition"] not in (None, IS_OPEN):
                 states[name] = "full" if answer["condition"] == IS_FULL else "failed"
-        return states | dict.fromkeys(self.silent(), "silent")
+        silent = self.silent().items()
+        return states | {name: "old" if why == _OLD_COPY else "silent" for name, why in silent}
 
     def _current_answers(self) -> dict[str, Answer]:
         """Return the answers that count for news about other members. A node with a full disk can
@@ -234,6 +248,8 @@ class ClusterStatus:
         if engine and not self.silent():
             trouble = next(iter(self.disks().values()), "")
             return summarize_gateway(engine, trouble, slowest_seconds)
+        if diverged := self.divergence():
+            return diverged
         states = states or self.states()
         _, faults = self._links()
         return summarize(
@@ -248,10 +264,11 @@ class ClusterStatus:
         """
         assert self.partition_map is not None
         about_security = [answer.get("security") or "" for answer in self.by_name().values()]
-        _, faults = self._links()
+        faults = [] if self.divergence() else self._links()[1]
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         return [
             *filter(None, about_security),
+            *rollback_notes(self._old_copies().values()),
             *(f"{each.fact}: {each.advice}" for each in faults),
             *notes(self.partition_map, self.silent(), groups),
         ]
@@ -331,6 +348,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
             }
             for short, partitions in by_replica_problem(verdicts).items()
         ],
+        "diverged": status.divergence() is not None,
         "cannot_catch_up": by_endless_copy(verdicts),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
         "notes": status.notes(verdicts),

@@ -23,6 +23,7 @@ STATES: Final = {
     "frozen": ("stands still", "stand still"),
     "cut off": ("is cut off", "are cut off"),
     "silent": ("does not answer", "do not answer"),
+    "old": ("has an old copy of its data", "have old copies of their data"),
     "full": ("cannot write: its disk is full", "cannot write: their disks are full"),
     "halted": ("has stopped its copy after an error", "have stopped their copies after errors"),
     "failed": ("cannot write: its disk has failed", "cannot write: their disks have failed"),

@@ -23,6 +23,7 @@ from kvtwist.core.topology import Member
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions import Partitions
 from kvtwist.node.process import process_metrics
 from kvtwist.node.router import Router
@@ -63,6 +64,7 @@ class NodeMetrics:
         peers: Peers,
         router: Router,
         server: Server,
+        witness: Witness,
         events: NodeEvents,
         store: Store | None,
         trouble: Callable[[], str],
@@ -72,6 +74,7 @@ class NodeMetrics:
         self._peers = peers
         self._router = router
         self._server = server
+        self._witness = witness
         self._store = store
         self._trouble = trouble
         self._disk_use: DiskUse | None = None
@@ -108,6 +111,12 @@ class NodeMetrics:
         )
         ready = not self._trouble()
         yield gauge("kvtwist_ready", "Whether the node should get requests.", int(ready))
+        meaning = "Whether the data directory is an old copy that is not replaced yet."
+        yield gauge("kvtwist_rolled_back", meaning, int(bool(self._cluster.rolled_back)))
+        meaning = (
+            "Members that this node refuses, because each may have writes that the other lacks."
+        )
+        yield gauge("kvtwist_diverged_members", meaning, len(self._witness.diverged_members()))
         yield from self._partition_metrics()
         yield from self._member_metrics()
         yield from self._request_metrics()

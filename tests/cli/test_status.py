@@ -162,6 +162,7 @@ class MemberTests(StatusTestCase):
                 "unavailable": [{"why": why, "partitions": lost}],
                 "short": [],
                 "cannot_catch_up": {},
+                "diverged": False,
                 "notes": [],
                 "meta": None,
             },

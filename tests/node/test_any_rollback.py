@@ -6,9 +6,9 @@ Often no running member has evidence. Then the loss cannot be prevented, but mus
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections import Counter
-from contextlib import suppress
 from random import Random
 
 from twisted.internet.defer import Deferred
@@ -30,7 +30,7 @@ class Run:
         self.acknowledged: list[bytes] = []
 
     def write(self) -> None:
-        with suppress(KvtwistError):
+        with contextlib.suppress(KvtwistError):
             client = self.cluster.client(timeout_seconds=1.5)
             try:
                 for _ in range(3):
@@ -66,9 +66,12 @@ class Run:
         copy = cluster.disks[number].copy()
         for _ in range(self.random.randint(1, 2)):
             self.phase(number)
-        self.only({each for each in cluster.nodes if each != number and self.random.random() < 0.3})
+        away = {*cluster.disks} - {*cluster.nodes}
+        self.only({each for each in cluster.nodes if each != number and self.random.random() < 0.2})
         cluster.disks[number] = copy
-        for _ in range(self.random.randint(1, 2)):
+        self.only({number, *away, *cluster.nodes})
+        self.write()
+        for _ in range(self.random.randint(0, 1)):
             self.phase(number)
         self.only({*cluster.disks})
         cluster.run(20.0)
@@ -91,7 +94,7 @@ class Run:
 
 
 def _keys_on(disk) -> set[bytes]:
-    with suppress(KvtwistError):  # it has no partition
+    with contextlib.suppress(KvtwistError):  # it has no partition
         return {*salvaged_values(disk)}
     return set()
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.core.address import Address
+from kvtwist.core.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.node.membership.witness import Witness
 from kvtwist.storage.directory import read_rolled_back
 from kvtwist.testing.disk import Disk
 from kvtwist.wire import commands
+from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
 from tests.durable import salvaged_values
 from tests.node.test_membership import MembershipCase
@@ -39,6 +43,12 @@ class RollbackCase(MembershipCase):
             self.cluster.client().ask(address, commands.Status, {}, 5)
         )
         return answer
+
+    def said(self) -> dict[str, Any]:
+        """What ``kvcli status --json`` prints."""
+        survey = Survey(self.cluster.client().ask)
+        self.result(Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses)))
+        return status_object(survey)
 
     def assert_rebuilt(self, number: int, old_identity: str) -> None:
         self.cluster.run(REBUILD_SECONDS)
@@ -183,7 +193,9 @@ class AwayTests(RollbackCase):
         self.cluster.crash(1)
         self.roll_back(2, self.copy)
         self.cluster.run(5.0)
-        self.assertIn("node-3 has seen a later state", self.status_of(2)["rolled_back"])
+        said = self.said()
+        self.assertIn("node-2 has an old copy of its data", said["summary"]["text"])
+        self.assertIn("node-3 has seen a later state", " ".join(said["notes"]))
         self.assert_nothing_is_served()
         self.cluster.start_node(1)
         self.assert_rebuilt(2, self.old)
@@ -202,7 +214,10 @@ class AwayTests(RollbackCase):
         self.cluster.run(30.0)
         self.assertEqual(self.status_of(1)["diverged"], ["node-2", "node-3"])
         self.assertEqual(self.status_of(3)["diverged"], ["node-1"])
-        self.assertIn("node-1 has seen a later state", self.status_of(2)["rolled_back"])
+        said = self.said()
+        self.assertEqual((said["diverged"], said["summary"]["level"]), (True, "bad"))
+        self.assertIn("node-1 has diverged from node-2 and node-3", said["summary"]["text"])
+        self.assertIn("node-1 has seen a later state", " ".join(said["notes"]))
         self.assert_nothing_is_served()
         for number, value in ((1, b"acknowledged"), (3, b"after the rollback")):
             found = salvaged_values(self.cluster.disks[number])

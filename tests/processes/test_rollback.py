@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import shutil
 import signal
+from urllib.request import urlopen
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
-from tests.processes.nodes import Processes
+from tests.processes.nodes import Processes, free_ports
 
 KEYS = [f"key-{at}" for at in range(100)]
 
@@ -65,7 +66,11 @@ class RollbackTests(SynchronousTestCase):
         self.roll_back()
         self.processes.start(3).wait_for("is back in cluster")
         self.kvcli("put", "after", "the rollback")
+        (http,) = free_ports(1)
+        self.processes.options += (f"--http=:{http}",)
         self.processes.start(1).wait_for("node-1 and node-3 have diverged")
+        with urlopen(f"http://127.0.0.1:{http}/metrics") as metrics:
+            self.assertRegex(metrics.read(), rb"\nkvtwist_diverged_members [12]\n")
         self.processes.nodes[2].wait_for("is an old copy")
         text = self.kvcli("status", status=3)
         self.assertIn("Acknowledged writes may be lost", text.splitlines()[0])

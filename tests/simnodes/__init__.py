@@ -17,6 +17,7 @@ clients' histories are checked.
 * `ledger`: the true state of the cluster: entries, leaders, and the data on each disk
 * `invariants`: what must always hold
 * `watching`: calls the invariants at the right moments
+* `rollbacks`: puts old copies of disks back
 * `status_check`: compares ``kvcli status`` with the truth
 * `salvaging`: ends a run that has lost too many disks
 * `judging`: checks the clients' histories

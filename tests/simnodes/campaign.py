@@ -58,6 +58,7 @@ MINIMUM_PER_RUN = {
     "fault: one_way": 0.1,
     "fault: wrong_advertise": 0.1,
     "fault: disk_stays_full": 0.05,
+    "fault: rollback": 0.05,
     "fault: double_fault": 0.03,
     "status: good": 2.0,
     "status: warn": 2.0,

@@ -21,6 +21,7 @@ from tests.simnodes.history import History
 from tests.simnodes.invariants import Breakdown, Inspector
 from tests.simnodes.operator import Operator
 from tests.simnodes.plan import Plan
+from tests.simnodes.rollbacks import Rollbacks
 from tests.simnodes.stock import StockProcess
 from tests.simnodes.strangers import Stranger, forged
 from tests.simnodes.supervised import PORT, SupervisedMachine
@@ -30,7 +31,7 @@ VISITOR_IP = "10.0.3.1"
 """The address of the client that sends requests after the faults."""
 BREAKING_POINTS = ("tick", "step", "collect_writes", "batch_written", "apply", "_carry_out")
 """The methods in which a replica can meet an unexpected error."""
-AT_LEAST_ONCE = ("disk_stays_full", "double_fault")
+AT_LEAST_ONCE = ("disk_stays_full", "double_fault", "rollback")
 """These seldom have their full effect, so each run whose plan has them tries them."""
 AWAY = ("dead", "dead", "frozen", "cut off", "deaf", "walled in", "walled out", "misadvertised")
 """How a minority can be away while the partitions must work."""
@@ -82,6 +83,7 @@ class Nemesis:
         self.operator = Operator(
             random, network, machines, inspector, self._note, self._in, self._tell_addresses
         )
+        self._rollbacks = Rollbacks(random, machines, inspector, self._note, self._in)
         inspector.on_step = self._step
 
     def begin(self) -> None:
@@ -298,6 +300,12 @@ class Nemesis:
             self._note("disk_stays_full", machine.name)
             machine.disk.trouble = full()
             self._full = machine, machine.disk
+
+    def _rollback(self) -> None:
+        """With a single replica of each partition, no old copy could be replaced."""
+        machine = self._someone()
+        if machine is not None and self._plan.replicas > 1:
+            self._rollbacks.snapshot(machine)
 
     # -- the network ----------------------------------------------------------------------------
 

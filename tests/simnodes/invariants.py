@@ -115,11 +115,13 @@ class Inspector:
     def ended(self, name: str, groups: Iterable[int]) -> None:
         """The replicas of these groups have ended on a node."""
         for group in groups:
-            self._present[name].pop(group, None)
+            self._present.get(name, {}).pop(group, None)
 
     def started(self, name: str, replica: Replica) -> None:
         """A replica was created from the data on its disk. Only the map creates one (M7)."""
         self._names[replica] = name
+        if self._is_old_copy(name):
+            return
         self._present.setdefault(name, {})[replica.group] = replica
         group, raft = self.ledger.group(replica.group), replica.raft
         self.broken.get(replica.group, set()).discard(raft.replica)
@@ -134,6 +136,10 @@ class Inspector:
         ):
             self.wrong("vote_is_kept", f"{name}: {replica.group}: {raft.vote} after {promises}")
         self._same_state(name, replica, "after a restart")
+
+    def _is_old_copy(self, name: str) -> bool:
+        """Such a node may start, and ask who would vote for it. It must do nothing else."""
+        return self.ledger.identity_on_disk(name) in self.ledger.rolled_back
 
     def will_stop(self, replica: Replica) -> None:
         """The simulator has planted an error. The replica counts as stopped from now on."""
@@ -274,6 +280,8 @@ class Inspector:
         if self._maps.setdefault(epoch, data) != data:
             self.wrong("one_map_in_an_epoch", f"{name}: epoch {epoch}")
         disk = self._disk(name)
+        if self._is_old_copy(name):
+            return
         if epoch < self._epochs.get(disk, 0):
             self.wrong("epochs_rise", f"{name}: {epoch} after {self._epochs[disk]}")
         self._epochs[disk] = epoch
@@ -322,6 +330,8 @@ class Inspector:
         """A node works with a map. Its disk has the replicas that the map gives to it, and no
         others. The ids of a group only rise there, so an ended replica never returns (M3)."""
         disk = self._disk(name)
+        if self._is_old_copy(name):
+            return
         for group, row in topology.groups.items():
             at, replica = (disk, group), row.replica_of(name)
             if replica != self._held.get(at):
@@ -353,6 +363,8 @@ class Inspector:
         """A message is about to leave a node."""
         known, sender = self.ledger.group(group), message.sender
         self.trace.show(f"group {group}", f"{name} > {known.name_of(message.to)}", message)
+        if self._is_old_copy(name) and isinstance(message, PreVoteRequest):
+            return
         self._is_on_disk(name, group, sender, "speaks")
         match message:
             case VoteResponse(granted=True):

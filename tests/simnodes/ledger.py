@@ -134,11 +134,13 @@ class Ledger:
     """The history of all groups.
 
     :param disks: the disks of all nodes, by name.
+    :ivar rolled_back: the identities of the disks that an old copy has replaced. They are lost.
     """
 
     def __init__(self, disks: Mapping[str, Disk]) -> None:
         self.disks = {**disks}
         self._earlier: dict[str, Disk] = {}  # by identity
+        self.rolled_back: set[str] = set()
         self.groups: dict[int, GroupLedger] = {}
         self.topology: Topology | None = None
 
@@ -165,7 +167,7 @@ class Ledger:
         """A machine has another disk from now on. What was on the earlier one is not forgotten: it
         was safe when it was written."""
         before = self.identity_on_disk(name)
-        if before is not None:
+        if before is not None and before not in self.rolled_back:
             self._earlier[before] = self.disks[name]
         self.disks[name] = disk
 
@@ -176,7 +178,7 @@ class Ledger:
 
     def has_disk(self, holder: Holder) -> bool:
         """Whether the member's machine still has this disk."""
-        return self.identity_on_disk(holder.name) == holder.identity
+        return self.identity_on_disk(holder.name) == holder.identity not in self.rolled_back
 
     def map_on_disk(self, name: str) -> Topology | None:
         """The map of the cluster that a disk would still have after a crash."""

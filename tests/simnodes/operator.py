@@ -335,7 +335,7 @@ class Operator:
             machine.config = replace(machine.config, replace=False)
         if machine.name in self._other_disks:
             self._network.clock.after(0.0, self._exchange, machine)
-        elif cluster.saved is not None:
+        elif cluster.saved is not None or "removed or replaced" in str(error):
             machine.is_spare = True
             self._members_changed()
 

@@ -37,6 +37,7 @@ FAULTS = (
     "wrong_advertise",
     "disk_stays_full",
     "double_fault",
+    "rollback",
 )
 """The faults that `tests.simnodes.faults.Nemesis` can cause."""
 CHANGES = ("join", "decommission", "recommission", "replace", "remove", "absence", "unheard")

@@ -15,6 +15,7 @@ const NODE_STATES = {
   "cut off": "is cut off",
   full: "its disk is full",
   failed: "its disk has failed",
+  old: "has an old copy of its data",
   silent: "does not answer",
 };
 
