@@ -256,6 +256,15 @@ def log_if_bug(failure: Failure) -> None:
         _log.failure("a bug in the client", failure)
 
 
+def abandon(work: Deferred[Any]) -> None:
+    """Cancel *work*. If it has failed already, a bug is logged.
+
+    Errors of the cancellation are ignored: the garbage collector may have closed its coroutine.
+    """
+    work.addErrback(log_if_bug if work.called else lambda _: None)
+    work.cancel()
+
+
 _in_this_process: WeakSet[Links] = WeakSet()
 
 

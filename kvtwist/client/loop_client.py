@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.client.client import TIMEOUT_SECONDS, Client, peer_addresses
-from kvtwist.client.links import log_if_bug
+from kvtwist.client.links import abandon
 from kvtwist.client.loop_reactor import LoopReactor
 from kvtwist.client.operations import Consistency, checked_consistency
 
@@ -112,8 +112,7 @@ class Batches(Generic[_Item]):
     def close(self) -> Deferred[None]:
         """End the iterator, also while it waits for an item."""
         if self._next is not None:
-            self._next.addErrback(log_if_bug)
-            self._next.cancel()
+            abandon(self._next)
         return Deferred.fromCoroutine(self._items.aclose())
 
     async def _take(self) -> list[_Item]:

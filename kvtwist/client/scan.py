@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, Self
 from twisted.internet.defer import Deferred, DeferredSemaphore
 
 from kvtwist.client.cursor import Position
-from kvtwist.client.links import log_if_bug
+from kvtwist.client.links import abandon
 from kvtwist.client.operations import checked_bytes
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
@@ -203,8 +203,7 @@ class _Partition:
     def end(self) -> None:
         """Nobody needs the page that is on its way."""
         if self._page is not None:
-            self._page.addErrback(log_if_bug)
-            self._page.cancel()
+            abandon(self._page)
 
 
 def _items(answer: Values) -> Iterator[Item]:

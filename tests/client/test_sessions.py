@@ -109,6 +109,20 @@ class SeqTests(SynchronousTestCase):
         self.failureResultOf(several, CancelledError)
         self.assertEqual(self.successResultOf(single), ANSWERS_MAX)
 
+    def test_writes_that_end_at_once(self) -> None:
+        """The queue drains in a loop, also if each write ends as soon as it has its seq."""
+        one = session()
+        for _ in range(ANSWERS_MAX):
+            one.try_reserve_seq()
+        waiting = [
+            one.reserve_seqs(1).addCallback(lambda seq: one.end(seq or 0)) for _ in range(4000)
+        ]
+        for seq in reversed(range(ANSWERS_MAX)):
+            one.end(seq)
+        for each in waiting:
+            self.successResultOf(each)
+        self.assertEqual(one.mark, ANSWERS_MAX + 4000)
+
     def test_expired(self) -> None:
         """When a session expires, the writes that wait for room in it no longer wait."""
         one = session()

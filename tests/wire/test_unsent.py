@@ -195,6 +195,22 @@ class RoomTests(FlowTestCase):
         self.failureResultOf(self.first, CancelledError)
         self.assertEqual(self.turns(), [0, 1, 0])
 
+    def test_calls_that_end_at_once(self) -> None:
+        """The queue drains in a loop, also if each call ends as soon as it is sent."""
+
+        class Hasty(WaitingCall):
+            def has_room(self) -> None:
+                super().has_room()
+                self.cancel()
+
+        hasty = [Hasty(self.end.protocol) for _ in range(2000)]
+        for call in hasty:
+            call.send()
+        for each in (self.first, *self.waiting):
+            each.cancel()
+        for each in (self.first, *self.waiting, *hasty):
+            self.failureResultOf(each, CancelledError)
+
     def test_lost(self) -> None:
         """When the connection is lost, they fail, and were not sent."""
         self.waiting[0].cancel()

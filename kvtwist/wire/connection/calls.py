@@ -128,7 +128,8 @@ class CallsInFlight:
         if now < (grace_until := self._timeouts.grace_until):
             for each in self._calls.values():
                 if each.deadline <= now and not each.had_grace:
-                    each.deadline, each.had_grace = grace_until, True
+                    each.deadline = min(each.deadline + self._timeouts.pause_seconds, grace_until)
+                    each.had_grace = True
         overdue = [tag for tag, call in self._calls.items() if call.deadline <= now]
         unsent = self._withdraw(overdue) if overdue else ()
         for tag in overdue:

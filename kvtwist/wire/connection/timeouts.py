@@ -21,7 +21,7 @@ TICK_SECONDS: Final = 0.05
 """A timeout may come this much too late."""
 PAUSE_SECONDS_MIN: Final = 0.25
 """A longer time between two ticks means that this process was blocked or suspended."""
-PAUSE_GRACE_SECONDS_MAX: Final = 0.5
+PAUSE_GRACE_SECONDS: Final = 0.5
 
 
 class Expiring(Protocol):
@@ -38,8 +38,9 @@ class Timeouts:
     :param forgives_pauses: for a client, whose program may block the reactor. Meanwhile requests
         stay in this process, and answers in its sockets. That is not the fault of a node.
 
-    :ivar grace_until: an answer that became overdue during the last pause may come until then. The
-        grace is never longer than the pause.
+    :ivar pause_seconds: the length of the last pause.
+    :ivar grace_until: an answer that became overdue during that pause may come until then, but no
+        later than *pause_seconds* after its deadline.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class Timeouts:
     ) -> None:
         self._forgives_pauses = forgives_pauses
         self._ticked_at = self._resumed_at = self.grace_until = float("-inf")
+        self.pause_seconds = 0.0
         self.seconds: Callable[[], float] = elapsed_seconds or reactor.seconds
         self._watched: dict[Expiring, None] = {}  # an ordered set
         self._ticker = Ticker(reactor, TICK_SECONDS, self._tick)
@@ -76,8 +78,8 @@ class Timeouts:
         now = self.seconds()
         pause_seconds, self._ticked_at = now - self._ticked_at - TICK_SECONDS, now
         if pause_seconds > PAUSE_SECONDS_MIN and self._forgives_pauses:
-            self._resumed_at = now
-            self.grace_until = now + min(pause_seconds, PAUSE_GRACE_SECONDS_MAX)
+            self._resumed_at, self.pause_seconds = now, pause_seconds
+            self.grace_until = now + PAUSE_GRACE_SECONDS
         for expiring in tuple(self._watched):
             try:
                 has_more = expiring.expire(now)
