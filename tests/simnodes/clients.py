@@ -2,7 +2,8 @@
 
 A `ClientProcess` has a host, a `kvtwist.client.Client`, and a few *lanes*. Each lane has one
 request at a time. A request without an answer is *unknown*, unless the client said that it was not
-done. A process can be killed; then a new one replaces it.
+done. A process can be killed; then a new one replaces it. `tests.simnodes.bursts` pauses some
+processes, and starts bursts in them.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from kvtwist.core.address import Address
 from kvtwist.errors import ConditionsFailed, KvtwistError, ManyFailed, NotDone
 from kvtwist.testing.network import Network
 from tests.linearizability.history import ABSENT, Kind
-from tests.simnodes.history import GRACE_SECONDS, History
+from tests.simnodes.bursts import Accident
+from tests.simnodes.history import LATE_SECONDS, History
 from tests.simnodes.plan import Plan
 
 _KINDS = (
@@ -92,6 +94,16 @@ class ClientProcess:
             insecure=True,
             random=self._random.random,
         )
+        if self._life == 1:  # a later one may begin when the faults are over
+            self._accident = Accident(
+                self.name,
+                self._plan,
+                self.host,
+                self.client,
+                self._history,
+                self.timeout_seconds,
+                self._deadline,
+            )
         for lane in range(self._plan.lanes):
             self._think(f"{self.name}.{self._life}.{lane}")
 
@@ -103,6 +115,7 @@ class ClientProcess:
             if self._history.is_open(ticket):
                 self._history.unknown(ticket, "its client was killed")
         self._tickets.clear()
+        self._accident.crashed()
 
     def rest(self) -> None:
         """Start no new requests."""
@@ -133,7 +146,7 @@ class ClientProcess:
     # -- one key --------------------------------------------------------------------------------
 
     def _deadline(self) -> float:
-        return self._network.clock.now + self.timeout_seconds / self._clock_rate + GRACE_SECONDS
+        return self._network.clock.now + (self.timeout_seconds + LATE_SECONDS) / self._clock_rate
 
     def _begin(self, lane: str, kind: Kind, key: bytes, **asked: Any) -> int:
         ticket = self._history.begin(lane, kind, key, self._deadline(), **asked)

@@ -15,7 +15,10 @@ from kvtwist.testing.trace import Trace
 from tests.linearizability.history import ABSENT, Answer, Kind, Operation, Outcome, Recorder
 
 GRACE_SECONDS = 1.0
-"""A request can end this much after its deadline, because of timers."""
+"""A request of a helper program, or of stock AMP, can end this much after its deadline."""
+LATE_SECONDS = 0.2
+"""The same for a call of a `ClientProcess`, on its own clock. The client waits 0.1 s for the node's
+own error, and looks for overdue requests every 0.05 s."""
 
 
 class History:
@@ -38,6 +41,7 @@ class History:
         self._versions: dict[bytes, int] = {}
         self._values = 0
         self._begun: dict[int, tuple[float, str]] = {}
+        self._late: list[str] = []
         self._expiries: list[int] = []
         self._stale: set[int] = set()
         self.changes: list[Operation] = []
@@ -68,8 +72,15 @@ class History:
         self._trace.add("invoke", client, f"#{ticket} {kind.value} {key!r} {_shown(asked)}")
         return ticket
 
+    def expect(self, who: str, deadline: float) -> int:
+        """Calls begin that are not part of the history. `ended` must follow by *deadline*."""
+        ticket = -self._event()
+        self._begun[ticket] = deadline, who
+        self._trace.add("invoke", who, f"#{ticket}")
+        return ticket
+
     def answered(self, ticket: int, operation: Kind, key: bytes, **answer: Any) -> None:
-        self._ended(ticket, "answered", _shown(answer))
+        self.ended(ticket, "answered", _shown(answer))
         self.recorder.answered(ticket, at=self._event(), **answer)
         version = answer.get("version")
         if version is not None:
@@ -94,7 +105,7 @@ class History:
                 value=error.value,
             )
         elif isinstance(error, NotDone):
-            self._ended(ticket, "not done", str(error))
+            self.ended(ticket, "not done", str(error))
             self.recorder.not_done(ticket, at=self._event())
         elif isinstance(error, OutcomeUnknown):
             self.unknown(ticket, str(error))
@@ -115,12 +126,14 @@ class History:
 
     def unknown(self, ticket: int, why: str) -> None:
         """The outcome of the request is unknown."""
-        self._ended(ticket, "unknown", why)
+        self.ended(ticket, "unknown", why)
         self.recorder.unknown(ticket, at=self._event())
 
-    def _ended(self, ticket: int, how: str, what: str) -> None:
+    def ended(self, ticket: int, how: str, what: str = "") -> None:
         self.ends[how] += 1
-        _, who = self._begun.pop(ticket)
+        deadline, who = self._begun.pop(ticket)
+        if deadline < self._clock.now:
+            self._late.append(f"#{ticket} {who}, until {self._clock.now - deadline:.3f} s too late")
         self._trace.add(how, who.partition(":")[0], f"#{ticket} {what}")
 
     @property
@@ -139,9 +152,9 @@ class History:
                 self._begun[ticket] = deadline + seconds, who
 
     def overdue(self) -> list[str]:
-        """The requests that should have ended by now."""
+        """The requests that have ended too late, or should have ended by now."""
         now = self._clock.now
-        return [f"#{at} {who}" for at, (end, who) in self._begun.items() if end < now]
+        return self._late + [f"#{at} {who}" for at, (end, who) in self._begun.items() if end < now]
 
     def version_of(self, key: bytes) -> int:
         """The latest version of *key* that any client has seen."""
