@@ -39,7 +39,7 @@ commits everything that was gathered. So no write of a replica can follow the de
 
 **Failures.** A replica that raises an exception stops, because nobody knows how much of its work it
 has done (`_stop_replica`). The node and its other replicas go on. So does the partition, if its
-group still has a majority. Then the map soon gives this node a new replica in its place. The old
+group still has a majority. Then the map soon has a new replica in its place. The old
 one cannot be loaded again before the next start of the node: one of its writes may still be under
 way, and would change the disk after that.
 
@@ -461,8 +461,8 @@ class MultiRaft:
         partition = partition_of_group(group)
         name = "the meta group" if partition is None else f"partition {partition}"
         _log.failure(
-            "the replica of {name} has stopped. If the others have a majority, this node gets a "
-            "new one by itself. Otherwise restart this node",
+            "the replica of {name} has stopped. If the others have a majority, the cluster replaces "
+            "it. Otherwise restart this node",
             failure,
             name=name,
         )
