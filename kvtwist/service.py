@@ -18,6 +18,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -384,7 +385,7 @@ class Node(Service):
             raise
         witness = Witness(
             self.cluster,
-            {} if directory is None or directory.rolled_back else directory.lineages,
+            None if self.cluster.rolled_back else directory,
             int(self._another_identity()[:16], 16) if directory else 0,
             self._rolled_back,
             lambda: self.peers.check(),
@@ -459,7 +460,7 @@ class Node(Service):
                 None if storage is None else storage.store,
                 self.trouble,
             )
-        self.cluster.when_founded(self._add_started)
+        self.cluster.when_founded(partial(self._add_started, bool(self.cluster.rolled_back)))
         self.cluster.when_founded(self._reach_members)
         self.cluster.when_founded(self._partitions.start)
         self.cluster.when_founded(lambda _: self.server.members_changed())
@@ -557,8 +558,9 @@ class Node(Service):
             history,
         )
 
-    def _add_started(self, _: Topology) -> None:
-        self.events.add("started", version=__version__, how=self.cluster.how_started())
+    def _add_started(self, was_rolled_back: bool, _: Topology) -> None:
+        more = {"rolled_back": True} if was_rolled_back else {}
+        self.events.add("started", version=__version__, how=self.cluster.how_started(), **more)
 
     def stopService(self) -> Deferred[None]:
         """Hand over leaderships, refuse new connections and requests, answer open requests, and

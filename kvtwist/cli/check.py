@@ -14,6 +14,8 @@ from kvtwist.storage.check import Problem, Report, check
 
 EXIT_PROBLEMS = 1
 
+_OLD_COPY = ", but an old copy: its node uses it only to join its cluster again"
+
 
 def run_check(directory: Path, printer: Printer) -> int:
     """Check *directory*, print the result, and return the exit code."""
@@ -67,6 +69,7 @@ def _as_object(directory: Path, report: Report) -> dict[str, Any]:
         "directory": str(directory),
         "sound": not report.problem_count,
         "complete": report.is_complete,
+        **({"old_copy": True} if report.is_old_copy else {}),
         "checked": _counts(report),
         "problem_count": report.problem_count,
         "problems": [
@@ -81,7 +84,7 @@ def _lines(directory: Path, report: Report) -> list[str]:
     width = max(len(f"{count:,}") for count in counts.values())
     lines = [f"{name:<9} {count:>{width},}" for name, count in counts.items()]
     if not report.problem_count:
-        return [*lines, "", f"{directory} is sound"]
+        return [*lines, "", f"{directory} is sound{_OLD_COPY if report.is_old_copy else ''}"]
     lines += ["", *(_line_of(each) for each in report.problems)]
     if more := report.problem_count - len(report.problems):
         lines.append(f"and {counted(more, 'more problem')}")

@@ -73,7 +73,8 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
     type=click.IntRange(min=0),
     default=0,
     metavar="N",
-    help="Begin new versions above N, if that is more than the clock in microseconds.",
+    help="Begin new versions above N, if that is more than the clock in microseconds. "
+    "At most 2**52.",
 )
 @json_too
 @click.pass_obj

@@ -113,7 +113,7 @@ def _lines(
     yield from survey.notes(verdicts)
     meta = survey.verdict_of_meta()
     problems = [*_problems(verdicts), *(() if meta is None else _meta_lines(meta))]
-    if problems:
+    if problems and survey.divergence() is None:  # else they would only promise an election
         yield ""
         yield from problems
     if with_partitions:

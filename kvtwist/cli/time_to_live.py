@@ -23,7 +23,7 @@ def seconds_of(text: str) -> float | None:
         ms = float(found[1]) * _UNITS_MS[found[2]]
         if 0 < ms <= _MS_MAX:
             return ms / 1000
-    raise ValueError(f"{text!r} is no time to live: write 500ms, 30s, 10m, 2h, 7d or never")
+    raise ValueError(f"{text!r} is no duration: write 500ms, 30s, 10m, 2h, 7d or never")
 
 
 def time_to_live(_: click.Context, __: click.Parameter, given: str | None) -> float | None:

@@ -8,6 +8,7 @@ has no events.
 ``started``
     The node belongs to its cluster. ``version``: of kvtwist; ``how``: "founded" the cluster,
     "joined" it later, or is "back". A node in memory is "empty" after each later start.
+    ``rolled_back`` is true if it has joined because its data directory was an old copy.
 ``stopping``
     The node was asked to stop.
 ``silent``

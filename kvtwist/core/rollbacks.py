@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from kvtwist.core.summary import Summary
-from kvtwist.core.words import joined, names
+from kvtwist.core.words import names
 
 _SEE = "see 'A node was rolled back' in docs/operations.md"
 
@@ -28,12 +28,12 @@ def divergence(answers: Iterable[Mapping[str, Any]]) -> Summary | None:
     )
 
 
-def rollback_notes(answers: Iterable[Mapping[str, Any]]) -> Iterator[str]:
-    """One sentence for each node that waits to be rebuilt."""
+def rollback_notes(answers: Iterable[Mapping[str, Any]], has_diverged: bool) -> Iterator[str]:
+    """:param answers: of the nodes that were rolled back."""
+    advice = (
+        "It does not vote, and is rebuilt once each partition has a majority without it. If that "
+        f"cannot be, put its newest directory back, or {_SEE}"
+    )
     for each in answers:
-        if each.get("rolled_back"):
-            yield (
-                f"{each['name']} started from an old copy of its data directory: "
-                f"{each['rolled_back']}. It does not vote, and is rebuilt once each partition has "
-                f"a majority without it. It waits for {joined(each['waiting_for'])}"
-            )
+        fact = f"{each['name']} started from an old copy of its data directory"
+        yield f"{fact}: {each['rolled_back']}{'' if has_diverged else f'. {advice}'}"

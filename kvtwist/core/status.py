@@ -264,13 +264,17 @@ class ClusterStatus:
         """
         assert self.partition_map is not None
         about_security = [answer.get("security") or "" for answer in self.by_name().values()]
-        faults = [] if self.divergence() else self._links()[1]
+        old_copies, has_diverged = self._old_copies(), self.divergence() is not None
+        about_rollbacks = [*rollback_notes(old_copies.values(), has_diverged)]
+        if has_diverged:  # all other advice would destroy data, or be in vain
+            return [*filter(None, about_security), *about_rollbacks]
+        _, faults = self._links()
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         return [
             *filter(None, about_security),
-            *rollback_notes(self._old_copies().values()),
+            *about_rollbacks,
             *(f"{each.fact}: {each.advice}" for each in faults),
-            *notes(self.partition_map, self.silent(), groups),
+            *notes(self.partition_map, self.silent().keys() - old_copies.keys(), groups),
         ]
 
     def silent_for(self) -> dict[str, list[str]]:

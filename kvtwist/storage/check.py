@@ -134,6 +134,7 @@ class Report:
     :ivar problems: the first problems.
     :ivar problem_count: the number of all problems.
     :ivar is_complete: whether everything could be read. If not, the parts were not compared.
+    :ivar is_old_copy: whether its node has found that the directory was rolled back.
     """
 
     keys: int = 0
@@ -142,6 +143,7 @@ class Report:
     problems: list[Problem] = field(default_factory=list)
     problem_count: int = 0
     is_complete: bool = True
+    is_old_copy: bool = False
 
     def add(self, kind: str, group: int | None, what: object) -> None:
         self.problem_count += 1
@@ -311,9 +313,10 @@ class _Walk:
             if key.startswith(layout.LINEAGE):
                 lineage.decode(decode_frame(key, frame))
                 return
-            if key == layout.ROLLED_BACK:
+            if key == layout.ROLLED_BACK or key.startswith(layout.DIVERGED):
                 decode_frame(key, frame)
-                raise StoreDamaged("this directory is an old copy, and waits to be replaced")
+                self._report.is_old_copy |= key == layout.ROLLED_BACK
+                return
             visit, lengths = self._visit.get(kind, (None, range(0)))
             if visit is None or group is None or len(key) not in lengths:
                 raise StoreDamaged(f"the key {key[:40].hex()} is unknown")

@@ -26,14 +26,13 @@ from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
-from kvtwist.storage.layout import FORMAT, LINEAGE, MAP, NODE, ROLLED_BACK, STORE
+from kvtwist.storage.layout import DIVERGED, FORMAT, LINEAGE, MAP, NODE, ROLLED_BACK, STORE
 from kvtwist.storage.states import remove_group
 from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
 
 NODE_MARK = 0
 """The key of the node's own watermark (`DataDirectory.map_watermark`). Raft groups begin at 1."""
 _EPOCH_BYTES = 8
-_LINEAGES = LINEAGE, LINEAGE + b"\xff"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +89,7 @@ class DataDirectory:
     :ivar topology: the map of the cluster when the directory was opened; ``None`` if the node did
         not belong to one.
     :ivar lineages: those that the node knew then, by identity.
+    :ivar diverged: the members that it refused then, by identity, each with the reason.
     :ivar rolled_back: ``None`` unless the directory is known to be an old copy.
     """
 
@@ -109,6 +109,8 @@ class DataDirectory:
             self._check_name(name)
             self.topology = read_map(self.engine)
             self.lineages = read_lineages(self.engine)
+            diverged = _by_identity(self.engine, DIVERGED)
+            self.diverged = {identity: why.decode() for identity, why in diverged.items()}
             self.rolled_back = read_rolled_back(self.engine)
             self.watermarks = open_watermarks(path / "marks")
         except BaseException:
@@ -152,7 +154,8 @@ class DataDirectory:
             for group in topology.groups:
                 remove_group(batch, group)
             batch.delete(ROLLED_BACK)
-            batch.delete_range(*_LINEAGES)
+            for kind in (LINEAGE, DIVERGED):
+                batch.delete_range(kind, kind + b"\xff")
             record = replace(record, identity=self.rolled_back.identity, restored=None)
         self._save(record, batch)
         self.rolled_back = None
@@ -321,18 +324,29 @@ def read_lineages(engine: Engine) -> dict[str, Lineage]:
 
     :raises StoreDamaged: one is damaged.
     """
-    found: dict[str, Lineage] = {}
-    with engine.view() as view:
-        for key, frame in view.scan(*_LINEAGES):
-            found |= lineage.decode(decode_frame(key, frame))
-    return found
+    return lineage.decode(b"".join(_by_identity(engine, LINEAGE).values()))
+
+
+def _by_identity(engine: Engine, kind: bytes) -> dict[str, bytes]:
+    return {
+        key.removeprefix(kind).decode(): decode_frame(key, frame)
+        for key, frame in engine.scan(kind, kind + b"\xff")
+    }
 
 
 def put_lineage(batch: Batch, identity: str, table: bytes) -> None:
     """:param table: has only the lineage of *identity*. An empty one deletes it."""
-    key = LINEAGE + identity.encode()
-    if table:
-        batch.put(key, encode_frame(key, table))
+    _put_or_delete(batch, LINEAGE + identity.encode(), table)
+
+
+def put_diverged(batch: Batch, identity: str, why: str) -> None:
+    """:param why: empty if the member has not diverged."""
+    _put_or_delete(batch, DIVERGED + identity.encode(), why.encode())
+
+
+def _put_or_delete(batch: Batch, key: bytes, payload: bytes) -> None:
+    if payload:
+        batch.put(key, encode_frame(key, payload))
     else:
         batch.delete(key)
 

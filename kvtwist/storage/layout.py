@@ -15,6 +15,7 @@ bytes, big-endian::
     d group data_version key             a record
     x group data_version time key        a record that expires at that time
     0xFF L identity                      the lineage of a data directory (`kvtwist.core.lineage`)
+    0xFF M identity                      that member has diverged from this node, and why
     0xFF R                               the directory is an old copy, and waits to be replaced
 
 Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.
@@ -45,6 +46,7 @@ ANSWER: Final = b"a"
 RECORD: Final = b"d"
 DUE: Final = b"x"
 LINEAGE: Final = b"\xffL"
+DIVERGED: Final = b"\xffM"
 ROLLED_BACK: Final = b"\xffR"
 END: Final = b"\xff\xff"
 """All keys come before this one."""

@@ -53,7 +53,7 @@ from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks
 _DAMAGE = (StorageError, MalformedBytes, UnknownKind, ValueError)
 
 Warn: TypeAlias = Callable[[str], None]
-"""Called with a sentence about each replica that is damaged, or is used although it has ended."""
+"""Called with a sentence about each replica that is damaged, or is used although it is old."""
 Watch: TypeAlias = Callable[[int, int], None]
 """Called with the number of finished partitions, and the number of bytes so far."""
 
@@ -356,6 +356,10 @@ class Salvage:
                     self._warn(
                         f"partition {partition} can be very old: {disk.path} has the only copy, "
                         "and the cluster had replaced that copy"
+                    )
+                elif self._is_old_copy[survivor.disk]:
+                    self._warn(
+                        f"partition {partition} can be very old: {disk.path} was rolled back"
                     )
                 return Source(disk, is_complete), machine
         machine = _empty_state()

@@ -368,7 +368,7 @@ class BatchTests(CommandTestCase):
             ("if k -1", "no whole number"),
             ("incr k 1.5", "no whole number"),
             ("incr k " + "9" * 5000, "no whole number"),
-            ("touch k 5", "no time to live"),
+            ("touch k 5", "no duration"),
         ):
             with self.assertRaises(ValueError) as raised:
                 batch.parse(f"get k\n{line}")

@@ -530,8 +530,8 @@ class PassedOnTests(CommandLineTestCase):
             client = self.calls_of("touch", "k", text)
             client.touch.assert_called_once_with(b"k", seconds)
         for wrong in ("", "5", "0s", "-1s", "1 s", "1w", "nan", "1e9s", "9" * 15 + "d", "\u0665s"):
-            self.assert_usage_error("put", "k", "v", f"--ttl={wrong}", says="no time to live")
-            self.assert_usage_error("touch", "--", "k", wrong, says="no time to live")
+            self.assert_usage_error("put", "k", "v", f"--ttl={wrong}", says="no duration")
+            self.assert_usage_error("touch", "--", "k", wrong, says="no duration")
 
     def test_increments(self) -> None:
         """``--by`` reaches the client, in the range of a counter."""

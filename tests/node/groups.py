@@ -132,7 +132,7 @@ def lone_witness(number: int) -> Witness:
     """The witness of a node that belongs to no cluster, and so compares no lineages."""
     me = Member(f"node-{number}", f"{number:032x}", Address("127.0.0.1", 1))
     cluster = Cluster(me, (), ClusterSettings(durable=True), lambda: 0.0, 0)
-    return Witness(cluster, {}, number, _unexpected, lambda: None)
+    return Witness(cluster, None, number, _unexpected, lambda: None)
 
 
 class GroupNode:

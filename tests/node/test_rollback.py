@@ -10,6 +10,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.node.membership.witness import Witness
+from kvtwist.storage.check import check_view
 from kvtwist.storage.directory import read_rolled_back
 from kvtwist.testing.disk import Disk
 from kvtwist.wire import commands
@@ -71,6 +72,7 @@ class HealthyClusterTests(RollbackCase):
         cluster survives the loss of another one."""
         self.roll_back(2, self.copy)
         self.assert_rebuilt(2, self.old)
+        self.assertTrue(self.cluster.nodes[2].events.after(0)[0].fields["rolled_back"])
         new = self.identity(2)
         self.cluster.crash(2)
         self.cluster.crash(1)
@@ -196,6 +198,9 @@ class AwayTests(RollbackCase):
         said = self.said()
         self.assertIn("node-2 has an old copy of its data", said["summary"]["text"])
         self.assertIn("node-3 has seen a later state", " ".join(said["notes"]))
+        self.assertNotRegex(" ".join(said["notes"]), "start [^.]*node-2")
+        report = check_view(self.copy.synced)
+        self.assertEqual((report.is_old_copy, report.problems), (True, []))
         self.assert_nothing_is_served()
         self.cluster.start_node(1)
         self.assert_rebuilt(2, self.old)
@@ -218,7 +223,13 @@ class AwayTests(RollbackCase):
         self.assertEqual((said["diverged"], said["summary"]["level"]), (True, "bad"))
         self.assertIn("node-1 has diverged from node-2 and node-3", said["summary"]["text"])
         self.assertIn("node-1 has seen a later state", " ".join(said["notes"]))
+        self.assertNotIn("--replace", " ".join(said["notes"]))
+        self.assertIn("diverged", self.cluster.nodes[1].trouble())
         self.assert_nothing_is_served()
+        self.cluster.crash(1, kept=1000)
+        self.cluster.crash(3, kept=1000)
+        self.restart(3)
+        self.assertTrue(self.said()["diverged"], "it is forgotten in a restart")
         for number, value in ((1, b"acknowledged"), (3, b"after the rollback")):
             found = salvaged_values(self.cluster.disks[number])
             self.assertEqual({found[key.encode()] for key in KEYS}, {value})

@@ -87,7 +87,9 @@ class SalvageTests(SalvageCase):
         self.cluster.disks[2] = copy
         found = self.salvage(self.disk(2), self.disk(1))
         self.assertEqual({each.is_complete for each in found.sources}, {False})
-        self.assertEqual(self.restored(self.values), self.written)
+        self.assertEqual((self.restored(self.values), self.warnings), (self.written, []))
+        self.salvage(self.disk(2)._replace(is_rolled_back=True))
+        self.assertIn("disk-2 was rolled back", self.warnings[0])
 
     def test_one_disk_is_left(self) -> None:
         """It has what it had. Whether that is everything cannot be known."""

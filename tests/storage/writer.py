@@ -97,7 +97,7 @@ class Writer:
             NAME, IDENTITY, directory.record.start_count, events, time.monotonic, random.random
         )
         nonce = random.getrandbits(64)
-        witness = Witness(self._cluster, directory.lineages, nonce, say, peers.check)
+        witness = Witness(self._cluster, directory, nonce, say, peers.check)
         self._partitions = RaftPartitions(
             self._clock,
             NAME,

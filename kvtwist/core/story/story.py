@@ -99,7 +99,10 @@ class Story:
         if how == "founded":
             self._episodes.grow(Founding(event.at_seconds))
         elif how == "joined":
-            self._episodes.grow(Joining(event.at_seconds)).nodes.add(event.node)
+            joining = self._episodes.grow(Joining(event.at_seconds))
+            joining.nodes.add(event.node)
+            if event.fields.get("rolled_back"):
+                joining.rolled_back.add(event.node)
 
     def _stopping(self, event: Event) -> None:
         self._silences.stopping(event.node)

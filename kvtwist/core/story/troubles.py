@@ -29,10 +29,14 @@ class Joining(Episode):
     def __init__(self, at_seconds: float) -> None:
         super().__init__(at_seconds)
         self.nodes: set[str] = set()
+        self.rolled_back: set[str] = set()
 
     def text(self) -> str:
         have = "has" if len(self.nodes) == 1 else "have"
-        return f"{names(self.nodes)} {have} joined the cluster."
+        text = f"{names(self.nodes)} {have} joined the cluster."
+        if self.rolled_back:
+            text += f" The data directory of {names(self.rolled_back)} was an old copy."
+        return text
 
 
 class Stopping(Episode):

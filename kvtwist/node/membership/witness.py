@@ -18,7 +18,7 @@ Members of release 0.1.0 send no lineages and keep none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -29,7 +29,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.storage.directory import put_lineage
+from kvtwist.storage.directory import DataDirectory, put_diverged, put_lineage
 from kvtwist.storage.engine import Batch
 from kvtwist.wire.handshake import Handshake
 
@@ -39,7 +39,7 @@ _log = Logger(namespace="kvtwist.node")
 class Divergence(NamedTuple):
     """Why this node refuses a member.
 
-    :ivar started_ms: of that member's process. Another one may have another directory.
+    :ivar started_ms: of that member's process; 0 if unknown. The next may have another directory.
     """
 
     started_ms: int
@@ -49,7 +49,7 @@ class Divergence(NamedTuple):
 class Witness:
     """What one node knows of the lineages of all data directories.
 
-    :param stored: the lineages in this node's directory, with its own.
+    :param directory: of this node; ``None`` if it has none, or an old copy.
     :param nonce: a random number of at most 64 bits, new for each process.
     :param on_rolled_back: called once, with the evidence.
     :param on_diverged: called when the node begins to refuse a member.
@@ -63,7 +63,7 @@ class Witness:
     def __init__(
         self,
         cluster: Cluster,
-        stored: Mapping[str, Lineage],
+        directory: DataDirectory | None,
         nonce: int,
         on_rolled_back: Callable[[str], None],
         on_diverged: Callable[[], None],
@@ -72,7 +72,7 @@ class Witness:
         self._on_rolled_back = on_rolled_back
         self._on_diverged = on_diverged
         self._me = cluster.me.identity
-        self._others = {**stored}
+        self._others = {**directory.lineages} if directory else {}
         self._earlier_runs = self._others.pop(self._me, ())
         self._nonce = nonce
         self._numbered = self._durable = lineage.last_sync(self._earlier_runs)
@@ -86,7 +86,9 @@ class Witness:
         self._news: dict[str, None] = {}
         self.own = b""
         self.is_rolled_back = False
-        self.diverged: dict[str, Divergence] = {}
+        stored = directory.diverged if directory else {}
+        self.diverged = {identity: Divergence(0, why) for identity, why in stored.items()}
+        self._unsaved_verdicts: dict[str, None] = {}
         self.has_urgent_news = False
 
     # -- the disk -------------------------------------------------------------------------------
@@ -108,10 +110,15 @@ class Witness:
         for identity in unsaved:
             table = lineage.encode({identity: self._others.get(identity, ())})
             put_lineage(batch, identity, table)
+        verdicts, self._unsaved_verdicts = self._unsaved_verdicts, {}
+        for identity in verdicts:
+            divergence = self.diverged.get(identity)
+            put_diverged(batch, identity, divergence.why if divergence else "")
 
     def save_again(self) -> None:
         """Batches may have been lost, because the disk was full."""
         self._unsaved |= dict.fromkeys(self._others)
+        self._unsaved_verdicts |= dict.fromkeys(self.diverged)
 
     def _own_lineage(self) -> Lineage:
         if self._durable < self._first:
@@ -133,8 +140,9 @@ class Witness:
         """
         before = self.diverged.get(theirs.identity)
         if self._cluster.has_member(theirs):
-            if before is not None and before.started_ms != theirs.started_ms:
+            if before is not None and before.started_ms != theirs.started_ms and theirs.lineages:
                 del self.diverged[theirs.identity]
+                self._unsaved_verdicts[theirs.identity] = None
             self._compare(theirs, theirs.lineages)
 
     def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
@@ -152,6 +160,12 @@ class Witness:
         """The names of the members that this node refuses."""
         members = self._cluster.topology.members if self._cluster.topology else ()
         return [each.name for each in members if each.identity in self.diverged]
+
+    def trouble(self) -> str:
+        """Why this node refuses a member; empty if it refuses none."""
+        members = self._cluster.topology.members if self._cluster.topology else ()
+        found = (self.diverged.get(each.identity) for each in members)
+        return next((f"{each.why}: see kvcli status" for each in found if each), "")
 
     # -- Raft messages --------------------------------------------------------------------------
 
@@ -239,6 +253,7 @@ class Witness:
             "old copy of its data directory"
         )
         self.diverged[theirs.identity] = Divergence(theirs.started_ms, why)
+        self._unsaved_verdicts[theirs.identity] = None
         _log.error("{why}. Acknowledged writes may be lost: see kvcli status", why=why)
         self._on_diverged()
 

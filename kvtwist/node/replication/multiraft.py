@@ -461,8 +461,8 @@ class MultiRaft:
         partition = partition_of_group(group)
         name = "the meta group" if partition is None else f"partition {partition}"
         _log.failure(
-            "the replica of {name} has stopped. If the others have a majority, the cluster replaces "
-            "it. Otherwise restart this node",
+            "the replica of {name} has stopped. If the others have a majority, the cluster "
+            "replaces it. Otherwise restart this node",
             failure,
             name=name,
         )

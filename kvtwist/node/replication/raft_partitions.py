@@ -111,6 +111,7 @@ class RaftPartitions:
         self._reactor = reactor
         self._transport = transport
         self._liveness = liveness
+        self._witness = witness
         self._leader_balancer = LeaderBalancer(name, liveness, events)
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
@@ -312,7 +313,8 @@ class RaftPartitions:
         heard, total = 1 + sum(map(self._liveness.has_heard, others)), 1 + len(others)
         if heard < majority(total):
             hears = f"{heard - 1} of the {total - 1} other members"
-            return f"{self._name} hears {hears}: start them, or repair the network"
+            advice = self._witness.trouble() or "start them, or repair the network"
+            return f"{self._name} hears {hears}: {advice}"
         return ""
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
