@@ -20,9 +20,10 @@ from twisted.python.failure import Failure
 
 from kvtwist.client.results import result_of
 from kvtwist.client.sessions import WriteAttempts
-from kvtwist.client.window import BYTES_PER_WEIGHT, Window, weight_of
+from kvtwist.client.window import BYTES_PER_WEIGHT, READS, STALE_READS, WRITES, Window, weight_of
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.amp.codec import Values, codec_of
+from kvtwist.wire.commands import Get
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.link import Link
 
@@ -55,6 +56,7 @@ class Request(Call):
     :ivar attempts: how many attempts have failed.
     :ivar last_error: the error of the last failed attempt.
     :ivar preparing: runs while the client prepares the next attempt.
+    :ivar kind: of its window; an index of `kvtwist.client.window.Windows.by_kind`.
     :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
     :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
     """
@@ -66,6 +68,9 @@ class Request(Call):
     preparing: Deferred[None] | None = None
     is_retrying = False
     weight = 1
+    kind = WRITES
+    window: Window | None = None
+    sent_at = 0.0
 
     def __init__(
         self,
@@ -82,20 +87,22 @@ class Request(Call):
         self.key: bytes = arguments["key"]
         self.end_seconds = end_seconds
         self.write_attempts = write_attempts
-        self.window: Window | None = None
-        self.sent_at = 0.0
-        if arguments.get("consistency"):
-            self.is_stale = True
-        elif (value := arguments.get("value")) and len(value) >= BYTES_PER_WEIGHT:
-            self.weight = weight_of(1, len(value))
+        if command is not Get:
+            if len(arguments.get("value") or b"") >= BYTES_PER_WEIGHT:
+                self.weight = weight_of(1, len(arguments["value"]))
+        elif arguments.get("consistency"):
+            self.kind, self.is_stale = STALE_READS, True
+        else:
+            self.kind = READS
 
     def admitted(self, window: Window) -> None:
         self.window = window
         self.runner.start(self)
 
     def answered(self, answer: Values) -> None:
-        if self.window is not None:
-            self.window.answered(self.sent_at, self.weight)
+        window = self.window
+        if window is not None:
+            window.answered(self.sent_at, self.weight)
         if answer["leader"]:
             self.runner.set_leader(self.key, answer["leader"], self.is_stale)
         try:
@@ -103,7 +110,13 @@ class Request(Call):
         except KvtwistError as error:
             self.runner.failed(self, error)
             return
-        self._release()
+        if window is None or self.is_retrying:
+            self._release()
+        else:  # the same without a call, for nearly all requests
+            self.window = None
+            if self.write_attempts is not None:
+                self.write_attempts.end()
+            window.leave(self.weight)
         if not self.called:
             self.callback(result)
 

@@ -30,7 +30,7 @@ from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.links import Links, log_if_bug
 from kvtwist.client.request import Request
 from kvtwist.client.sessions import IDLE_MS, ClientSessions, WriteAttempts
-from kvtwist.client.window import LATENCIES_TO_ANSWER, Window, Windows
+from kvtwist.client.window import LATENCIES_TO_ANSWER, Windows
 from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
@@ -138,25 +138,25 @@ class RequestRunner:
             self._prepare(request)
         elif link is None and self._leaders.partition_map is None:
             self._wait_for_map(request)
-        elif (window := self._windows_for(request)[partition]).try_enter(request.weight):
-            request.window = window
-            self._start(request, partition, link)
-        else:
+        elif not (window := self.windows.by_kind[request.kind][partition]).try_enter(
+            request.weight
+        ):
             window.wait(request, request.weight, self._seconds(), request.end_seconds)
+        else:
+            request.window, attempts = window, request.write_attempts
+            if link and (attempts is None or attempts.try_begin(request.command, partition)):
+                self._send(request, link)  # as `start` would, which costs more
+            else:
+                self.start(request)
         return request
 
     def start(self, request: Request) -> None:
-        """Make the first attempt of a request that needs no other place in a window."""
-        self._start(request, *self._leaders.connected(request.key, request.is_stale))
+        """Make the first attempt of a request that needs no other place in a window.
 
-    def _windows_for(self, request: Request) -> list[Window]:
-        if request.command is not commands.Get:
-            return self.windows.writes
-        return self.windows.stale_reads if request.is_stale else self.windows.reads
-
-    def _start(self, request: Request, partition: int, link: Link | None) -> None:
-        """Send *request* at once if the client is connected to the leader, and if a write can have
-        its place in a session at once. Otherwise prepare these first."""
+        The client sends it at once if it is connected to the leader, and if a write can have its
+        place in a session at once. Otherwise it prepares these first.
+        """
+        partition, link = self._leaders.connected(request.key, request.is_stale)
         write_attempts = request.write_attempts
         if link is None:
             self._prepare(request)
@@ -262,7 +262,7 @@ class RequestRunner:
             self._leaders.forget()
         request.last_error = error
         request.attempts += 1
-        if isinstance(error, CONGESTION_ERRORS) and (windows := self._windows_for(request)):
+        if isinstance(error, CONGESTION_ERRORS) and (windows := self.windows.by_kind[request.kind]):
             window = windows[partition_of(request.key, len(windows))]
             window.congested(error, request.weight)
         request.begin_retries()
@@ -317,7 +317,9 @@ class RequestRunner:
         request_id = None if write_attempts is None else write_attempts.request_id()
         if request_id is not None:
             arguments["request_id"] = request_id
-        timeout_ms = attempt_timeout_ms(len(arguments.get("value", b"")), request.attempts)
+        timeout_ms = ATTEMPT_MS
+        if request.attempts or request.weight > 1:
+            timeout_ms = attempt_timeout_ms(len(arguments.get("value", b"")), request.attempts)
         window = request.window
         if window is not None and window.latency_seconds > _SLOW_SECONDS:
             timeout_ms = max(timeout_ms, whole_ms(min(window.answer_seconds(), left_seconds / 2)))
@@ -329,7 +331,8 @@ class RequestRunner:
         request.timeout_seconds = seconds = timeout_ms / 1000 + GRACE_SECONDS
         request.deadline = now + seconds
         # After an attempt with an unknown outcome, the answer may be that of its log entry.
-        if not has_waited and not isinstance(request.last_error, OutcomeUnknown):
+        error = request.last_error
+        if not has_waited and (error is None or not isinstance(error, OutcomeUnknown)):
             request.sent_at = now
         try:
             link.send(request, arguments)

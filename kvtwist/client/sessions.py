@@ -191,17 +191,17 @@ class ClientSessions:
         self._open_session = open_session
         self._seconds = seconds
         self.by_partition: list[PartitionSession] = []
-        self._is_durable = False
+        self.is_durable = False
 
     def set_cluster(self, partitions: int, is_durable: bool) -> None:
         """Take in the cluster's settings. A cluster never changes them."""
         if not self.by_partition:
             self.by_partition = [PartitionSession() for _ in range(partitions)]
-            self._is_durable = is_durable
+            self.is_durable = is_durable
 
     def are_used_for(self, command: type[amp.Command]) -> bool:
         """Whether this cluster needs a session for a write by *command*."""
-        return self._is_durable or command is not Put
+        return self.is_durable or command is not Put
 
     async def reserve(
         self, partition: int, key: bytes, count: int, deadline: float
@@ -326,7 +326,7 @@ class WriteAttempts:
         entries = self._sessions.by_partition
         if self._session is not None or not entries:
             return self._session is not None
-        if not self._sessions.are_used_for(command):
+        if command is Put and not self._sessions.is_durable:
             return True
         session = entries[partition].session
         if session is None or (seq := session.try_reserve_seq()) is None:

@@ -21,11 +21,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 from heapq import heappop, heappush
+from itertools import chain
 from typing import Any, Final, Protocol
 
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
+
+WRITES, READS, STALE_READS = range(3)
+"""These have separate windows: their latencies differ, and each can work while another does not."""
 
 START_TOTAL: Final = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
@@ -88,6 +92,7 @@ class Window:
         "_answered_at",
         "_arrivals",
         "_base_seconds",
+        "_calm_seconds",
         "_is_congested",
         "_is_draining",
         "_limit_max",
@@ -111,6 +116,7 @@ class Window:
         self.latency_seconds = 0.0
         self.trouble: KvtwistError | None = None
         self._base_seconds = windows.base_seconds_max
+        self._calm_seconds = 0.0  # a faster answer changes nothing
         self._answered_at = 0.0
         # Each with its deadline, its number, the middle of its time, and its weight.
         self._waiting: list[tuple[float, int, float, int, Waiter]] = []
@@ -166,8 +172,10 @@ class Window:
         """
         windows = self._windows
         self._answered_at = now = windows.seconds()
-        self.trouble = None
         seconds = now - sent_at
+        if seconds < self._calm_seconds and not self._waiting:
+            return  # nearly all answers: there is nothing to learn
+        self.trouble = None
         if seconds > PAUSE_SECONDS_MIN and windows.timeouts.was_paused_since(sent_at):
             return  # it says nothing about the cluster
         if seconds > self.latency_seconds:
@@ -179,6 +187,8 @@ class Window:
         target_seconds = self._base_seconds + windows.queueing_seconds
         if seconds <= target_seconds:
             self._is_congested = False
+        is_calm = not self._is_congested and self.latency_seconds < windows.calm_seconds
+        self._calm_seconds = windows.calm_seconds if is_calm else 0.0
         if seconds > target_seconds or self._waiting:
             if self.limit <= START_MIN:  # this client is not the cause: a disk may be slower now
                 self._base_seconds = min(
@@ -192,7 +202,7 @@ class Window:
     def congested(self, error: KvtwistError, weight: int) -> None:
         """An attempt has timed out, or found no node with room for it."""
         self.trouble = error
-        self._is_congested = True
+        self._is_congested, self._calm_seconds = True, 0.0
         self._resize(-0.5 * weight)
 
     def answer_seconds(self) -> float:
@@ -272,9 +282,8 @@ class Windows:
 
     :param timeout_seconds: the client's.
 
-    :ivar writes: by partition, like *reads* and *stale_reads*. They are separate because their
-        latencies differ, and because each kind can work while another one does not. The lists are
-        empty while the client does not know the cluster.
+    :ivar by_kind: for each kind of request, a window for each partition. These lists are empty
+        while the client does not know the cluster.
     """
 
     def __init__(self, reactor: Any, timeouts: Timeouts, timeout_seconds: float) -> None:
@@ -283,11 +292,10 @@ class Windows:
         self.seconds: Callable[[], float] = timeouts.seconds
         part_seconds = max(0.001, TIMEOUT_PART * timeout_seconds)
         self.queueing_seconds = min(QUEUEING_SECONDS, part_seconds)
+        self.calm_seconds = self.queueing_seconds / 4
         self.base_seconds_max = min(BASE_SECONDS_MAX, part_seconds)
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
-        self.writes: list[Window] = []
-        self.reads: list[Window] = []
-        self.stale_reads: list[Window] = []
+        self.by_kind: tuple[list[Window], ...] = [], [], []
         self._for_boxes: dict[Hashable, Window] = {}
         self._shed: deque[tuple[Window, Waiter]] = deque()
         self._shedding: Any = None
@@ -299,9 +307,9 @@ class Windows:
 
     def set_partitions(self, count: int) -> None:
         """A cluster never changes this number."""
-        if not self.writes:
+        if not self.by_kind[WRITES]:
             start = max(START_MIN, START_TOTAL // count)
-            for kind in (self.writes, self.reads, self.stale_reads):
+            for kind in self.by_kind:
                 kind.extend(Window(self, start, ANSWERS_MAX) for _ in range(count))
 
     def for_boxes(self, kind: Hashable) -> Window:
@@ -327,7 +335,7 @@ class Windows:
         self._end_shed(len(self._shed))
 
     def _all(self) -> list[Window]:
-        return [*self.writes, *self.reads, *self.stale_reads, *self._for_boxes.values()]
+        return [*chain(*self.by_kind, self._for_boxes.values())]
 
     def _shed_some(self) -> None:
         is_last = len(self._shed) <= SHED_PER_TURN

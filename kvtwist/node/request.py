@@ -127,10 +127,16 @@ class DataRequest(PendingRequest):
         return entry
 
     def begin(self) -> None:
+        router = self.router
         try:
-            self.submit()
+            if router.late_writes:
+                self.submit()
+            else:  # the same without a call, for nearly all requests
+                self.is_proposed = True
+                router.partitions.submit(self.partition, self)
+                self.is_sent = True
         except KvtwistError as error:
-            self.router.retry_or_fail(self, error)
+            router.retry_or_fail(self, error)
 
     def submit(self) -> None:
         """Give the request to the replica here.
@@ -140,11 +146,7 @@ class DataRequest(PendingRequest):
         router = self.router
         if not (router.late_writes and self._join_late_write()):
             self.is_proposed = True
-            try:
-                router.partitions.submit(self.partition, self)
-            except KvtwistError:
-                self.is_proposed = False
-                raise
+            router.partitions.submit(self.partition, self)
         self.is_sent = True
 
     def _join_late_write(self) -> bool:
@@ -195,7 +197,6 @@ class DataRequest(PendingRequest):
             self.answer_body(get_answer(version, value))
 
     def lost(self, error: KvtwistError) -> None:
-        self.is_proposed = False
         if self.incoming is not None:
             self.router.retry_or_fail(self, error)
         elif (retry := self._end_late_write()) is not None:

@@ -140,7 +140,7 @@ class Router:
 
         Retry with the next leader if nothing was done, or if *request* is a read.
         """
-        request.is_sent = False
+        request.is_sent = request.is_proposed = False
         is_final = isinstance(error, EngineUnavailable)  # no other node can do better
         if is_final or not isinstance(error, (NotLeader, Unavailable)):
             request.fail(error)
@@ -285,11 +285,12 @@ class Router:
             self.partition_for(rights, part.key, getattr(part, "value", None))
 
     def _responder(self, command: type[amp.Command]) -> Responder:
-        is_batch = command is Batch
+        is_batch, is_read, counted = command is Batch, command in _READS, self.tallies[command]
 
         def respond(connection: Connection, arguments: Arguments) -> DataRequest:
-            rights = rights_for(command, connection)
-            tally = self.tally_of(command, arguments)
+            principal = connection.principal  # `rights_for` and `tally_of` would cost two calls
+            rights = principal.reading if is_read else principal.writing
+            tally = self._not_counted if arguments["forwarded"] else counted
             try:
                 if is_batch:
                     self._check_batch(rights, arguments)
@@ -317,7 +318,7 @@ class Router:
                     await self._attempt(request, leader)
                     return
                 except KvtwistError as error:
-                    request.is_sent = False
+                    request.is_sent = request.is_proposed = False
                     if not is_retryable(request.command, error):
                         raise
                     request.last_error = str(error)

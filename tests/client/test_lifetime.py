@@ -224,9 +224,11 @@ class CauseTests(ProgramCase):
 import resource
 kv = blocking.Client(peers)
 kv.put("key", "v")
-resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
+limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
 kv = blocking.Client(peers, timeout_seconds=0.3)
 print("ulimit -n" in fails(Unavailable, lambda: kv.get("key")))
+resource.setrlimit(resource.RLIMIT_NOFILE, limits)  # the C library opens a file to end a thread
 """
         self.assert_prints(program, "True\n")
 
