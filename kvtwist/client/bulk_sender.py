@@ -27,7 +27,7 @@ from kvtwist.client.runner import (
     kvtwist_error,
 )
 from kvtwist.client.sessions import WriteAttempts
-from kvtwist.client.window import Window, weight_of
+from kvtwist.client.window import Place, Window, weight_of
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
 from kvtwist.wire.connection.link import Link
@@ -38,16 +38,6 @@ MANY_IN_FLIGHT: Final = 64
 _Item = TypeVar("_Item")
 _Key = TypeVar("_Key")
 _Result = TypeVar("_Result")
-
-
-class _Place(Deferred[None]):
-    """Fires when a box has its place in a window: a `kvtwist.client.window.Waiter`."""
-
-    def admitted(self, window: Window) -> None:
-        self.callback(None)
-
-    def end(self, error: BaseException) -> None:
-        self.errback(error)
 
 
 class BulkSender(Generic[_Key, _Result]):
@@ -126,7 +116,7 @@ class BulkSender(Generic[_Key, _Result]):
             return
         if not window.try_enter(weight):
             self._has_waited = True
-            place = _Place()
+            place = Place()
             window.wait(place, weight, self._began, self._deadline)
             try:
                 await place

@@ -24,6 +24,8 @@ from heapq import heappop, heappush
 from itertools import chain
 from typing import Any, Final, Protocol
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
@@ -72,6 +74,16 @@ class Waiter(Protocol):
 
     def end(self, error: BaseException) -> None:
         """It gets no place."""
+
+
+class Place(Deferred[None]):
+    """A `Waiter` that is a Deferred. It fires when it has its place."""
+
+    def admitted(self, window: Window) -> None:
+        self.callback(None)
+
+    def end(self, error: BaseException) -> None:
+        self.errback(error)
 
 
 class Window:
