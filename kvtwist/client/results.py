@@ -85,12 +85,17 @@ def _counted(arguments: Values, answer: Values) -> Counted:
     return Counted(_changed(arguments, answer), answer["total"])
 
 
-def _conditional(arguments: Values, answer: Values) -> int | bool:
-    """The new version. For a command without a value: whether the key existed."""
+def _conditional(arguments: Values, answer: Values) -> object:
+    """The new version. For a command without a value: whether the key existed.
+
+    Not ``int | bool``: compiled code takes that for ``int``, and returns 1 for ``True``.
+    """
     has_value = "value" in arguments
     if answer["done"]:
         version = _changed(arguments, answer)
-        return version if has_value else True
+        if has_value:
+            return version
+        return True
     if not answer["version"] and not has_value:
         return False
     expected, version, value = arguments.get("version"), answer["version"], answer["value"]
