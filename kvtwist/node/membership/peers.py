@@ -134,7 +134,7 @@ class Peers:
     def stop(self) -> Deferred[None]:
         """Fires when all connections are closed."""
         self._running = False
-        stopping = DeferredList([link.stop() for link in self._all_links()], consumeErrors=True)
+        stopping = DeferredList([link.stop() for link in self._all_links()])
         return stopping.addCallback(lambda _: None)
 
     def _all_links(self) -> tuple[Link, ...]:

@@ -100,6 +100,7 @@ class _Queue(Generic[_Item]):
         self._send = send
         self._waiting: deque[_Waiting[_Item]] = deque()
         self._is_sending = False
+        self._is_draining = False
 
     def add(self, item: _Item) -> Deferred[Any]:
         waiting: Deferred[Any] = Deferred()
@@ -108,10 +109,17 @@ class _Queue(Generic[_Item]):
         return waiting
 
     def _send_next(self) -> None:
-        if self._waiting and not self._is_sending:
-            group = self._take(self._waiting)
-            self._is_sending = True
-            Deferred.fromCoroutine(self._send(group)).addBoth(self._ended, group)
+        """An engine may fail at once. The running loop then goes on: no recursion."""
+        if self._is_draining:
+            return
+        self._is_draining = True
+        try:
+            while self._waiting and not self._is_sending:
+                group = self._take(self._waiting)
+                self._is_sending = True
+                Deferred.fromCoroutine(self._send(group)).addBoth(self._ended, group)
+        finally:
+            self._is_draining = False
 
     def _ended(self, result: Failure | None, group: Sequence[_Waiting[_Item]]) -> None:
         self._is_sending = False
