@@ -43,7 +43,6 @@ class QuickTests(SynchronousTestCase):
         # Otherwise a later test gets the errors of this run.
         self.patch(DebugInfo, "__del__", lambda _: None)
         gc.collect()
-        self.flushLoggedErrors(RuntimeError)  # see `RunCase`
 
 
 FOUND_BY = {

@@ -32,10 +32,6 @@ class RunCase(SynchronousTestCase):
 
     def tearDown(self) -> None:
         self.flushLoggedErrors(Breakdown)
-        # The garbage collector ends an unfinished scan, which cancels pages that it has ended
-        # already. An error that is logged during a run fails that run.
-        for failure in self.flushLoggedErrors(RuntimeError):
-            self.assertIn("already awaited", str(failure.value))
 
 
 class BatchTests(RunCase):
