@@ -30,9 +30,13 @@ STEP_SECONDS = 0.01
 
 @dataclass
 class Outcomes:
-    """How the puts of one measurement have ended. The times are those of ``time.monotonic``."""
+    """How the puts of one measurement have ended. The times are those of ``time.monotonic``.
+
+    :ivar started: when a burst had made all its calls. Its event loop is blocked until then.
+    """
 
     began: float
+    started: float = 0.0
     last_done: float = 0.0
     ended: float = 0.0
     done: int = 0
@@ -65,8 +69,11 @@ class Load:
 
     async def measure(self, shape: str, value_bytes: int, amount: int, seconds: float) -> Outcomes:
         self._value = b"v" * value_bytes
-        self.outcomes = Outcomes(time.monotonic())
+        now = time.monotonic()
+        self.outcomes = Outcomes(now, now)
         await getattr(self, shape)(amount, seconds)
+        if shape in ("burst", "burst_many"):
+            self.outcomes.started = time.monotonic()
         while self._open:
             await asyncio.sleep(STEP_SECONDS)
         self.outcomes.ended = time.monotonic()
@@ -78,6 +85,13 @@ class Load:
 
     async def closed_many(self, in_flight: int, seconds: float) -> None:
         await self._closed(self._put_many, in_flight // KEYS_PER_CALL, seconds)
+
+    async def closed_gather(self, in_flight: int, seconds: float) -> None:
+        """One small gather after the other."""
+        began = self.outcomes.began
+        while time.monotonic() < began + seconds:
+            await self.gather(in_flight, 0.0)
+        self.outcomes.started = began
 
     async def burst(self, count: int, _: float) -> None:
         """All puts at once, through the Twisted client."""
@@ -99,7 +113,10 @@ class Load:
             else:
                 self.outcomes.add(None)
 
-        await asyncio.gather(*[put() for _number in range(count)])
+        puts = asyncio.gather(*[put() for _number in range(count)])
+        await asyncio.sleep(0)  # each task takes its first step
+        self.outcomes.started = time.monotonic()
+        await puts
 
     async def steady(self, per_second: int, seconds: float) -> None:
         """Puts begin at a fixed rate, whatever happens to the earlier ones."""

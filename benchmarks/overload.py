@@ -71,6 +71,7 @@ def together(
     parts = [Outcomes(**client.answer(length)) for client in clients]
     return Outcomes(
         began=min(part.began for part in parts),
+        started=min(part.started for part in parts),
         last_done=max(part.last_done for part in parts),
         ended=max(part.ended for part in parts),
         done=sum(part.done for part in parts),
@@ -79,9 +80,13 @@ def together(
     )
 
 
-def rate(outcomes: Outcomes) -> float:
-    """Successful puts in a second, from the first call to the last success."""
-    return outcomes.done / (outcomes.last_done - outcomes.began) if outcomes.done else 0.0
+def rate(outcomes: Outcomes, with_start: bool = False) -> float:
+    """Successful puts in a second, from when the first client can send to the last success.
+
+    :param with_start: count from the first call.
+    """
+    first = outcomes.began if with_start else outcomes.started
+    return outcomes.done / (outcomes.last_done - first) if outcomes.done else 0.0
 
 
 def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -> str:
@@ -91,7 +96,7 @@ def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -
     """
     shape, size = case.shape, case.value_bytes
     together(clients, shape, SMALL_BYTES, PEAK_IN_FLIGHT, 0.2)  # connections and sessions
-    closed = "closed_many" if shape == "burst_many" else "closed"
+    closed = {"burst_many": "closed_many", "gather": "closed_gather"}.get(shape, "closed")
     peak = rate(together(clients, closed, size, PEAK_IN_FLIGHT, options.seconds))
     if not peak:
         raise PeerFailed("no put succeeded without overload")
@@ -104,7 +109,8 @@ def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -
     return (
         f"{TITLES.get(shape, shape):<18}{len(clients):>8}{size:>7,}{case.times:>6}{peak:>8,.0f}"
         f"{offered:>9,}{got.done:>8,}{got.not_done:>9,}{got.unknown / offered:>9.2%}"
-        f"{got.ended - got.began:>9.1f}{rate(got) / peak:>9.2f}{missed(is_reached)}"
+        f"{got.ended - got.began:>9.1f}{rate(got, with_start=True) / peak:>12.2f}"
+        f"{rate(got) / peak:>9.2f}{missed(is_reached)}"
     )
 
 
@@ -116,7 +122,7 @@ def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
     together(clients, "burst", SMALL_BYTES, len(clients), 0.0)  # until all have started
     yield (
         f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>9}{'done':>8}"
-        f"{'NotDone':>9}{'unknown':>9}{'seconds':>9}{'of peak':>9}"
+        f"{'NotDone':>9}{'unknown':>9}{'seconds':>9}{'with start':>12}{'of peak':>9}"
     )
     for name in options.only:
         progress(name)

@@ -16,6 +16,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from kvtwist.client import (
     Change,
@@ -65,9 +66,27 @@ def _awaited(
 
     @described(method, is_blocking=False)
     async def call(self: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Result:
-        return await method(self._core(), *args, **kwargs).asFuture(asyncio.get_running_loop())
+        # `Deferred.asFuture` makes a dozen more objects. In a large gather, the garbage collector
+        # spends more time on them than the client on its calls.
+        future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        called = method(self._core(), *args, **kwargs).addBoth(_settle, future)
+        try:
+            return await future
+        except asyncio.CancelledError:
+            called.cancel()
+            raise
 
     return call
+
+
+def _settle(result: object, future: asyncio.Future[Any]) -> None:
+    if future.cancelled():
+        return
+    if isinstance(result, Failure):
+        assert result.value is not None
+        future.set_exception(result.value)
+    else:
+        future.set_result(result)
 
 
 def _wrapped(
