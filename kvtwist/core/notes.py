@@ -14,15 +14,19 @@ from kvtwist.core.words import joined, names, partitions
 
 
 def notes(
-    partition_map: PartitionMap, silent: Collection[str], verdicts: Sequence[Verdict] = ()
+    partition_map: PartitionMap,
+    silent: Collection[str],
+    verdicts: Sequence[Verdict] = (),
+    old_copies: Collection[str] = (),
 ) -> Iterator[str]:
     """:param silent: the members that do not answer.
     :param verdicts: of all groups.
+    :param old_copies: those of *silent* that run, but were rolled back.
     """
     if not partition_map.settings.durable:
         return
     for member in partition_map.members:
-        if text := _of_member(member, member.name in silent):
+        if text := _of_member(member, member.name in {*silent} - {*old_copies}):
             yield text
     active = [each.name for each in partition_map.members if each.state == ACTIVE]
     holders = {member.name for row in partition_map.replicas for member in row}
@@ -39,8 +43,8 @@ def notes(
             "there are fewer zones than copies of a partition, so some copies share a zone: add a "
             "node with another --zone"
         )
-    away = {name for name in active if name in silent and name in holders}
-    if about_salvage := [*salvage_notes(verdicts, silent)]:
+    away = {name for name in active if name in silent and name in holders} - {*old_copies}
+    if about_salvage := [*salvage_notes(verdicts, silent, old_copies)]:
         yield from about_salvage
     elif away and len(active) <= partition_map.replicas_in_force:
         its = "its disk is" if len(away) == 1 else "the disks are"
@@ -53,7 +57,9 @@ def notes(
         yield "copies are neither moved nor repaired: use kvcli rebalance resume"
 
 
-def salvage_notes(verdicts: Sequence[Verdict], silent: Collection[str]) -> Iterator[str]:
+def salvage_notes(
+    verdicts: Sequence[Verdict], silent: Collection[str], old_copies: Collection[str] = ()
+) -> Iterator[str]:
     """Point to ``kvcli salvage`` if the missing disks of a group leave it without a majority."""
     if lost := [each for each in verdicts if each.needs_salvage]:
         yield (
@@ -66,12 +72,14 @@ def salvage_notes(verdicts: Sequence[Verdict], silent: Collection[str]) -> Itera
         left = sum(name not in silent for name in holders)
         if not verdict.is_available and left < verdict.needed <= len(holders):
             away.update(name for name in holders if name in silent)
-    if away:
-        its = "its disk is" if len(away) == 1 else "their disks are"
+    if stopped := away - {*old_copies}:
+        its = "its disk is" if len(stopped) == 1 else "their disks are"
         yield (
-            f"start {names(away)} again. If {its} lost for good, no running node can help: see "
+            f"start {names(stopped)} again. If {its} lost for good, no running node can help: see "
             "kvcli salvage --help"
         )
+    elif away:
+        yield f"there is no majority without the data of {names(away)}: see kvcli salvage --help"
 
 
 def _groups(verdicts: Sequence[Verdict]) -> str:

@@ -274,7 +274,7 @@ class ClusterStatus:
             *filter(None, about_security),
             *about_rollbacks,
             *(f"{each.fact}: {each.advice}" for each in faults),
-            *notes(self.partition_map, self.silent().keys() - old_copies.keys(), groups),
+            *notes(self.partition_map, self.silent(), groups, old_copies),
         ]
 
     def silent_for(self) -> dict[str, list[str]]:

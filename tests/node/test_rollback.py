@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.address import Address
 from kvtwist.core.status import status_object
+from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, KvtwistError
+from kvtwist.node.membership.join import Join
 from kvtwist.node.membership.witness import Witness
 from kvtwist.storage.check import check_view
 from kvtwist.storage.directory import read_rolled_back
@@ -128,6 +131,23 @@ class HealthyClusterTests(RollbackCase):
         self.cluster.start_node(2)
         self.assert_rebuilt(2, self.old)
 
+    def test_a_map_that_lags(self) -> None:
+        """Another disk had its place for a moment. The node does not end before it can know the
+        result of its own request (seed 310160)."""
+        members = tuple(
+            replace(each, identity="f" * 32) if each.name == "node-2" else each
+            for each in self.map.members
+        )
+        maps, read_map = [self.map, *[replace(self.map, members=members)] * 8], Join._read_map
+
+        async def lagging(join: Join, address: Address) -> Topology:
+            topology = await read_map(join, address)
+            return maps.pop(0) if maps else topology
+
+        self.patch(Join, "_read_map", lagging)
+        self.roll_back(2, self.copy)
+        self.assert_rebuilt(2, self.old)
+
     def test_a_member_that_leaves(self) -> None:
         """It does not undo its decommission."""
         self.join(4)
@@ -198,7 +218,7 @@ class AwayTests(RollbackCase):
         said = self.said()
         self.assertIn("node-2 has an old copy of its data", said["summary"]["text"])
         self.assertIn("node-3 has seen a later state", " ".join(said["notes"]))
-        self.assertNotRegex(" ".join(said["notes"]), "start [^.]*node-2")
+        self.assertRegex(" ".join(said["notes"]), "start node-1 again.*kvcli salvage")
         report = check_view(self.copy.synced)
         self.assertEqual((report.is_old_copy, report.problems), (True, []))
         self.assert_nothing_is_served()
@@ -251,6 +271,7 @@ class OnlyCopyTests(RollbackCase):
         self.assertEqual(self.cluster.nodes[1].cluster.founded().member("node-2").identity, old)
         self.assertIn("no majority without node-2", str(self.status_of(2)["waiting_for"]))
         self.assertIn("old copy", self.cluster.nodes[2].trouble())
+        self.assertIn("kvcli salvage", self.said()["summary"]["more"])
 
     def test_it_serves_nothing(self) -> None:
         """It needs no vote to lead. It still waits until it has tried to reach the others."""

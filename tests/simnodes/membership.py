@@ -12,6 +12,7 @@ from typing import Final
 
 from kvtwist.core.groups import LEAVING
 from kvtwist.core.topology import ACTIVE, JOINING, LOST, Member, Topology
+from kvtwist.storage.directory import read_rolled_back
 from kvtwist.testing.clock import Clock
 from tests.simnodes.ledger import Ledger
 
@@ -109,8 +110,10 @@ class MemberRules:
 
     def _comes(self, member: Member, before: Topology) -> None:
         """A data directory with a map joins once. If it takes the place of another one, it has the
-        same share of the data."""
-        if member.identity in self._gone and self._ledger.map_on_disk(member.name):
+        same share of the data. The map in an old copy does not belong to its next identity."""
+        old_copy = read_rolled_back(self._ledger.disks[member.name].synced)
+        is_next = old_copy is not None and old_copy.identity == member.identity
+        if member.identity in self._gone and self._ledger.map_on_disk(member.name) and not is_next:
             self._wrong("member_joins_once", f"{member.name} {member.identity}")
         states = {each.name: each.state for each in before.members}
         wanted = ACTIVE if states.get(member.name) == ACTIVE else JOINING

@@ -22,12 +22,14 @@ from kvtwist.errors import ConfigurationError, KvtwistError, Refused, Unavailabl
 from kvtwist.node.membership.bootstrap import OnFatalError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
-from kvtwist.wire.commands import ChangeMap, ReadTopology, Status
+from kvtwist.wire.commands import REQUEST_TIMEOUT_MS, ChangeMap, ReadTopology, Status
 from kvtwist.wire.survey import brief
 
 PAUSE_SECONDS: Final = 0.2
 ANSWER_SECONDS: Final = 5.0
 LOG_SECONDS: Final = 5.0
+REQUEST_MS: Final = REQUEST_TIMEOUT_MS + 1000
+"""By then a request to join has ended, and the members have the map that it led to."""
 SETTLED_MS: Final = 3000
 """By then a member that has stopped is silent."""
 
@@ -128,6 +130,7 @@ class Rejoin(Join):
     ) -> None:
         super().__init__(reactor, cluster, peers, True, on_fatal_error)
         self._old_map = old_map
+        self._asked_ms = 0  # an earlier process may have asked just before this one started
 
     async def _ask(self, address: Address) -> Topology | None:
         me, old_map = self._cluster.me, self._old_map
@@ -138,6 +141,8 @@ class Rejoin(Join):
         if me.identity in members:
             return topology
         old = members.get(old_map.member(me.name).identity)
+        if old is None and self._cluster.uptime_ms - self._asked_ms < REQUEST_MS:
+            raise Unavailable("its map may lack the result of the last request")
         if old is None:
             raise Refused(
                 f"this data directory is an old copy, and {me.name} has been removed or replaced "
@@ -150,6 +155,7 @@ class Rejoin(Join):
             )
         if old.state == LEAVING:
             raise Unavailable(f"{me.name} is leaving the cluster")
+        self._asked_ms = self._cluster.uptime_ms
         try:
             return await super()._ask(address)
         except Refused as error:
