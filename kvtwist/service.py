@@ -117,6 +117,8 @@ class NodeConfig:
         reaches the node can read, change and delete all data.
     :ivar http: the address of the HTTP port. Default: the node opens none.
     :ivar limits: of this node only.
+    :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
+        can be downgraded. 0 sets no limit.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
     :raises ConfigurationError: when a value is invalid, or two values contradict each other.
 
@@ -140,6 +142,7 @@ class NodeConfig:
     http: Address | None = None
     limits: Limits = field(default_factory=Limits)
     settings: ClusterSettings = field(init=False)
+    cluster_version_max: int = 0
 
     def __post_init__(self) -> None:
         check_name(self.name)
@@ -517,6 +520,7 @@ class Node(Service):
             *_saved_arguments(directory, config.data_dir),
             self._engine.name if self._engine else "",
             rolled_back,
+            config.cluster_version_max,
         )
 
     def _make_partitions(

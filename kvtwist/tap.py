@@ -195,6 +195,14 @@ class Options(usage.Options):
             _whole_number("replicas", 1),
         ],
         [
+            "cluster-version-max",
+            None,
+            None,
+            "Keep the cluster version from rising above this, so that an upgrade can be rolled "
+            "back. See docs/upgrades.md.",
+            _whole_number("cluster-version-max", 1),
+        ],
+        [
             "log",
             None,
             None,
@@ -283,6 +291,7 @@ class Options(usage.Options):
             insecure=bool(self["insecure"]),
             http=None if self["http"] is None else parse_address(self["http"]),
             limits=Limits(**{each.name: self[_option(each.name)] for each in fields(Limits)}),
+            cluster_version_max=self["cluster-version-max"] or 0,
         )
         if self.config.data_dir is None or not self.config.data_dir.exists():
             self._check_founders()  # a node that returns may have moved

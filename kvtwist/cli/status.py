@@ -21,6 +21,7 @@ from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.rows import useful_voters
 from kvtwist.core.status import IS_OPEN, ClusterStatus, lag_by_member, status_object
 from kvtwist.core.summary import not_founded
+from kvtwist.core.text import printable
 from kvtwist.core.topology import ACTIVE, JOINING
 from kvtwist.core.words import names, partitions
 from kvtwist.errors import KvtwistError
@@ -110,6 +111,7 @@ def _lines(
     yield from _member_lines(survey, partition_map, verdicts, columns_max)
     yield from _strangers(partition_map, survey.answers)
     yield from _other_peers(survey)
+    yield from _version_lines(survey, settings.durable and not partition_map.engine)
     yield from survey.notes(verdicts)
     meta = survey.verdict_of_meta()
     problems = [*_problems(verdicts), *(() if meta is None else _meta_lines(meta))]
@@ -119,6 +121,19 @@ def _lines(
     if with_partitions:
         yield ""
         yield from _partition_lines(verdicts if meta is None else [meta, *verdicts], columns_max)
+
+
+def _version_lines(survey: ClusterStatus, is_durable: bool) -> Iterator[str]:
+    by_release: dict[str, list[str]] = {}
+    for name, answer in survey.by_name().items():
+        by_release.setdefault(printable(answer["software"]), []).append(name)
+    releases = "; ".join(f"{each} on {names(who)}" for each, who in sorted(by_release.items()))
+    if is_durable:
+        yield f"cluster version {survey.cluster_version()}, kvtwist {releases}"
+    elif len(by_release) > 1:
+        yield f"kvtwist {releases}"
+    if why := survey.version_blockers():
+        yield f"the cluster version cannot rise: {why}"
 
 
 def _meta_lines(meta: Verdict) -> Iterator[str]:

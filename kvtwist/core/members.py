@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvtwist.core.address import parse_address
+from kvtwist.core.cluster_version import Support, too_old
 from kvtwist.core.groups import LEAVING, Group, WantedReplica, group_of, partition_of_group
 from kvtwist.core.seen import Seen
 from kvtwist.core.topology import (
@@ -52,11 +53,22 @@ SETTINGS: Final = {
 slower copy would count as one that does not move."""
 
 
-def change(topology: Topology, name: str, subjects: Sequence[str], seen: Seen) -> Topology:
-    """Carry out the request that a `kvtwist.wire.commands.ChangeMap` names."""
+def change(
+    topology: Topology,
+    name: str,
+    subjects: Sequence[str],
+    seen: Seen,
+    support: Support | None = None,
+) -> Topology:
+    """Carry out the request that a `kvtwist.wire.commands.ChangeMap` names.
+
+    :param support: of a node that joins.
+    """
     match name, subjects:
         case "join", (node, identity, address, replaces):
-            return join(topology, _new_member(node, identity, address), seen, replaces == "replace")
+            member = _new_member(node, identity, address)
+            _check_version(topology, member.name, support or Support())
+            return join(topology, member, seen, replaces == "replace")
         case "decommission", (_, *_):
             return decommission(topology, subjects)
         case "recommission", (_, *_):
@@ -74,6 +86,11 @@ def change(topology: Topology, name: str, subjects: Sequence[str], seen: Seen) -
         case "move", (partition, source, target):
             return move(topology, group_of(_number(partition)), source, target)
     raise Refused(f"there is no change {name!r} of the cluster with {len(subjects)} arguments")
+
+
+def _check_version(topology: Topology, name: str, support: Support) -> None:
+    if why := too_old(name, support, topology.cluster_version):
+        raise Refused(why)
 
 
 def _number(text: str) -> int:

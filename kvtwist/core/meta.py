@@ -19,9 +19,9 @@ from dataclasses import asdict
 from typing import Any
 
 from kvtwist.core.address import parse_address
+from kvtwist.core.cluster_version import CLUSTER_VERSION
 from kvtwist.core.groups import Group, WantedReplica, partition_of_group
 from kvtwist.core.topology import (
-    CLUSTER_VERSION,
     ClusterSettings,
     FoundingRecord,
     Member,

@@ -8,6 +8,7 @@ is the controller (`kvtwist.node.replication.meta_group`). Equal arguments give 
 2. **Members** become active or lost. A leaving member is dropped when it has no replica any more.
 3. **The number of replicas** rises when there are enough active members.
 4. **More rows change**, so replicas are repaired and moved (`kvtwist.core.rows`).
+5. **The cluster version** rises when all members allow it (`kvtwist.core.cluster_version`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from kvtwist.core.cluster_version import common_version
 from kvtwist.core.groups import LEAVING
 from kvtwist.core.rows import next_rows, useful_voters
 from kvtwist.core.seen import Seen
@@ -31,7 +33,18 @@ def next_map(topology: Topology, seen: Seen) -> Topology | None:
         after = _with_more_replicas(after)
         rows = next_rows(after, seen)
         after = after.with_groups(*rows) if rows else after
+    after = _with_higher_version(after, seen)
     return None if after is topology else after
+
+
+def _with_higher_version(topology: Topology, seen: Seen) -> Topology:
+    """Each member must have run for a while. So a release that fails at once can be rolled back."""
+    names = [member.name for member in topology.members]
+    version = common_version({name: seen.supports.get(name) for name in names})
+    is_steady = all(seen.alive_seconds.get(name, 0) >= ACTIVE_AFTER_SECONDS for name in names)
+    if version > topology.cluster_version and is_steady:
+        return replace(topology, cluster_version=version)
+    return topology
 
 
 def _with_finished_rows(topology: Topology, seen: Seen) -> Topology:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
+from kvtwist.core.cluster_version import Support
 from kvtwist.core.groups import NEW, Group, WantedReplica
 from kvtwist.core.raft.quorum import majority
 
@@ -28,6 +29,7 @@ class Seen:
         groups whose row is under way. The row does not say which of its replicas vote already.
     :ivar full_seconds: for how long each alive member has accepted no data. Its disk is full, or
         it is stopping.
+    :ivar supports: what each member says of its cluster version; ``None`` without a connection.
     """
 
     reached: Collection[tuple[int, int]] = ()
@@ -38,6 +40,7 @@ class Seen:
     sizes: Mapping[int, int] = field(default_factory=dict)
     voters: Mapping[int, Collection[int]] = field(default_factory=dict)
     full_seconds: Mapping[str, float] = field(default_factory=dict)
+    supports: Mapping[str, Support | None] = field(default_factory=dict)
 
     def is_silent(self, member: str) -> bool:
         return member in self.silent_seconds

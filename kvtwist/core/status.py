@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster_version import FIRST_VERSION, Support, blockers
 from kvtwist.core.groups import meta_voters
 from kvtwist.core.health import (
     ReplicaHealth,
@@ -277,6 +278,24 @@ class ClusterStatus:
             *notes(self.partition_map, self.silent(), groups, old_copies),
         ]
 
+    def cluster_version(self) -> int:
+        answers = self.by_name().values()
+        return max((each.get("cluster_version") or FIRST_VERSION for each in answers), default=1)
+
+    def version_blockers(self) -> str:
+        """Return why the cluster version is below that of the latest release among the members;
+        empty if it is not, or if it is about to rise."""
+        assert self.partition_map is not None
+        supports: dict[str, Support | None] = {
+            each.name: None for each in self.partition_map.members
+        }
+        for name, answer in self.by_name().items():
+            version = answer.get("cluster_version_supported") or FIRST_VERSION
+            supports[name] = Support(version, answer.get("cluster_version_max") or 0)
+        highest = max((each.version for each in supports.values() if each), default=FIRST_VERSION)
+        has_map = self.partition_map.settings.durable and not self.partition_map.engine
+        return blockers(highest, supports) if has_map and highest > self.cluster_version() else ""
+
     def silent_for(self) -> dict[str, list[str]]:
         """Return for each member the other members that hear nothing from it."""
         answers = self.by_name()
@@ -334,6 +353,8 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         "summary": status.summary(verdicts)._asdict(),
         "cluster_id": partition_map.cluster_id,
         "epoch": partition_map.epoch,
+        "cluster_version": status.cluster_version(),
+        "cluster_version_blocked_by": status.version_blockers() or None,
         "partitions": partition_map.settings.partitions,
         "key_count": status.key_count(verdicts),
         "available": sum(each.is_available for each in verdicts),

@@ -22,6 +22,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster_version import FIRST_VERSION
 from kvtwist.core.groups import LEAVING, META, Group, first_groups, group_of, meta_voters
 from kvtwist.core.placement import Placement, place_in_zones
 from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT, partition_of
@@ -36,9 +37,6 @@ REPLICAS_MAX = 64
 TOKENS_PER_MEMBER_MAX = 4096
 REPLACE_AFTER_SECONDS_DEFAULT = 300
 MOVE_BYTES_PER_SECOND_DEFAULT = 16 << 20
-CLUSTER_VERSION: Final = 1
-"""The formats that this release can read and write: log entries, records and snapshots. The version
-of a cluster is the lowest of its members. It rises when all members have a later release."""
 
 _RECORD_FORMAT = 1
 
@@ -182,7 +180,7 @@ class FoundingRecord:
             members=self.members,
             groups=groups,
             next_group=max(groups) + 1,
-            cluster_version=CLUSTER_VERSION,
+            cluster_version=FIRST_VERSION,
             replicas_wanted=settings.replicas,
             replicas_in_force=min(settings.replicas, len(self.members)),
         )
@@ -221,7 +219,7 @@ class Topology:
     :ivar members: sorted by name.
     :ivar groups: by id.
     :ivar next_group: the id for the next new group.
-    :ivar cluster_version: see `CLUSTER_VERSION`.
+    :ivar cluster_version: see `kvtwist.core.cluster_version`.
     :ivar replicas_wanted: the number of replicas that people want of each partition.
     :ivar replicas_in_force: the number that each partition should have now. It is lower while there
         are too few active members.

@@ -178,8 +178,14 @@ class Server(Factory):
         self._memory_limit.account(connection, host, 0)
 
     def members_changed(self) -> None:
-        """There are new members. Some of them may be connected already."""
-        for connection, host in self._connections.items():
+        """The map has changed. New members may be connected already, and others may be too old for
+        its cluster version."""
+        for connection, host in [*self._connections.items()]:
+            if connection.handshake and (
+                old := self._cluster.version_refusal(connection.handshake)
+            ):
+                connection.drop(str(old))
+                continue
             self._transport.add_connection(connection, host)
 
     def check_certificates(self, tls: Tls) -> None:
@@ -393,6 +399,9 @@ class Server(Factory):
             ],
             "security": self._security_notice(),
             "unknown_peers": [str(address) for address in self._cluster.unknown_peers],
+            "cluster_version": topology.cluster_version if topology else None,
+            "cluster_version_supported": self._cluster.support.version,
+            "cluster_version_max": self._cluster.support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
             "diverged": self._witness.diverged_members() or None,
             **self._request_counts(),

@@ -333,11 +333,13 @@ class ChangeMap(amp.Command):
 
     * ``change`` and ``subjects``: the request and its arguments, as in
       `kvtwist.core.members.change`.
+    * ``cluster_version`` (optional): the highest one that a joining node supports. Default: 1.
     """
 
     arguments: ClassVar[_Pairs] = [
         (b"change", amp.Unicode()),
         (b"subjects", amp.ListOf(amp.Unicode())),
+        (b"cluster_version", Natural(optional=True)),
         *_DATA,
     ]
     response: ClassVar[_Pairs] = []
@@ -360,6 +362,8 @@ class Status(amp.Command):
     * ``security``: what people should do about the security of the node, as a sentence.
     * ``reads`` and ``writes``: how many requests of clients it has answered since it started.
     * ``durations``: how many of them took how long (`kvtwist.core.histogram.BOUNDS_SECONDS`).
+    * ``cluster_version``, ``cluster_version_supported`` and ``cluster_version_max``: that of its
+      map, the highest one of its release, and its option (`kvtwist.core.cluster_version`).
 
     A node with a disk adds:
 
@@ -394,6 +398,9 @@ class Status(amp.Command):
         (b"held", Natural(optional=True)),
         (b"condition", amp.Unicode(optional=True)),
         (b"trouble", amp.Unicode(optional=True)),
+        (b"cluster_version", Natural(optional=True)),
+        (b"cluster_version_supported", Natural(optional=True)),
+        (b"cluster_version_max", Natural(optional=True)),
         (b"rolled_back", amp.Unicode(optional=True)),
         (b"diverged", amp.ListOf(amp.Unicode(), optional=True)),
     ]

@@ -75,11 +75,14 @@ class CertTests(CommandLineTestCase):
         self.cert("node", "node-1")
         self.cert("client", "web", "--days=7")
         self.cert("client", "old", "--days=99999")
-        ends = {}
+        days, ends = {}, {}
         for name in ("ca", "node-1", "admin", "web", "old"):
             made = x509.load_pem_x509_certificate(Path(f"{name}.pem").read_bytes())
-            ends[name] = (made.not_valid_after_utc - made.not_valid_before_utc).days - 1
-        self.assertEqual(ends, {"ca": 7300, "node-1": 3650, "admin": 365, "web": 7, "old": 7300})
+            days[name] = (made.not_valid_after_utc - made.not_valid_before_utc).days - 1
+            ends[name] = made.not_valid_after_utc
+        del days["old"]  # it may have begun a second later than the authority
+        self.assertEqual(days, {"ca": 7300, "node-1": 3650, "admin": 365, "web": 7})
+        self.assertEqual(ends["old"], ends["ca"])
 
     def test_passphrase(self) -> None:
         """An encrypted authority needs its passphrase."""

@@ -20,6 +20,7 @@ from tests.cli.test_commands import PEERS, CommandTestCase
 from tests.cli.test_replicated_status import ReplicatedTestCase
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import SteadyDisk
+from tests.node.test_cluster_version import RISE_SECONDS
 
 SETTLING_SECONDS = 60.0
 
@@ -61,6 +62,7 @@ class ListTests(MembersTestCase):
 
     def test_a_new_member(self) -> None:
         """The list shows what it still gets. In the end it has that."""
+        self.cluster.run(RISE_SECONDS)  # the join would wait for that change of the map
         self.join(4)
         row = self.rows()["node-4"]
         self.assertEqual((row["state"], row["replicas"]), ("joining", 0))
@@ -374,6 +376,7 @@ class EndlessCopyTests(MembersTestCase):
     def test_named_until_the_rate_is_raised(self) -> None:
         """The status names a partition that changes faster than it is copied. With a higher rate
         the copy ends, and the line is gone."""
+        self.cluster.run(RISE_SECONDS)  # a new map would undo `set_rate`
         self.patch(compaction, "LOG_ENTRIES_MAX", 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 2)
         client = self.cluster.client()

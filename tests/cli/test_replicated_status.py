@@ -8,6 +8,7 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
+from kvtwist import __version__
 from kvtwist.cli import cluster as cluster_commands
 from kvtwist.cli.status import status
 from kvtwist.core.address import Address
@@ -67,7 +68,7 @@ class StatusTests(ReplicatedTestCase):
         self.assertEqual(
             self.status(PEERS),
             [
-                f"cluster {identity}, epoch 1: 3 members, 8 partitions, 3 keys",
+                f"cluster {identity}, epoch 2: 3 members, 8 partitions, 3 keys",
                 "",
                 "MEMBER  ADDRESS        LIVENESS        OWNS  LEADS  REPLICAS  LAG  KEYS  DISK"
                 "    UP  ANSWERS",
@@ -76,6 +77,7 @@ class StatusTests(ReplicatedTestCase):
                     f"         8    0     3  ok    {seconds} s  yes"
                     for at, many in enumerate(owns, start=1)
                 ),
+                f"cluster version 2, kvtwist {__version__} on node-1, node-2 and node-3",
             ],
         )
         usable = "All partitions can be read and written."

@@ -163,6 +163,8 @@ class MemberTests(StatusTestCase):
                 "short": [],
                 "cannot_catch_up": {},
                 "diverged": False,
+                "cluster_version": 1,
+                "cluster_version_blocked_by": None,
                 "notes": [],
                 "meta": None,
             },

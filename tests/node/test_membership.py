@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster_version import CLUSTER_VERSION
 from kvtwist.core.groups import META, Group
 from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, DiskFull, HasLeft, Refused
@@ -47,7 +48,11 @@ class MembershipCase(DurableCase):
         self.cluster.start_node(number, founders=(), join=known, **changes)
 
     def ask(self, change: str, *subjects: str) -> Any:
-        arguments = {"change": change, "subjects": list(subjects)}
+        arguments = {
+            "change": change,
+            "subjects": list(subjects),
+            "cluster_version": CLUSTER_VERSION,
+        }
         address = next(iter(self.cluster.nodes.values())).cluster.me.address
         return self.result(self.client.ask(address, commands.ChangeMap, arguments, 5.0))
 

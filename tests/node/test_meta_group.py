@@ -180,7 +180,7 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=2)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=3)))
         leader = self.leader(cluster)
         self.result(
             cluster,
@@ -189,7 +189,7 @@ class LaterReleaseTests(MetaCase):
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 2, and this release knows 1: use a later kvtwist", str(error))
+            self.assertIn("version 3, and this release knows 2: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):

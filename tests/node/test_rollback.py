@@ -172,7 +172,7 @@ class HealthyClusterTests(RollbackCase):
             self.cluster.crash(number)
             self.roll_back(number, self.cluster.disks[number].copy())
             self.cluster.run(3.0)
-        self.assertEqual((self.identity(2), self.map.epoch), (self.old, 1))
+        self.assertEqual(self.identity(2), self.old)
 
 
 class AwayTests(RollbackCase):

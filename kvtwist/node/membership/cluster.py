@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from kvtwist.core.address import Address, parse_address
 from kvtwist.core.bootstrap import BootstrapRules, BootstrapView, GatewayRules, JoinRules
+from kvtwist.core.cluster_version import CLUSTER_VERSION, Support, too_old
 from kvtwist.core.groups import LEAVING
 from kvtwist.core.topology import ClusterSettings, Member, Topology, check_zone
 from kvtwist.errors import ConfigurationError, HasLeft, HelloRefused, Unavailable
@@ -47,6 +48,7 @@ class Cluster:
     :param engine: the name of the external engine, if this node is a gateway.
     :param rolled_back: the evidence that its data directory is an old copy, if it is one. The node
         then joins with a new identity.
+    :param version_max: ``--cluster-version-max``; 0 if it is not given.
     :raises ConfigurationError: when the founding cannot succeed, or this node has returned at an
         address that the other members cannot reach.
 
@@ -72,6 +74,7 @@ class Cluster:
         data_dir: str = "",
         engine: str = "",
         rolled_back: str = "",
+        version_max: int = 0,
     ) -> None:
         self.me = me
         self.rolled_back = rolled_back
@@ -97,7 +100,8 @@ class Cluster:
         self._elapsed_seconds = elapsed_seconds
         self._started_at = elapsed_seconds()
         self._started_ms = started_ms
-        self._features = features
+        self.support = Support(CLUSTER_VERSION, version_max)
+        self._features = (*features, *self.support.features())
         self._when_founded: list[Callable[[Topology], None]] = []
         self._when_changed: list[Callable[[Topology], None]] = []
 
@@ -175,7 +179,16 @@ class Cluster:
 
     def incompatibility(self, theirs: Handshake) -> HelloRefused | None:
         """Why this node cannot talk to the other one; ``None`` if it can."""
-        return incompatibility(self.handshake(), theirs) or self._identity_mismatch(theirs)
+        mismatch = incompatibility(self.handshake(), theirs) or self._identity_mismatch(theirs)
+        return mismatch or self.version_refusal(theirs)
+
+    def version_refusal(self, theirs: Handshake) -> HelloRefused | None:
+        """Refuse a member whose release is too old for the cluster."""
+        if self.saved is None or not self.has_member(theirs):
+            return None
+        support = Support.from_features(theirs.features)
+        why = too_old(theirs.name, support, self.saved.cluster_version)
+        return HelloRefused(why, reason="version") if why else None
 
     def _identity_mismatch(self, theirs: Handshake) -> HelloRefused | None:
         """Another identity means another data directory, without the votes of this member (R11).
@@ -215,7 +228,7 @@ class Cluster:
         members = topology.members if topology is not None else ()
         member = next((each for each in members if each.address == address), None)
         if topology is None or member is None or self.has_member(theirs):
-            return None
+            return self.version_refusal(theirs)
         if theirs.name != member.name:
             difference = (
                 f"it says that it is {shown(theirs.name)}" if theirs.name else "it has no name"

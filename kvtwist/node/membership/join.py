@@ -93,7 +93,9 @@ class Join:
         """Ask the member at *address*. Returns its map if that lists this node already."""
         me, link = self._cluster.me, self._peers.bulk(address)
         subjects = [me.name, me.identity, str(me.address), "replace" if self._replaces else ""]
-        await link.call(ChangeMap, {"change": "join", "subjects": subjects}, ANSWER_SECONDS)
+        version = self._cluster.support.version
+        request = {"change": "join", "subjects": subjects, "cluster_version": version}
+        await link.call(ChangeMap, request, ANSWER_SECONDS)
         topology = await self._read_map(address)
         identities = {member.identity for member in topology.members}
         return topology if me.identity in identities else None

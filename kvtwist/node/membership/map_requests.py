@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.protocols import amp
 
 from kvtwist.core import members
+from kvtwist.core.cluster_version import FIRST_VERSION, Support
 from kvtwist.core.groups import META
 from kvtwist.core.seen import Seen
 from kvtwist.core.topology import Topology
@@ -114,7 +115,10 @@ class MapRequests:
 
     async def _change_here(self, arguments: Arguments, deadline: float) -> Arguments:
         name, subjects = arguments["change"], arguments["subjects"]
-        done = self._change(lambda topology, seen: members.change(topology, name, subjects, seen))
+        support = Support(arguments.get("cluster_version") or FIRST_VERSION)
+        done = self._change(
+            lambda topology, seen: members.change(topology, name, subjects, seen, support)
+        )
         try:
             await done.addTimeout(max(0.001, deadline - self._seconds()), self._reactor)
         except TimeoutError:

@@ -31,6 +31,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.gossip import MapGossip, Report
 from kvtwist.node.membership.map_requests import MapRequests
 from kvtwist.node.membership.peers import Peers, leads_to
+from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication.callbacks import SubmittedRequest
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
@@ -112,6 +113,7 @@ class RaftPartitions:
         self._transport = transport
         self._liveness = liveness
         self._witness = witness
+        self._versions = MemberVersions(cluster, peers)
         self._leader_balancer = LeaderBalancer(name, liveness, events)
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
@@ -527,6 +529,7 @@ class RaftPartitions:
             dead={name for name, view in liveness.views().items() if view.state is State.DEAD},
             voters=voters,
             full_seconds=full,
+            supports=self._versions.supports(),
         )
 
     def _make_replica(self, id: int, on_change: Callable[[Replica], None]) -> Replica:
@@ -544,6 +547,7 @@ class RaftPartitions:
             self._transport.send,
             self._snapshot_sender.request,
             self._multiraft.learner_logs_bytes,
+            self._versions.refusal,
         )
         on_change(replica)
         return replica

@@ -92,6 +92,7 @@ class Replica:
     :param send: sends a message to another replica.
     :param on_snapshot_needed: called with the id of a replica that needs a snapshot.
     :param learner_logs_bytes: returns the sum of `learner_log_bytes` over all replicas of the node.
+    :param refusal: why the cluster version does not allow a command.
 
     :ivar followers: the leader's view of followers that need a snapshot.
     :ivar parked_reads: the leader's reads that wait until their keys change.
@@ -109,12 +110,14 @@ class Replica:
         send: Callable[[int, Message], None],
         on_snapshot_needed: Callable[[LaggingFollowers, int], None],
         learner_logs_bytes: Callable[[], int],
+        refusal: Callable[[Command | SinglePut], KvtwistError | None] = lambda _: None,
     ) -> None:
         self.group = group
         self.raft = raft
         self._state = state
         self._on_change = on_change
         self._send = send
+        self._refusal = refusal
         self._on_snapshot_needed = on_snapshot_needed
         self._compaction = Compaction(raft, learner_logs_bytes)
         self._snapshot_install = SnapshotInstall(raft)
@@ -154,7 +157,9 @@ class Replica:
         """
         if self.stop_reason is not None:
             return Unavailable(str(self.stop_reason))
-        error = self._proposals.propose(encode(command), callback)
+        error = self._refusal(command)
+        if error is None:
+            error = self._proposals.propose(encode(command), callback)
         if error is None:
             if isinstance(command, SetGeneration):
                 last = self.raft.last_index

@@ -1,0 +1,114 @@
+"""The cluster version: which formats the members may write (``docs/upgrades.md``).
+
+Rule 1. A cluster bootstraps at version 1, so founders of all releases compute the same map.
+
+Rule 2. The controller raises the version when it is connected to every member, and each of them
+supports and allows the higher one. The version never falls.
+
+Rule 3. A leader proposes only what the version in its saved map allows. Followers apply whatever
+they can decode: maps reach them at different times.
+
+Rule 4. A node that does not support the version can neither connect nor join.
+
+======= ======= ===========================================================================
+version release what it adds
+======= ======= ===========================================================================
+1       0.1.0
+2       0.2.0   each member keeps lineages, so each can reveal a rollback
+======= ======= ===========================================================================
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from kvtwist.core.state import commands, operations
+from kvtwist.core.words import joined
+
+FIRST_VERSION: Final = 1
+CLUSTER_VERSION: Final = 2
+"""The highest version that this release supports."""
+
+SINCE: Final[dict[type, int]] = {
+    commands.Write: 1,
+    commands.SinglePut: 1,
+    commands.OpenSession: 1,
+    commands.Expire: 1,
+    commands.Advance: 1,
+    commands.SetGeneration: 1,
+    operations.Put: 1,
+    operations.Delete: 1,
+    operations.Increment: 1,
+    operations.Touch: 1,
+    operations.Get: 1,
+}
+"""The version that each log command and operation needs. A new one gets a new version."""
+
+_SUPPORTS: Final = "cluster-version="
+_HOLDS: Final = "cluster-version-hold="
+
+
+class Support(NamedTuple):
+    """What a node says of itself.
+
+    :ivar version: the highest one that its release supports.
+    :ivar hold: its ``--cluster-version-max``; 0 if it has none.
+    """
+
+    version: int = FIRST_VERSION
+    hold: int = 0
+
+    @property
+    def allowed(self) -> int:
+        return min(self.version, self.hold or self.version)
+
+    def features(self) -> tuple[str, ...]:
+        """For its `Hello`."""
+        return f"{_SUPPORTS}{self.version}", *([f"{_HOLDS}{self.hold}"] if self.hold else [])
+
+    @classmethod
+    def from_features(cls, features: Iterable[str]) -> Support:
+        """Release 0.1.0 sends none."""
+        numbers = {
+            f"{name}=": int(digits)
+            for name, _, digits in (each.partition("=") for each in features)
+            if digits.isascii() and digits.isdigit()
+        }
+        return cls(numbers.get(_SUPPORTS, FIRST_VERSION), numbers.get(_HOLDS, 0))
+
+
+def needed_by(command: commands.Command | commands.SinglePut) -> int:
+    parts = command.operations if isinstance(command, commands.Write) else ()
+    return max(SINCE[type(each)] for each in (command, *parts))
+
+
+def common_version(members: Mapping[str, Support | None]) -> int:
+    """The highest version that all members allow.
+
+    :param members: ``None`` for one that has not said it.
+    """
+    return min(FIRST_VERSION if each is None else each.allowed for each in members.values())
+
+
+def blockers(version: int, members: Mapping[str, Support | None]) -> str:
+    """Why the cluster cannot have *version*; empty if it can."""
+    reasons = []
+    for name, support in members.items():
+        if support is None:
+            reasons.append(f"{name} does not answer")
+        elif support.version < version:
+            reasons.append(f"{name} runs an older release")
+        elif support.allowed < version:
+            reasons.append(f"{name} holds it with --cluster-version-max={support.hold}")
+    return joined(reasons) if reasons else ""
+
+
+def too_old(name: str, support: Support, version: int) -> str:
+    """Why a node cannot be in a cluster of this *version*; empty if it can."""
+    if support.version >= version:
+        return ""
+    return (
+        f"{name} supports cluster version {support.version}, and the cluster has version "
+        f"{version}: upgrade kvtwist on {name}"
+    )

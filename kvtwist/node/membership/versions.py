@@ -1,0 +1,43 @@
+"""What the members support now, and the gate for log entries (`kvtwist.core.cluster_version`)."""
+
+from __future__ import annotations
+
+from kvtwist.core.cluster_version import CLUSTER_VERSION, Support, blockers, needed_by
+from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.errors import KvtwistError, Refused, Unavailable
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.peers import Peers
+
+
+class MemberVersions:
+    """Asks the live connections, because a member may be downgraded at any restart."""
+
+    def __init__(self, cluster: Cluster, peers: Peers) -> None:
+        self._cluster = cluster
+        self._peers = peers
+
+    def supports(self) -> dict[str, Support | None]:
+        """By name; ``None`` for a member without a connection."""
+        found: dict[str, Support | None] = {}
+        for member in self._cluster.founded().members:
+            if member.name == self._cluster.me.name:
+                found[member.name] = self._cluster.support
+                continue
+            connection = self._peers.control_to(member.address).connection
+            theirs = connection.handshake if connection is not None else None
+            found[member.name] = None
+            if theirs is not None and theirs.identity == member.identity:
+                found[member.name] = Support.from_features(theirs.features)
+        return found
+
+    def refusal(self, command: Command | SinglePut) -> KvtwistError | None:
+        """Why a leader must not propose *command*; ``None`` if it may."""
+        saved = self._cluster.saved
+        assert saved is not None
+        version = saved.cluster_version
+        if version == CLUSTER_VERSION or (needed := needed_by(command)) <= version:
+            return None
+        what = f"this request needs cluster version {needed}, and the cluster has version {version}"
+        if why := blockers(needed, self.supports()):
+            return Refused(f"{what}: {why}")
+        return Unavailable(f"{what}: it rises in a moment")
