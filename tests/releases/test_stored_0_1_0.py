@@ -1,0 +1,170 @@
+"""Data that real processes of 0.1.0 have written opens whole: real RocksDB, virtual time."""
+
+from __future__ import annotations
+
+import tarfile
+import tempfile
+from pathlib import Path
+from random import Random
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Client
+from kvtwist.core.address import parse_address
+from kvtwist.service import Node, NodeConfig
+from kvtwist.storage.check import check
+from kvtwist.storage.directory import DataDirectory
+from kvtwist.storage.external import NO_LEASE, Entry
+from kvtwist.storage.opening import Storage
+from kvtwist.storage.restore import restore
+from kvtwist.storage.rocks import RocksEngine
+from kvtwist.storage.store import Store
+from kvtwist.testing.disk import SimulatedWorker
+from kvtwist.wire.commands import Increment
+from tests.engines.dictionary import DictionaryEngine
+from tests.releases.stored import FOLDER, entries, expected, records, stored
+from tests.simulated import Network
+
+
+class StoredCase(SynchronousTestCase):
+    def setUp(self):
+        self.network = Network()
+        self.host = self.network.host("127.0.0.1")
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def result(self, work):
+        return self.network.result_of(Deferred.fromCoroutine(work))
+
+    def open_storage(self, host, path, name, identity):
+        directory = DataDirectory(path, RocksEngine, name, identity)
+        self.addCleanup(directory.close)
+        writer, reader = (SimulatedWorker(host, lambda: 0.001) for _ in range(2))
+        return Storage(
+            directory, Store(host, directory.engine, writer, reader, directory.watermarks)
+        )
+
+    def start(self, config, **options):
+        node = Node(
+            self.host,
+            config,
+            on_fatal_error=self.fail,
+            random=Random(config.name).random,
+            open_storage=self.open_storage,
+            **options,
+        )
+        node.startService()
+        self.address = config.listen
+        self.client = Client(self.host, str(config.listen), random=lambda: 0.5)
+
+    def assert_whole(self, kind):
+        """Each key has its value, version and time to live, and there is no other key."""
+
+        async def read():
+            return [item async for item in self.client.scan()]
+
+        self.network.run(5)
+        wanted, found = records(kind), self.result(read())
+        self.assertEqual(
+            {item.key: (item.value, item.version) for item in found},
+            {key: (value, version) for key, (value, version, _) in wanted.items()},
+        )
+        for item in found:
+            ttl_seconds = wanted[item.key][2]
+            if ttl_seconds is None:
+                self.assertIsNone(item.ttl_seconds)
+            else:
+                self.assertTrue(ttl_seconds - 30 < item.ttl_seconds <= ttl_seconds, item)
+
+    def assert_remembers(self, kind):
+        """A write of a session from before the upgrade is answered again, and not done again."""
+        before = expected(kind)["increment"]
+        again = {"key": b"n", "delta": 5, "request_id": bytes.fromhex(before["request_id"])}
+        answer = self.network.result_of(self.client.ask(self.address, Increment, again))
+        self.assertEqual((answer["total"], answer["version"]), (5, before["version"]))
+
+    def assert_goes_on(self, kind):
+        """Versions go on growing, and keys expire."""
+        counted = self.network.result_of(self.client.increment("n"))
+        self.assertEqual(counted.number, 6)
+        self.assertGreater(counted.version, records(kind)[b"n"][1])
+        self.network.run(600)
+        self.assertIsNone(self.network.result_of(self.client.get("minutes")))
+        self.assertEqual(self.network.result_of(self.client.get("decades")).value, b"touched")
+
+
+class DirectoryTests(StoredCase):
+    """Three nodes were killed at the moment when their last write was answered."""
+
+    def setUp(self):
+        super().setUp()
+        with tarfile.open(FOLDER / "directories.tar.xz") as archive:
+            archive.extractall(self.folder, filter="data")
+
+    def start_nodes(self, *numbers):
+        peers = [f":{port}" for port in expected("directories")["ports"]]
+        for number in numbers:
+            name, address = f"node-{number}", peers[number - 1]
+            data_dir = self.folder / f"{name}.kvtwist"
+            self.start(NodeConfig(name, address, founders=peers, partitions=2, data_dir=data_dir))
+
+    def test_check(self):
+        """``kvcli check`` finds them sound. Some entries are in a log, and not yet applied."""
+        reports = [check(path) for path in self.folder.iterdir()]
+        self.assertEqual([report.problems for report in reports], [[], [], []])
+        groups = [group for report in reports for group in report.groups.values() if group.header]
+        self.assertTrue(any(group.last_index > group.header.applied_index for group in groups))
+
+    def test_all_nodes(self):
+        self.start_nodes(1, 2, 3)
+        self.assert_whole("directories")
+        self.assert_remembers("directories")
+        self.assert_goes_on("directories")
+
+    def test_without_node_1(self):
+        self.start_nodes(2, 3)
+        self.assert_whole("directories")
+
+    def test_without_node_2(self):
+        self.start_nodes(1, 3)
+        self.assert_whole("directories")
+
+    def test_without_node_3(self):
+        self.start_nodes(1, 2)
+        self.assert_whole("directories")
+
+
+class BackupTests(StoredCase):
+    def test_restore(self):
+        file, data_dir = self.folder / "backup", self.folder / "restored"
+        file.write_bytes(stored("backup"))
+        restore(file, data_dir, "new", "1" * 32, RocksEngine, lambda _: None, None)
+        self.start(NodeConfig("new", ":8001", partitions=2, data_dir=data_dir))
+        self.assert_whole("backup")
+        self.assert_goes_on("backup")
+
+
+class GatewayTests(StoredCase):
+    """The entries of real engines, in a dictionary. `tests.processes.test_old_programs` puts them
+    into real engines again."""
+
+    def check(self, kind):
+        engine = DictionaryEngine(self.host.seconds)
+        for key, data, revision in entries(kind):
+            engine._entries[key] = Entry(data, revision), NO_LEASE
+            engine._revision = max(engine._revision, revision)
+        offset = expected(kind)["written_at"] - self.host.seconds()
+        self.start(
+            NodeConfig("gate", parse_address(":8001"), engine="etcd://unused"),
+            wall_seconds=lambda: offset + self.host.seconds(),
+            open_engine=lambda *_: engine,
+        )
+        self.assert_whole(kind)
+        self.assert_remembers(kind)
+        self.assert_goes_on(kind)
+
+    def test_etcd(self):
+        self.check("etcd")
+
+    def test_postgresql(self):
+        self.check("postgresql")
