@@ -329,7 +329,7 @@ class Server(Factory):
             self._witness.greeted(theirs)
         connection.handshake = replace(theirs, lineages=b"")  # they can be long
         self._transport.add_connection(connection, self._connections[connection])
-        return mine.arguments()
+        return mine.answer()
 
     def _runs_elsewhere(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a member that is alive at another address: one of the two has a copy of the data

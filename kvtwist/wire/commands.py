@@ -68,6 +68,7 @@ from typing import Any, ClassVar, TypeAlias
 
 from twisted.protocols import amp
 
+from kvtwist.core import deprecated
 from kvtwist.core.rights import Kind
 from kvtwist.core.state import commands as log
 from kvtwist.core.state import operations
@@ -92,6 +93,7 @@ from kvtwist.errors import (
     WrongGeneration,
 )
 from kvtwist.wire.amp.arguments import Blob, Blobs, Int64, Natural, Numbers, Rows
+from kvtwist.wire.amp.codec import former_names
 from kvtwist.wire.answer_shapes import (
     BATCH,
     CHANGED,
@@ -129,7 +131,7 @@ _DATA: _Pairs = [
 ]
 _KEY: _Pair = (b"key", Blob())
 _VALUE: _Pair = (b"value", Blob())
-_WRITE: _Pairs = [(b"request_id", Blob(optional=True)), *_DATA]
+_WRITE: _Pairs = [(b"request_id", Blob(optional=True, former_name=b"once")), *_DATA]
 _TTL: _Pair = (b"ttl_ms", Natural(optional=True))
 _VERSION: _Pair = (b"version", Natural(optional=True))
 _CONSISTENCY: _Pair = (b"consistency", Natural(optional=True))
@@ -161,6 +163,22 @@ _DATA_ERRORS = _ANY_ERRORS | _errors(Unavailable, DiskFull, NotLeader, OutcomeUn
 _WRITE_ERRORS = _DATA_ERRORS | _errors(SessionRefused, WrongGeneration)
 
 
+def _make_arguments(command: Any, objects: Values, protocol: Any) -> Any:
+    """Stock AMP's ``makeArguments``, which also takes the keywords from before 0.1.0."""
+    objects = {**objects}
+    for former, name in former_names(command).items():
+        if former.decode() in objects and name not in objects:
+            deprecated.warn(f"{command.__name__}({former.decode()}=)", f"{name}=", callers=3)
+            objects[name] = objects.pop(former.decode())
+    objects.pop("trace", None)
+    if not objects.get("keyspace"):
+        objects.pop("keyspace", None)
+    return _STOCK_MAKE_ARGUMENTS(command, objects, protocol)
+
+
+_STOCK_MAKE_ARGUMENTS = vars(amp.Command)["makeArguments"].__func__
+
+
 class Hello(amp.Command):
     """The handshake: both ends say who they are.
 
@@ -179,6 +197,10 @@ class Hello(amp.Command):
       all members, in the format of `kvtwist.core.lineage`.
 
     Each text has at most 260 characters.
+
+    Clients from before 0.1.0 send no ``zone``, and need ``expected_identity`` and ``auth`` in the
+    answer, where both are empty. A request never has these two: so nodes of that time, which would
+    ignore a ``request_id``, refuse it.
     """
 
     arguments: ClassVar[_Pairs] = [
@@ -188,12 +210,16 @@ class Hello(amp.Command):
         (b"name", amp.Unicode()),
         (b"identity", amp.Unicode()),
         (b"address", amp.Unicode()),
-        (b"zone", amp.Unicode()),
+        (b"zone", amp.Unicode(optional=True)),
         (b"started_ms", Natural()),
         (b"features", amp.ListOf(amp.Unicode())),
         (b"lineages", Blob(optional=True)),
     ]
-    response: ClassVar[_Pairs] = arguments
+    response: ClassVar[_Pairs] = [
+        *((name, amp.Unicode() if name == b"zone" else kind) for name, kind in arguments),
+        (b"expected_identity", amp.Unicode(optional=True)),
+        (b"auth", Blob(optional=True)),
+    ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(HelloRefused)
 
 
@@ -456,6 +482,7 @@ class DataCommand(amp.Command):
     :cvar outcome: the shape of the answer. It determines ``response``.
     """
 
+    makeArguments: ClassVar[Any] = classmethod(_make_arguments)
     outcome: ClassVar[Shape] = CHANGED
     errors: ClassVar[_Errors] = _WRITE_ERRORS | _errors(NotANumber, OutOfRange)
 
@@ -638,6 +665,7 @@ class GetMany(amp.Command):
     beyond this limit have the error ``OVERLOADED``. Ask for them again.
     """
 
+    makeArguments: ClassVar[Any] = classmethod(_make_arguments)
     arguments: ClassVar[_Pairs] = [(b"keys", Blobs()), *_DATA, _CONSISTENCY]
     response: ClassVar[_Pairs] = [
         (b"versions", Numbers()),
@@ -656,10 +684,11 @@ class PutMany(amp.Command):
     ``versions`` and ``errors`` as in `GetMany`. The version is 0 if the key has an error.
     """
 
+    makeArguments: ClassVar[Any] = classmethod(_make_arguments)
     arguments: ClassVar[_Pairs] = [
         (b"keys", Blobs()),
         (b"values", Blobs()),
-        (b"request_ids", Blob(optional=True)),
+        (b"request_ids", Blob(optional=True, former_name=b"onces")),
         *_DATA,
         _TTL,
     ]

@@ -44,14 +44,26 @@ class Handshake:
     def arguments(self) -> dict[str, Any]:
         return asdict(self) | {"lineages": self.lineages or None}
 
+    def answer(self) -> dict[str, Any]:
+        return self.arguments() | {"expected_identity": "", "auth": b""}
+
     @classmethod
     def from_arguments(cls, arguments: dict[str, Any]) -> Handshake:
         """Read the arguments or the answer of a `Hello`.
 
         :raises MalformedRequest: when it is too long. There is a limit because each connection
             keeps the handshake of its peer.
+        :raises HelloRefused: when a node from before 0.1.0 has sent it. Its clients are welcome.
         """
         values = {name: arguments[name] for name in cls.__dataclass_fields__}
+        if values["zone"] is None:
+            if values["name"]:
+                raise HelloRefused(
+                    f"{shown(values['name'])} runs a kvtwist from before 0.1.0, which cannot be in "
+                    "a cluster with later ones: stop all nodes, and run kvcli migrate",
+                    reason="version",
+                )
+            values["zone"] = ""
         features = tuple(values["features"])
         texts = (*features, *(text for text in values.values() if isinstance(text, str)))
         if len(features) > FEATURES_MAX or max(map(len, texts)) > TEXT_LENGTH_MAX:

@@ -214,7 +214,10 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(
             {command.__name__: marked(command.response) for command in COMMANDS},
             {
-                "Hello": [*names(commands.Hello.arguments)[:-1], "lineages?"],
+                "Hello": [
+                    *names(commands.Hello.arguments)[:-1], "lineages?", "expected_identity?",
+                    "auth?",
+                ],
                 "Ping": [],
                 "Fragment": [],
                 "GetBootstrapState": [
