@@ -17,8 +17,8 @@ import resource
 import secrets
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import asdict, dataclass, field
+from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,10 +30,12 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvtwist import __version__
+from kvtwist.core import deprecated
 from kvtwist.core.address import LOOPBACK, Address, parse_address, parse_addresses
 from kvtwist.core.bootstrap import BootstrapRules
 from kvtwist.core.members import FIXED_IN_MEMORY
 from kvtwist.core.rights import ANY_CALLER, Principal
+from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.core.status import status_object
 from kvtwist.core.topology import (
@@ -91,6 +93,30 @@ WARNING_DAYS = 30
 _log = Logger(namespace="kvtwist.node")
 
 
+def _accepting_settings(config_class: type[NodeConfig]) -> type[NodeConfig]:
+    """Keep the form from before 0.1.0: ``NodeConfig(name, listen, advertise, founders, settings,
+    limits, data_dir)``. No call of today's form has a `ClusterSettings` among its arguments."""
+    initialize = config_class.__init__
+
+    @wraps(initialize)
+    def accept(self: NodeConfig, *arguments: Any, **keywords: Any) -> None:
+        if 4 < len(arguments) <= 7 and isinstance(arguments[4], ClusterSettings):
+            keywords.update(zip(("settings", "limits", "data_dir"), arguments[4:], strict=False))
+            arguments = arguments[:4]
+        meant: dict[str, Any] = {}
+        if (settings := keywords.pop("settings", None)) is not None:
+            deprecated.warn("NodeConfig(settings=)", "partitions=, replicas= and memory=")
+            if not settings.durable:
+                keywords.pop("data_dir", None)  # that form ignored it
+            meant = asdict(settings)
+            meant["memory"] = not meant.pop("durable")
+        initialize(self, *arguments, **keywords, **meant)
+
+    config_class.__init__ = accept  # type: ignore[method-assign]
+    return config_class
+
+
+@_accepting_settings
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
     """The settings of a node.
@@ -119,6 +145,7 @@ class NodeConfig:
     :ivar limits: of this node only.
     :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
         can be downgraded. 0 sets no limit.
+    :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
     :raises ConfigurationError: when a value is invalid, or two values contradict each other.
 
@@ -143,6 +170,7 @@ class NodeConfig:
     limits: Limits = field(default_factory=Limits)
     settings: ClusterSettings = field(init=False)
     cluster_version_max: int = 0
+    tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
 
     def __post_init__(self) -> None:
         check_name(self.name)
@@ -159,7 +187,9 @@ class NodeConfig:
             self._check_gateway()
             object.__setattr__(self, "settings", ClusterSettings(1, 1, durable=True))
             return
-        settings = ClusterSettings(self.partitions, self.replicas, durable=not self.memory)
+        settings = ClusterSettings(
+            self.partitions, self.replicas, self.tokens_per_member, durable=not self.memory
+        )
         object.__setattr__(self, "settings", settings)
         if not self.memory:
             directory = Path(self.data_dir or f"{self.name}.kvtwist").absolute()
@@ -253,6 +283,16 @@ class NodeConfig:
             return self.advertise
         return Address(LOOPBACK, self.listen.port) if self.listen.is_wildcard else self.listen
 
+    @property
+    def dialled(self) -> Address:
+        deprecated.warn("NodeConfig.dialled", "advertised_address")
+        return self.advertised_address
+
+    @property
+    def kept_in(self) -> Path:
+        deprecated.warn("NodeConfig.kept_in", "data_dir")
+        return self.data_dir or Path(f"{self.name}.kvtwist")
+
 
 class Node(Service):
     """A node of a cluster.
@@ -279,6 +319,7 @@ class Node(Service):
     peers: Peers
     server: Server
 
+    @deprecated.former_keywords(chance="random", hopeless="on_fatal_error")
     def __init__(
         self,
         reactor: Any,

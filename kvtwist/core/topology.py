@@ -19,8 +19,9 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from kvtwist.core import deprecated
 from kvtwist.core.address import Address
 from kvtwist.core.cluster_version import FIRST_VERSION
 from kvtwist.core.groups import LEAVING, META, Group, first_groups, group_of, meta_voters
@@ -305,3 +306,12 @@ class Topology:
     def replicas(self, partition: int) -> tuple[Member, ...]:
         """The members that should hold *partition*, its owner first."""
         return tuple(self._by_name[name] for name in self.placement.replicas[partition])
+
+
+if not TYPE_CHECKING:  # a type checker would accept every name of this module
+
+    def __getattr__(name: str) -> type[ClusterSettings]:
+        if name != "Settings":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        deprecated.warn("Settings", "partitions=, replicas= and memory= of NodeConfig")
+        return ClusterSettings
