@@ -102,7 +102,7 @@ class DirectoryTests(StoredCase):
             archive.extractall(self.folder, filter="data")
 
     def start_nodes(self, *numbers):
-        peers = [f":{port}" for port in expected("directories")["ports"]]
+        peers = tuple(parse_address(f":{port}") for port in expected("directories")["ports"])
         for number in numbers:
             name, address = f"node-{number}", peers[number - 1]
             data_dir = self.folder / f"{name}.kvtwist"
@@ -112,8 +112,10 @@ class DirectoryTests(StoredCase):
         """``kvcli check`` finds them sound. Some entries are in a log, and not yet applied."""
         reports = [check(path) for path in self.folder.iterdir()]
         self.assertEqual([report.problems for report in reports], [[], [], []])
-        groups = [group for report in reports for group in report.groups.values() if group.header]
-        self.assertTrue(any(group.last_index > group.header.applied_index for group in groups))
+        groups = [group for report in reports for group in report.groups.values()]
+        self.assertTrue(
+            any(each.header and each.last_index > each.header.applied_index for each in groups)
+        )
 
     def test_all_nodes(self):
         self.start_nodes(1, 2, 3)
@@ -139,7 +141,7 @@ class BackupTests(StoredCase):
         file, data_dir = self.folder / "backup", self.folder / "restored"
         file.write_bytes(stored("backup"))
         restore(file, data_dir, "new", "1" * 32, RocksEngine, lambda _: None, None)
-        self.start(NodeConfig("new", ":8001", partitions=2, data_dir=data_dir))
+        self.start(NodeConfig("new", parse_address(":8001"), partitions=2, data_dir=data_dir))
         self.assert_whole("backup")
         self.assert_goes_on("backup")
 

@@ -1,0 +1,88 @@
+"""Real clients of the releases work with these nodes, and these gateways with their data."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from base64 import b64encode
+from unittest import skipIf
+from urllib.request import urlopen
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.blocking import Client
+from tests import releases
+from tests.processes.databases import EtcdMembers, Gateways, PostgresqlServer
+from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
+from tests.releases.stored import entries, records, stored
+
+
+class OldClientTests(SynchronousTestCase):
+    def run_program(self, *command):
+        done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def check(self, commit):
+        processes = Processes()
+        self.addCleanup(processes.close)
+        processes.found()
+        python = releases.command(commit, "python")
+
+        example = (releases.checkout(commit) / "examples/stock_amp.py").read_text()
+        example = example.replace(":8001", f":{processes.ports[0]}")
+        self.assertEqual(self.run_program(*python, "-c", example), "alice\n")
+        kvcli = (*releases.command(commit, "kvcli"), f"--peers={processes.peers}")
+        self.assertEqual(self.run_program(*kvcli, "incr", "visits"), "1\n")
+
+        script = str(CHECKOUT / "tests/releases/program.py")
+        program = processes.run((*python, script, processes.peers), "program")
+        program.wait_for("(?m:^counting$)")
+        processes.nodes[1].kill()
+        (processes.directory / "killed").touch()
+        self.assertEqual(program.wait(), 0, program.output)
+
+    def test_9e09182(self):
+        self.check("9e09182")
+
+    def test_0_1_0(self):
+        self.check("31bb5bb")
+
+
+class OldGatewayDataTests(SynchronousTestCase):
+    def setUp(self):
+        self.processes = Processes()
+        self.addCleanup(self.processes.close)
+
+    def assert_whole(self, kind, url):
+        """The key that lives for minutes is left out, because these gateways have a real clock."""
+        with Client(Gateways(self.processes, url).peers) as client:
+            found = {item.key: (item.value, item.version) for item in client.scan()}
+            wanted = {key: record[:2] for key, record in records(kind).items()}
+            found.pop(b"minutes", None)
+            del wanted[b"minutes"]
+            self.assertEqual(found, wanted)
+            counted = client.increment("n")
+        self.assertEqual(counted.number, 6)
+        self.assertGreater(counted.version, wanted[b"n"][1])
+
+    @skipIf(PostgresqlServer.missing(), PostgresqlServer.missing())
+    def test_postgresql(self):
+        url = PostgresqlServer(self.processes).url
+        psql = ("psql", "--quiet", "--no-psqlrc", "--set=ON_ERROR_STOP=1", url)
+        subprocess.run(psql, input=stored("postgresql.sql"), stdout=subprocess.DEVNULL, check=True)
+        self.assert_whole("postgresql", url)
+
+    @skipIf(EtcdMembers.missing(), EtcdMembers.missing())
+    def test_etcd(self):
+        """One transaction for each revision gives each entry the revision that it had."""
+        etcd, rows = EtcdMembers(self.processes), entries("etcd")
+        for revision in range(2, max(row[2] for row in rows) + 1):
+            pairs = [(key, data) for key, data, at in rows if at == revision] or [(b"gap", b"")]
+            puts = [
+                {"requestPut": {"key": b64encode(key).decode(), "value": b64encode(data).decode()}}
+                for key, data in pairs
+            ]
+            body = json.dumps({"success": puts}).encode()
+            urlopen(f"http://127.0.0.1:{etcd.ports[0]}/v3/kv/txn", body, SECONDS_MAX).close()
+        self.assert_whole("etcd", etcd.url)
