@@ -96,7 +96,7 @@ _log = Logger(namespace="kvtwist.node")
 def _accepting_settings(config_class: type[NodeConfig]) -> type[NodeConfig]:
     """Keep the form from before 0.1.0: ``NodeConfig(name, listen, advertise, founders, settings,
     limits, data_dir)``. No call of today's form has a `ClusterSettings` among its arguments."""
-    initialize = config_class.__init__
+    initialize: Callable[..., None] = config_class.__init__
 
     @wraps(initialize)
     def accept(self: NodeConfig, *arguments: Any, **keywords: Any) -> None:
