@@ -147,3 +147,32 @@ def salvage(
     from kvtwist.cli.salvage import run_salvage
 
     sys.exit(run_salvage(file, directories, force, without_missing, invocation.printer))
+
+
+@cli.command()
+@click.argument(
+    "directories", type=click.Path(path_type=Path), metavar="DIR...", nargs=-1, required=True
+)
+@click.option(
+    "--lost",
+    multiple=True,
+    metavar="NAME",
+    help="A node whose directory is gone or damaged. May be repeated.",
+)
+@json_too
+@click.pass_obj
+def migrate(invocation: Invocation, directories: tuple[Path, ...], lost: tuple[str, ...]) -> None:
+    """Convert a cluster's data directories from format 2.
+
+    Stop all nodes first; kill -9 will do. DIR... are the data directories of all nodes. If they are
+    on several machines, copy them to one, and back afterwards. Then start the nodes with the same
+    commands as before. The cluster has every acknowledged key, value and version, and a new id.
+
+    The original files stay in DIR/format-2. If the command is interrupted, repeat it.
+
+    Exits with 1 if a directory is damaged. Exits with 2 if one is missing, or does not belong to
+    the others. Exits with 3 if a node is running. Exits with 74 if there is no room.
+    """
+    from kvtwist.cli.migrate import run_migrate
+
+    sys.exit(run_migrate(directories, lost, invocation.printer))

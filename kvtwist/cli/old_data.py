@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kvtwist.cli.show import counted
 from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StorageError, StoreLocked
-from kvtwist.storage.directory import NodeRecord, check_format, read_map, read_node
+from kvtwist.storage.directory import NeedsMigration, NodeRecord, check_format, read_map, read_node
 from kvtwist.storage.rocks import RocksEngine
 
 NODES_DEFAULT: Final = 3
@@ -48,7 +48,8 @@ def nodes_to_start(count: int | None, settings: Mapping[str, int]) -> LocalNodes
     records = {name: record for name in _names_here() if (record := _record(_directory_of(name)))}
     maps = {name: topology for name, (_, topology) in records.items() if topology is not None}
     if not maps:
-        return new_nodes(count)
+        restored = [name for name, (record, _) in records.items() if record.restored]
+        return new_nodes(count or max([0, *map(_number_of, restored)]))
     latest = max(maps, key=lambda name: maps[name].epoch)
     path, topology = _directory_of(latest), maps[latest]
     members = [each.name for each in topology.members]
@@ -135,6 +136,12 @@ def _record(path: Path) -> tuple[NodeRecord, Topology | None] | None:
             return None if record is None else (record, read_map(engine))
     except StoreLocked:
         raise
+    except NeedsMigration as error:
+        directories = " ".join(str(_directory_of(name)) for name in _names_here())
+        raise ConfigurationError(
+            f"{path} has the data of an earlier release: run `kvcli migrate {directories}`, "
+            f"{_OR_FRESH}"
+        ) from error
     except (ConfigurationError, StorageError) as error:
         raise ConfigurationError(
             f"{path} cannot be used: {error}; repair it, {_OR_FRESH}"

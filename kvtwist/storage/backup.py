@@ -30,6 +30,8 @@ from kvtwist.core.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
 
 FORMAT = 2
+OLD_FORMAT = 1
+"""It differs only in the streams of the partitions (`kvtwist.storage.legacy.records`)."""
 PIECE_BYTES_MAX = 1 << 20
 HEADER_BYTES_MAX = 4096
 
@@ -162,7 +164,8 @@ class BackupReader:
         start = self._read(len(_MAGIC) + 1)
         if start[:-1] != _MAGIC:
             raise ConfigurationError("this file is not a kvtwist backup")
-        if start[-1] != FORMAT:
+        self.format = start[-1]
+        if self.format not in (OLD_FORMAT, FORMAT):
             which = "a later kvtwist" if start[-1] > FORMAT else "the kvtwist that made it"
             raise ConfigurationError(
                 f"this backup has format {start[-1]}; this release knows {FORMAT}: use {which}"

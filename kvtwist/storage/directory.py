@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -32,7 +33,24 @@ from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
 
 NODE_MARK = 0
 """The key of the node's own watermark (`DataDirectory.map_watermark`). Raft groups begin at 1."""
+OLD_FORMAT = 2
+"""The format that ``kvcli migrate`` converts."""
+OLD_MARKS = b"kvtwist marks 1\n"
+"""The beginning of its file of watermarks."""
+MIGRATING = 0
+"""The format of a database that ``kvcli migrate`` has not finished. Every release refuses it."""
 _EPOCH_BYTES = 8
+
+
+class NeedsMigration(ConfigurationError):
+    """The directory has `OLD_FORMAT`, or its migration was interrupted."""
+
+    def __init__(self, path: Path, format: int) -> None:
+        what = "is partly migrated" if format == MIGRATING else f"has format {format}"
+        super().__init__(
+            f"{path} {what}; this release knows {FORMAT}: stop all nodes, and convert their "
+            "directories together with `kvcli migrate DIR...`"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,8 +244,7 @@ class DataDirectory:
 
     def _save(self, record: NodeRecord, batch: Batch | None = None) -> None:
         batch = batch or Batch()
-        batch.put(STORE, encode_frame(STORE, json.dumps({"format": FORMAT}).encode()))
-        batch.put(NODE, encode_frame(NODE, _encode(record)))
+        put_node(batch, record)
         self.engine.commit(batch, sync=True)
         self.record = record
 
@@ -263,16 +280,42 @@ def check_format(view: EngineView, path: Path) -> None:
 
     :raises ConfigurationError: another release wrote it.
     """
-    frame = view.get(STORE)
-    if frame is None:
+    found = read_format(view)
+    if found is None or found == FORMAT:
         return
-    found = json.loads(decode_frame(STORE, frame))["format"]
-    if found == FORMAT:
-        return
+    if found in (OLD_FORMAT, MIGRATING):
+        raise NeedsMigration(path, found)
     remedy = "use a later kvtwist"
     if found < FORMAT:
         remedy = "an earlier kvtwist wrote it; use that release, or a new directory"
     raise ConfigurationError(f"{path} has format {found}; this release knows {FORMAT}: {remedy}")
+
+
+def check_not_old(path: Path) -> None:
+    """Recognize `OLD_FORMAT` without opening the database, which would rewrite its files.
+
+    :raises NeedsMigration: the directory has that format.
+    """
+    marks = path / "marks"
+    with suppress(OSError):  # `DataDirectory` reports it
+        if marks.is_file() and marks.read_bytes().startswith(OLD_MARKS):
+            raise NeedsMigration(path, OLD_FORMAT)
+
+
+def read_format(view: EngineView) -> int | None:
+    """Return the format of the database, or ``None`` if it is new."""
+    frame = view.get(STORE)
+    return None if frame is None else int(json.loads(decode_frame(STORE, frame))["format"])
+
+
+def put_format(batch: Batch, format: int) -> None:
+    batch.put(STORE, encode_frame(STORE, json.dumps({"format": format}).encode()))
+
+
+def put_node(batch: Batch, record: NodeRecord) -> None:
+    """Put the node's own record into *batch*, with the format of the database."""
+    put_format(batch, FORMAT)
+    batch.put(NODE, encode_frame(NODE, _encode(record)))
 
 
 def read_node(view: EngineView, path: Path) -> NodeRecord | None:

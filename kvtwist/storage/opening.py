@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from kvtwist.storage.directory import DataDirectory
+from kvtwist.storage.directory import DataDirectory, check_not_old
 from kvtwist.storage.store import Store
 from kvtwist.storage.worker import Thread
 
@@ -32,6 +32,7 @@ def open_storage(reactor: Any, path: Path, name: str, new_identity: str) -> Stor
     # This import is slow, and nodes in memory do not need it.
     from kvtwist.storage.rocks import RocksEngine
 
+    check_not_old(path)
     directory = DataDirectory(path, RocksEngine, name, new_identity)
     writer, reader = Thread(reactor, "kvtwist-writer"), Thread(reactor, "kvtwist-reader")
     compactor = Thread(reactor, "kvtwist-compactor")

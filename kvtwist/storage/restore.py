@@ -22,9 +22,17 @@ from kvtwist.core.topology import check_name
 from kvtwist.core.version_floor import floor_of
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage import logs
-from kvtwist.storage.backup import BackupHeader, BackupReader, Readable, sync_directory, verify
+from kvtwist.storage.backup import (
+    OLD_FORMAT,
+    BackupHeader,
+    BackupReader,
+    Readable,
+    sync_directory,
+    verify,
+)
 from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch, Engine
+from kvtwist.storage.legacy.records import convert_snapshot
 from kvtwist.storage.snapshots import SnapshotWriter
 
 TERM = 1
@@ -92,17 +100,23 @@ def fill(directory: DataDirectory, stream: Readable, digest: str) -> None:
     :param digest: the digest of the backup when it was verified.
     :raises StoreDamaged: the backup is another one now. The directory must not be used then.
     """
-    engine, reader = directory.engine, BackupReader(stream)
     floor = floor_of([directory.record.identity])
+    directory.save_restored(write_partitions(directory.engine, stream, digest, floor))
+
+
+def write_partitions(engine: Engine, stream: Readable, digest: str, floor: int) -> RestoredFrom:
+    """Write all partitions of a backup, without a sync. The errors are those of `fill`."""
+    reader = BackupReader(stream)
     for number, applied_index, chunks in reader.partitions():
         try:
-            for batch in _batches(group_of(number), applied_index, chunks, floor):
+            current = convert_snapshot(chunks) if reader.format == OLD_FORMAT else chunks
+            for batch in _batches(group_of(number), applied_index, current, floor):
                 engine.commit(batch, sync=False)
         except (MalformedBytes, UnknownKind) as error:
             raise StoreDamaged(f"partition {number} of the backup: {error}") from error
     if reader.digest != digest:
         raise StoreDamaged("the backup changed while it was read")
-    directory.save_restored(RestoredFrom(digest, reader.header.partitions))
+    return RestoredFrom(digest, reader.header.partitions)
 
 
 def _batches(

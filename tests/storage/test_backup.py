@@ -157,7 +157,7 @@ class FormatTests(SynchronousTestCase):
         """Other files are refused as no backup, or as another format, but not as damaged."""
         refused = self.assertRaises(ConfigurationError, read, b"PK\3\4" + bytes(100))
         self.assertIn("not a kvtwist backup", str(refused))
-        for form, what_to_do in ((1, "use the kvtwist that made it"), (3, "use a later kvtwist")):
+        for form, what_to_do in ((0, "use the kvtwist that made it"), (3, "use a later kvtwist")):
             other = bytearray(written(CONTENTS))
             other[15] = form
             refused = self.assertRaises(ConfigurationError, read, bytes(other))

@@ -414,7 +414,7 @@ class DirectoryTests(Directories):
 
     def test_a_former_format(self) -> None:
         """A node refuses a directory of an earlier format, and says what to do."""
-        former = encode_frame(STORE, b'{"format": 2}')
+        former = encode_frame(STORE, b'{"format": 3}')
         self.change(lambda batch: batch.put(STORE, former))
         for use in (lambda: check(self.path), self.started):
             error = self.assertRaises(ConfigurationError, use)
