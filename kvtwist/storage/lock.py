@@ -45,6 +45,9 @@ class DirectoryLock:
             self._file.write(str(os.getpid()))
             self._file.flush()
 
+    def fileno(self) -> int:
+        return self._file.fileno()
+
     def close(self) -> None:
         if not self._read_only and not self._file.closed:
             self._file.truncate(0)

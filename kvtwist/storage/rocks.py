@@ -3,7 +3,7 @@
 The important decisions:
 
 * A batch is durable when `RocksEngine.commit` returns with *sync*: RocksDB has called ``fdatasync``
-  on its write-ahead log.
+  on its write-ahead log. On macOS that leaves the data in the drive's cache, which is flushed next.
 * Writing and syncing are two calls. ``rocksdict`` releases the GIL only during the second one, and
   the reactor stands still while the GIL is held (R8). So the first call must not wait. It does not
   sync, and when RocksDB has no room in memory, it fails and is repeated. It can still wait for the
@@ -20,20 +20,28 @@ The important decisions:
 from __future__ import annotations
 
 import os
-import resource
+import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
+from kvtwist.errors import ConfigurationError, DiskFull, StorageError, StoreDamaged, StoreFailed
+
+if sys.platform == "win32":  # rocksdict is not even installed there
+    raise ConfigurationError("a data directory needs Linux or macOS: on Windows, use WSL")
+
+import resource
+
 import rocksdict
 
-from kvtwist.errors import DiskFull, StorageError, StoreDamaged, StoreFailed
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, Kind, NotCached
 from kvtwist.storage.lock import DirectoryLock
+from kvtwist.storage.sync import flush_drive
 
 WRITE_BUFFER_BYTES = 32 << 20
 BLOCK_CACHE_BYTES = 64 << 20
@@ -49,6 +57,8 @@ _LOG_FILES_KEPT = 2
 _BACKGROUND_JOBS = 3
 """One flush and two compactions, so that a long `RocksEngine.compact` does not stall writes."""
 _FAMILY = "default"
+_REWRITTEN = ("rocksdict-config.json", "LOG")
+"""Files that may be written at each opening, also a read-only one."""
 
 _FULL = ("No space left on device", "Disk quota exceeded")
 _DAMAGED = ("Corruption",)
@@ -116,7 +126,7 @@ class RocksEngine:
     """`kvtwist.storage.engine.Engine` in a directory.
 
     :param directory: created if it is missing, for this user only.
-    :param read_only: the directory must exist. RocksDB changes nothing but its own log files.
+    :param read_only: the directory must exist, and need not be writable. No data is changed.
     :raises ConfigurationError: as `DirectoryLock` does, also when another process has it open.
     :raises StoreDamaged: the database is damaged.
     :raises StoreFailed: the database cannot be opened for another reason.
@@ -130,15 +140,19 @@ class RocksEngine:
         self._compacting = threading.Lock()
         if read_only and not (directory / "CURRENT").is_file():
             raise StoreFailed(f"{directory} has no database in it")
-        try:
-            self._lock = DirectoryLock(directory, read_only=read_only)
-        except OSError as error:
-            raise StoreFailed(f"{directory} cannot be used: {error.strerror}") from error
-        try:
-            self._database = self._open(read_only)
-        except StorageError as error:
-            self._lock.close()
-            raise type(error)(f"{directory}: {error}") from error
+        with ExitStack() as held:
+            try:
+                self._lock = DirectoryLock(directory, read_only=read_only)
+                held.callback(self._lock.close)
+                if read_only and not _is_writable(directory):
+                    self._directory = held.enter_context(_linked(directory))
+            except OSError as error:
+                raise StoreFailed(f"{directory} cannot be used: {error.strerror}") from error
+            try:
+                self._database = self._open(read_only)
+            except StorageError as error:
+                raise type(error)(f"{directory}: {error}") from error
+            self._held = held.pop_all()
 
     def get(self, key: bytes) -> bytes | None:
         (value,) = self.get_many((key,))
@@ -181,6 +195,7 @@ class RocksEngine:
         if sync:
             with _translated(self._directory):
                 self._database.flush_wal(True)
+                flush_drive(self._lock.fileno())
 
     def _write(self, batch: Batch) -> bool:
         """Write *batch* without sync. ``False`` if RocksDB would have to wait; then nothing was
@@ -309,7 +324,7 @@ class RocksEngine:
             if not str(error).startswith(f"the store failed: {_ABORTED}") or ";" in str(error):
                 raise
         finally:
-            self._lock.close()
+            self._held.close()
 
     def _open(self, read_only: bool = False) -> Any:
         types = rocksdict.AccessType
@@ -319,6 +334,22 @@ class RocksEngine:
         families = {_FAMILY: options}
         with _translated(self._directory):
             return rocksdict.Rdict(str(self._directory), options, families, access)
+
+
+def _is_writable(directory: Path) -> bool:
+    paths = (directory, *(directory / name for name in _REWRITTEN))
+    return all(os.access(path, os.W_OK) for path in paths if path.exists())
+
+
+@contextmanager
+def _linked(directory: Path) -> Iterator[Path]:
+    """A temporary directory with links to the files of *directory*, in which ``rocksdict`` can
+    write what it insists on."""
+    with tempfile.TemporaryDirectory(prefix="kvtwist-links-") as links:
+        for path in directory.absolute().iterdir():
+            if not path.name.startswith(_REWRITTEN):
+                Path(links, path.name).symlink_to(path)
+        yield Path(links)
 
 
 def _writes(batch: Batch) -> Any:

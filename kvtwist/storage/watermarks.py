@@ -24,6 +24,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from kvtwist.errors import DiskFull, StoreDamaged, StoreFailed
+from kvtwist.storage.sync import sync, sync_data
 
 _RECORD = struct.Struct(">QQQQQ")
 _CHECKSUM = struct.Struct(">I")
@@ -72,7 +73,7 @@ class Watermarks:
         try:
             self._file.write(b"".join(_record(*each) for each in marks.items()))
             self._file.flush()
-            os.fdatasync(self._file.fileno())
+            sync_data(self._file.fileno())
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise DiskFull(f"the disk is full: {self._path.name} cannot be written") from error
@@ -99,12 +100,12 @@ class Watermarks:
         with open(os.open(fresh, os.O_CREAT | os.O_TRUNC | os.O_WRONLY, 0o600), "wb") as file:
             file.write(_MAGIC + b"".join(_record(*each) for each in self.known.items()))
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
         fresh.replace(self._path)
         # Without a sync of the directory, a crash could lose the new name (S4).
         directory = os.open(self._path.parent, os.O_RDONLY)
         try:
-            os.fsync(directory)
+            sync(directory)
         finally:
             os.close(directory)
         return self._path.open("ab")
