@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -28,7 +29,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvtwist.core.rights import Certificate, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError
-from kvtwist.wire.tls import NODE_HOST
+from kvtwist.storage.sync import sync
+from kvtwist.wire.tls import NODE_HOST, own_uris
 
 AUTHORITY_DAYS: Final = 20 * 365
 NODE_DAYS: Final = 10 * 365
@@ -138,7 +140,7 @@ def read_certificate(data: bytes) -> Certificate:
     try:
         certificate = x509.load_pem_x509_certificate(data)
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-        (uri,) = names.value.get_values_for_type(x509.UniformResourceIdentifier)
+        (uri,) = own_uris(names.value.get_values_for_type(x509.UniformResourceIdentifier))
     except (ValueError, x509.ExtensionNotFound) as error:
         raise ConfigurationError("it has no certificate of a node, admin or client") from error
     end_seconds = certificate.not_valid_after_utc.timestamp()
@@ -150,10 +152,11 @@ def write_file(path: Path, data: bytes, mode: int) -> None:
     new = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            os.fchmod(file.fileno(), mode)  # whatever the umask is
+            if sys.platform != "win32":
+                os.fchmod(file.fileno(), mode)  # whatever the umask is
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
         os.replace(new, path)
     finally:
         new.unlink(missing_ok=True)

@@ -10,7 +10,9 @@ from __future__ import annotations
 import os
 import re
 import ssl
+import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -111,13 +113,16 @@ def read_credentials(path: Path) -> Credentials:
     :raises ConfigurationError: when it cannot be used, which includes that it has ended.
     """
     try:
-        _, *authorities = _CERTIFICATE.findall(path.read_text("ascii"))
-        trusted = "".join(authorities)
+        # Text between the blocks is a comment, in any encoding.
+        text = path.read_text("ascii", errors="ignore")
+        trusted = _authorities(path, text)
         listening, dialling = (
             _context(kind, path, trusted)
             for kind in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
         )
         own = _own_certificate(path, listening)
+        if own.principal.kind is Kind.NODE:
+            _check_serving(path, listening, dialling)
     except HelloRefused as error:
         raise ConfigurationError(f"cannot use {path}: {error}") from error
     except ssl.SSLError as error:
@@ -125,10 +130,28 @@ def read_credentials(path: Path) -> Credentials:
     except OSError as error:
         raise ConfigurationError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:
-        raise ConfigurationError(
-            f"{path} is no certificate of kvtwist: make one with 'kvcli cert'"
-        ) from error
+        raise ConfigurationError(f"cannot use {path}: {error}") from error
     return Credentials(own, listening, dialling)
+
+
+def _authorities(path: Path, text: str) -> str:
+    """All certificates but the first.
+
+    :raises ConfigurationError: when the file lacks one of its three parts.
+    """
+    certificates = _CERTIFICATE.findall(text)
+    if "PRIVATE KEY-----" not in text:
+        missing = "a private key"
+    elif not certificates:
+        missing = "a certificate"
+    elif len(certificates) == 1:
+        missing = "the CA's certificate after its own"
+    else:
+        return "".join(certificates[1:])
+    raise ConfigurationError(
+        f"{path} is no certificate of kvtwist, as it lacks {missing}: add that, or make a file "
+        "with 'kvcli cert'"
+    )
 
 
 def _context(kind: int, path: Path, trusted: str) -> ssl.SSLContext:
@@ -136,6 +159,8 @@ def _context(kind: int, path: Path, trusted: str) -> ssl.SSLContext:
     context = ssl.SSLContext(kind)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
+    # An intermediate CA can be trusted alone, without all else that its root has signed.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if kind == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the checks of the certificate
     context.load_cert_chain(path, password="")  # an encrypted key must not ask at the terminal
@@ -153,15 +178,39 @@ def _own_certificate(path: Path, listening: ssl.SSLContext) -> Certificate:
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     trusting.load_cert_chain(path, password="")
+    return certificate_of(_shake_hands(trusting, listening).getpeercert())
+
+
+def _check_serving(path: Path, listening: ssl.SSLContext, dialling: ssl.SSLContext) -> None:
+    """Check a node's certificate as its clients will.
+
+    :raises ConfigurationError: when they will refuse it.
+    """
+    try:
+        _shake_hands(dialling, listening)
+    except ssl.SSLCertVerificationError as error:
+        raise ConfigurationError(
+            f"cannot use {path}: {explain(error)}: a node needs the name DNS:{NODE_HOST}, and the "
+            "extended key usages serverAuth and clientAuth"
+        ) from error
+
+
+def _shake_hands(dialling: ssl.SSLContext, listening: ssl.SSLContext) -> ssl.SSLObject:
+    """Make a handshake in memory, and return the server's end."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = trusting.wrap_bio(to_client, to_server)
+    client = dialling.wrap_bio(to_client, to_server, server_hostname=NODE_HOST)
     server = listening.wrap_bio(to_server, to_client, server_side=True)
     for end in (client, server, client, server):
         try:
             end.do_handshake()
         except ssl.SSLWantReadError:
             continue
-    return certificate_of(server.getpeercert())
+    return server
+
+
+def own_uris(uris: Iterable[str]) -> list[str]:
+    """The URI names that are meant for kvtwist. Another CA may add others, such as a SPIFFE ID."""
+    return [uri for uri in uris if uri.lower().startswith("kvtwist:")]
 
 
 def certificate_of(found: dict[str, Any] | None) -> Certificate:
@@ -170,9 +219,13 @@ def certificate_of(found: dict[str, Any] | None) -> Certificate:
     :raises HelloRefused: when an authority of kvtwist did not make it.
     """
     names = (found or {}).get("subjectAltName", ())
-    uris = [name for kind, name in names if kind == "URI"]
+    uris = own_uris(name for kind, name in names if kind == "URI")
     if found is None or len(uris) != 1:
-        raise HelloRefused("the certificate names no node, admin or client", reason="certificate")
+        raise HelloRefused(
+            "the certificate names no node, admin or client: it needs exactly one name such as "
+            "URI:kvtwist:node/NAME",
+            reason="certificate",
+        )
     try:
         principal = read_principal(uris[0])
     except ConfigurationError as error:
@@ -217,7 +270,7 @@ def check_node_certificate(tls: Tls, name: str) -> None:
         raise ConfigurationError(
             f"{path} is the certificate of {principal.name}, and --id is {name}: leave out --id"
         )
-    if path.stat().st_mode & 0o007:
+    if sys.platform != "win32" and path.stat().st_mode & 0o007:
         raise ConfigurationError(
             f"other users of this machine can read {path}, and act as this node: run "
             f"'chmod 600 {path}'"

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import os
 import ssl
+from datetime import timedelta
 from pathlib import Path
 
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.cli.authority import now, read_certificate
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import ConfigurationError, HelloRefused
 from kvtwist.wire.amp.boxes import write_box
@@ -111,6 +118,74 @@ class FileTests(TlsTestCase):
             self.assertIn("the earlier certificate stays in use", errors[0])
         self.certificates.node("node-1")
         self.assertIsNot(tls.credentials(), before)
+
+
+class OtherAuthorityTests(TlsTestCase):
+    """Certificates that ``kvcli cert`` has not made."""
+
+    def issued(
+        self,
+        uris: tuple[str, ...] = ("kvtwist:node/a",),
+        hosts: tuple[str, ...] = (NODE_HOST,),
+        usages: tuple[x509.ObjectIdentifier, ...] = (Usage.CLIENT_AUTH, Usage.SERVER_AUTH),
+    ) -> Path:
+        """A file from an intermediate CA, without the root."""
+        root_key, ca_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(3))
+        names = [*map(x509.UniformResourceIdentifier, uris), *map(x509.DNSName, hosts)]
+        extensions = (x509.SubjectAlternativeName(names), x509.ExtendedKeyUsage(usages))
+        path = self.certificates.directory / "other.pem"
+        path.write_bytes(
+            key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+            + _signed("a", key, "intermediate", ca_key, *extensions)
+            + _signed("intermediate", ca_key, "root", root_key, x509.BasicConstraints(True, 0))
+        )
+        return path
+
+    def test_intermediate_without_its_root(self) -> None:
+        self.assertEqual(Tls(self.issued()).own.principal, Principal(Kind.NODE, "a"))
+
+    def test_node_that_clients_would_refuse(self) -> None:
+        """It does not start, and the error says what its certificate needs."""
+        self.assert_unusable(self.issued(hosts=("db.example",)), "DNS:node.kvtwist")
+        self.assert_unusable(self.issued(usages=(Usage.CLIENT_AUTH,)), "serverAuth")
+
+    def test_other_uris(self) -> None:
+        """URIs of other schemes are ignored, but two of ours are ambiguous."""
+        path = self.issued(uris=("spiffe://example/a", "kvtwist:node/a"))
+        self.assertEqual(Tls(path).own.principal.name, "a")
+        self.assertEqual(read_certificate(path.read_bytes()), Tls(path).own)
+        for uris in (("kvtwist:node/a", "kvtwist:node/b"), ("spiffe://example/a",)):
+            self.assert_unusable(self.issued(uris=uris), "URI:kvtwist:node/NAME")
+
+    def test_comment(self) -> None:
+        path = self.issued()
+        path.write_bytes("subject=O = Müller\n".encode() + path.read_bytes())
+        self.assertEqual(Tls(path).own.principal.name, "a")
+
+    def test_missing_parts(self) -> None:
+        path = self.issued()
+        key, own, ca = (f"-----BEGIN{each}" for each in path.read_text().split("-----BEGIN")[1:])
+        for text, missing in (
+            (own + ca, "a private key"),
+            (key, "a certificate"),
+            (key + own, "the CA's certificate"),
+        ):
+            path.write_text(text)
+            self.assert_unusable(path, f"lacks {missing}")
+
+
+def _signed(name, key, issuer, issuer_key, *extensions) -> bytes:
+    builder = x509.CertificateBuilder(
+        x509.Name.from_rfc4514_string(f"CN={issuer}"),
+        x509.Name.from_rfc4514_string(f"CN={name}"),
+        key.public_key(),
+        x509.random_serial_number(),
+        now() - timedelta(days=1),
+        now() + timedelta(days=1),
+    )
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
+    return builder.sign(issuer_key, SHA256()).public_bytes(Encoding.PEM)
 
 
 class Pair:
