@@ -21,6 +21,9 @@ SLOW_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py) \
 FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py))
 
+# What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
+UNIX_ONLY := storage/(lock|rocks)|cli/(job|job_guard)|service|tap
+
 .PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos clean
 
 help: ## list the targets
@@ -35,10 +38,13 @@ test: $(INSTALLED) ## run all tests without real processes and long campaigns
 test-all: test ## run `make test`, then the rest
 	@$(BIN)/trial $(SLOW_TESTS)
 
-check: $(INSTALLED) ## lint, format, types and the direction of imports; changes nothing
+check: $(INSTALLED) ## lint, format, types (also for macOS and Windows) and the direction of imports; changes nothing
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin kvtwist
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 kvtwist \
+		--follow-imports silent --exclude '^kvtwist/($(UNIX_ONLY))\.py$$'
 	$(BIN)/lint-imports --no-logo
 
 bench: $(INSTALLED) ## run every benchmark

@@ -67,6 +67,10 @@ _NEAREST = {
 }
 
 
+UNIX_ONLY = frozenset(("backup", "check", "local", "lock", "migrate", "restore", "salvage"))
+"""These commands need process groups, ``flock``, or the sync of a directory."""
+
+
 class DataCommand(click.Command):
     """A command that reads or writes keys. `kvcli shell` carries it out on its own connection."""
 
@@ -122,6 +126,10 @@ def cli(
     kvcli --peers=:8001,:8002,:8003 put user:42 alice
     kvcli --peers=:8001 get user:42
     """
+    if sys.platform == "win32" and context.invoked_subcommand in UNIX_ONLY:
+        raise click.ClickException(
+            f"{context.invoked_subcommand} needs Linux or macOS: on Windows, use WSL"
+        )
     context.obj = Invocation(peers, timeout, Printer(as_json), cert, insecure)
     if context.invoked_subcommand is None:
         if not (sys.stdin and sys.stdin.isatty() and sys.stdout.isatty()):

@@ -61,9 +61,6 @@ async def lock(
     with SIGTERM and soon with SIGKILL. Then the exit code is 5. They are also ended if kvcli is
     killed, or is stopped for longer than the lease.
     """
-    if os.name != "posix":
-        raise ConfigurationError("kvcli lock needs Linux, macOS or another Unix")
-
     from twisted.internet import reactor
     from twisted.internet.threads import deferToThread
 

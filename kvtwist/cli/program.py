@@ -44,7 +44,8 @@ COMMANDS = (
 
 def run_command() -> None:
     try:
-        cli.main(prog_name="kvcli", standalone_mode=False)
+        # On Windows click would expand *, ~ and %NAME% in keys and values.
+        cli.main(prog_name="kvcli", standalone_mode=False, windows_expand_args=False)
     except click.ClickException as error:
         report_usage(error)
         sys.exit(EXIT_USAGE)

@@ -21,6 +21,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, TypeVar, cast
@@ -320,7 +321,7 @@ def completions(before: str, word: str) -> list[str]:
 def _line_editing() -> Iterator[None]:
     """Lines can be edited, completed and found again, if Python has the module readline."""
     try:
-        import readline
+        readline: Any = import_module("readline")
     except ImportError:
         yield
         return

@@ -52,10 +52,11 @@ class Printer:
             that only writes notices that at its next line, which may be hours away.
         """
         sys.stdout.flush()
-        output = select.poll()
-        output.register(_STDOUT, 0)  # errors are always reported
-        if any(events & (select.POLLERR | select.POLLHUP) for _, events in output.poll(0)):
-            raise BrokenPipeError
+        if sys.platform != "win32" and hasattr(select, "poll"):  # some builds for macOS lack it
+            output = select.poll()
+            output.register(_STDOUT, 0)  # errors are always reported
+            if any(events & (select.POLLERR | select.POLLHUP) for _, events in output.poll(0)):
+                raise BrokenPipeError
 
     def error(self, message: str, speaker: str = "kvcli") -> None:
         """Print one line on standard error."""

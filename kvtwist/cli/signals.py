@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from types import FrameType
 from typing import NoReturn
 
@@ -34,14 +36,15 @@ def hold_signals() -> None:
 
 
 def _block(is_blocked: bool) -> None:
-    if hasattr(signal, "pthread_sigmask"):  # Windows lacks it
+    if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_BLOCK if is_blocked else signal.SIG_UNBLOCK, _SIGNALS)
 
 
 def end_by(number: int, _: FrameType | None = None) -> NoReturn:
     """End the process by this signal, as it would end any program."""
-    signal.signal(number, signal.SIG_DFL)
-    signal.raise_signal(number)
+    if sys.platform != "win32":  # there it would exit with 3, which means "not done"
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
     os._exit(128 + number)  # the first process of a container survives its own signals
 
 
@@ -82,19 +85,17 @@ def pass_on(send: Callable[[int], object], at_ctrl_c: Callable[[], object] = lam
         else:
             at_ctrl_c()
 
-    _handle(handle, (*_SIGNALS, signal.SIGHUP))
+    _handle(handle)
+    if sys.platform != "win32":
+        _handle(handle, (signal.SIGHUP,))
 
 
 def _is_in_foreground() -> bool:
     """Whether Ctrl-C on a terminal reaches this process."""
-    try:
-        terminal = os.open("/dev/tty", os.O_RDONLY)
-    except OSError:
-        return False
-    try:
-        return os.tcgetpgrp(terminal) == os.getpgrp()
-    finally:
-        os.close(terminal)
+    if sys.platform != "win32":
+        with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False
 
 
 def _handle(

@@ -11,6 +11,7 @@ from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.interfaces import IHostnameResolver, IHostResolution, IResolutionReceiver
 from zope.interface import implementer
 
+from kvtwist.client.selector_thread import with_readers
 from kvtwist.wire.clock import make_monotonic
 
 
@@ -22,7 +23,7 @@ class LoopReactor(AsyncioSelectorReactor):
     """
 
     def __init__(self, loop: AbstractEventLoop) -> None:
-        super().__init__(loop)
+        super().__init__(with_readers(loop))
         self.loop = loop
         make_monotonic(self)
         self.installNameResolver(_NameResolver(loop))

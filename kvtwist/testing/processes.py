@@ -159,8 +159,8 @@ class Processes:
         self._temporary.cleanup()
 
 
-_PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
-"""Only Linux has it."""
+if sys.platform == "linux":
+    _PRCTL = ctypes.CDLL(None).prctl
 _PR_SET_PDEATHSIG = 1
 
 
@@ -168,7 +168,7 @@ def prepare() -> None:
     """Runs in the new process. Accept SIGINT, which background processes of a shell ignore. Let the
     kernel kill this process when its parent ends."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    if _PRCTL is not None:
+    if sys.platform == "linux":
         _PRCTL(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 

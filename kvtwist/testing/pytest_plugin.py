@@ -9,6 +9,7 @@ pytest does not load it by itself, because all test runs on the machine would be
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from itertools import count
 
@@ -16,6 +17,7 @@ import pytest
 
 from kvtwist.testing.processes import Processes
 
+_IS_WINDOWS = sys.platform == "win32"
 _numbers = count(1)
 
 
@@ -58,6 +60,8 @@ class RealCluster:
 
 @pytest.fixture(scope="session")
 def _kvtwist_processes() -> Iterator[Processes]:
+    if _IS_WINDOWS:
+        pytest.skip("kvtwist_cluster needs Linux or macOS: on Windows, use SimulatedCluster")
     processes = Processes()
     try:
         processes.found()

@@ -103,6 +103,8 @@ def lease_clock(reactor: Any) -> Callable[[], float]:
 
 def _seconds_with_sleep() -> float:
     if sys.platform == "win32":
-        return time.monotonic()  # counts the sleep there
-    # On macOS CLOCK_MONOTONIC counts the sleep, and time.monotonic does not.
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+        seconds = time.monotonic()  # counts the sleep there
+    else:
+        # On macOS CLOCK_MONOTONIC counts the sleep, and time.monotonic does not.
+        seconds = time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    return seconds
