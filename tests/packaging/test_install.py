@@ -38,10 +38,7 @@ class Environment:
         self._venv = root / "venv"
         self.elsewhere = root / "elsewhere"
         self.elsewhere.mkdir()
-        self.copy = root / "copy"
-        self.copy.mkdir()
-        for name in INGREDIENTS:
-            _copy(CHECKOUT / name, self.copy / name)
+        self.copy = copy_sources(root / "copy")
         _run([sys.executable, "-m", "venv", self._venv], self.elsewhere)
         self.run("python", "-m", "pip", "wheel", "--no-deps", "--wheel-dir", root, self.copy)
         (self.wheel,) = root.glob("*.whl")
@@ -62,6 +59,14 @@ class Environment:
 
     def uninstall(self) -> None:
         self.run("python", "-m", "pip", "uninstall", "--yes", "kvtwist")
+
+
+def copy_sources(target: Path) -> Path:
+    """Copy what a build needs into the new directory *target*, and return that."""
+    target.mkdir()
+    for name in INGREDIENTS:
+        _copy(CHECKOUT / name, target / name)
+    return target
 
 
 def _copy(source: Path, target: Path) -> None:

@@ -1,0 +1,55 @@
+"""The lowest versions that ``pyproject.toml`` allows work. This needs the package index."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from tests.packaging.test_install import CHECKOUT, _run, copy_sources
+from tests.processes import test_readme
+
+PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
+GATEWAY_TESTS = "tests.processes.test_engines.PostgresqlTests"
+
+
+def lowest(allowed: SpecifierSet) -> str:
+    (version,) = (each.version for each in allowed if each.operator == ">=")
+    return version
+
+
+def pins() -> list[str]:
+    """Each runtime dependency at its lower bound."""
+    texts = (*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["sql"])
+    requirements = [Requirement(text) for text in texts]
+    for each in requirements:
+        each.specifier = SpecifierSet(f"=={lowest(each.specifier)}")
+    return [str(each) for each in requirements]
+
+
+class LowestVersionTests(SynchronousTestCase):
+    def test_quick_start(self) -> None:
+        """The README's examples work, and so do a usage error and a gateway on PostgreSQL."""
+        python = lowest(SpecifierSet(PROJECT["requires-python"]))
+        if python != "{}.{}".format(*sys.version_info):
+            raise SkipTest(f"the lowest versions have wheels for Python {python}")
+        directory = tempfile.TemporaryDirectory(prefix="kvtwist-lowest-")
+        self.addCleanup(directory.cleanup)
+        top = Path(directory.name)
+        scripts = top / "bin"
+        _run([sys.executable, "-m", "venv", top], top)
+        _run([scripts / "pip", "install", *pins(), copy_sources(top / "copy")], top)
+
+        readme = CHECKOUT / "README.md"
+        apart = test_readme.DocumentTests().namespaces(readme)
+        _run([*apart, scripts / "python", "-m", "tests.processes.reader", readme], CHECKOUT)
+
+        error = self.assertRaises(AssertionError, _run, [scripts / "kvcli", "gett"], top)
+        self.assertIn("ended with 2:\nkvcli: No such command", str(error))
+
+        _run(["env", f"PYTHONPATH={CHECKOUT}", scripts / "trial", GATEWAY_TESTS], top)
