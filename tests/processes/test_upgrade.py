@@ -1,0 +1,144 @@
+"""Real nodes of release 0.1.0 are upgraded one by one, under load."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from random import Random
+from threading import Event
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist import __version__
+from kvtwist.client.loop_reactor import LoopReactor
+from kvtwist.core.cluster_version import CLUSTER_VERSION
+from tests.chaos.load import History, Keys, Worker
+from tests.linearizability.judge import assert_linearizable
+from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
+from tests.releases import command
+
+OLD = "31bb5bb"
+PARTITIONS = 4
+OLD_PROGRAM = """
+import os, sys, time
+from kvtwist.blocking import Client
+
+with Client(sys.argv[1]) as kv:
+    count = 0
+    while not os.path.exists("enough"):
+        count += 1
+        assert kv.increment("old program").number == count
+        time.sleep(0.02)
+"""
+
+
+@contextmanager
+def load(peers: str) -> Iterator[History]:
+    """Two clients of today's release work on a thread."""
+    history, is_over = History(time.monotonic), Event()
+
+    async def work() -> None:
+        loop, keys = asyncio.get_running_loop(), Keys.of(PARTITIONS, 2)
+        reactor, addresses = LoopReactor(loop), [f"127.0.0.1{each}" for each in peers.split(",")]
+        workers = [
+            Worker(reactor, f"c{at}", addresses, keys, history, Random(at), 15) for at in (1, 2)
+        ]
+        runs = [Deferred.fromCoroutine(each.run()).asFuture(loop) for each in workers]
+        await asyncio.to_thread(is_over.wait)
+        for each in workers:
+            each.end()
+        await asyncio.gather(*runs)
+
+    with ThreadPoolExecutor(1) as thread:
+        working = thread.submit(asyncio.run, work())
+        try:
+            yield history
+        finally:
+            is_over.set()
+        working.result()
+
+
+class UpgradeTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.processes = Processes()
+        self.addCleanup(self.processes.close)
+        self.old = command(OLD, "twistd")
+
+    def start(self, number: int, twistd: tuple[str, ...], *more: str) -> Program:
+        processes = self.processes
+        own = (f"--id=node-{number}", f"--addr=:{processes.ports[number - 1]}", *more)
+        shared = (f"--peers={processes.peers}", f"--partitions={PARTITIONS}")
+        node = processes.run((*twistd, "-n", "kvnode", *own, *shared), f"node-{number}")
+        processes.nodes[number] = node
+        return node
+
+    def stop(self, number: int) -> None:
+        node = self.processes.nodes[number]
+        node.signal(signal.SIGTERM)
+        node.wait()
+        self.assertNotIn("Traceback", node.output)
+
+    def restart(self, number: int, twistd: tuple[str, ...], *more: str) -> dict[str, Any]:
+        self.stop(number)
+        self.start(number, twistd, *more).wait_for("is back in cluster")
+        return self.status()
+
+    def status(self) -> dict[str, Any]:
+        done = self.processes.kvcli("--json", "status", "--wait")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        status: dict[str, Any] = json.loads(done.stdout)
+        return status
+
+    def assert_refused(self, node: Program, why: str) -> None:
+        self.assertEqual(node.wait(), 1, node.output)
+        self.assertRegex(node.output, f"(?m)^kvnode: .*{why}$")
+        self.assertNotIn("Traceback", node.output)
+
+    def test_hold_roll_back_and_raise(self) -> None:
+        """No request fails, also none of a program with the old client. After the raise, the old
+        release is refused."""
+        for node in [self.start(number, self.old) for number in (1, 2, 3)]:
+            node.wait_for("founded cluster")
+        self.status()
+        peers = self.processes.peers
+        program = self.processes.run((*command(OLD, "python"), "-c", OLD_PROGRAM, peers), "program")
+        with load(peers) as history:
+            self.roll()
+        (self.processes.directory / "enough").touch()
+        self.assertEqual(program.wait(), 0, program.output)
+        self.assertEqual(history.errors, {}, history.examples)
+        self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
+        self.refuse_the_old_release()
+
+    def roll(self) -> None:
+        status = self.restart(1, TWISTD, "--cluster-version-max=1")
+        releases = {each["name"]: each["software"] for each in status["nodes"]}
+        self.assertEqual(releases, {"node-1": __version__, "node-2": "0.1.0", "node-3": "0.1.0"})
+        self.assertIn("node-3 runs an older release", status["cluster_version_blocked_by"])
+        self.restart(2, TWISTD)
+        status = self.restart(3, TWISTD)
+        self.assertRegex(status["cluster_version_blocked_by"], "^node-1 holds it [^,]*$")
+        self.restart(2, self.old)
+        self.restart(2, TWISTD)
+        self.restart(1, TWISTD)
+        end = time.monotonic() + 2 * SECONDS_MAX
+        while {each["cluster_version"] for each in self.status()["nodes"]} != {CLUSTER_VERSION}:
+            self.assertLess(time.monotonic(), end, "the cluster version does not rise")
+            time.sleep(1)
+
+    def refuse_the_old_release(self) -> None:
+        options = ("--id=node-4", f"--addr=:{free_ports(1)[0]}", f"--join={self.processes.peers}")
+        joiner = self.processes.run((*self.old, "-n", "kvnode", *options), "node-4")
+        self.assert_refused(joiner, "upgrade kvtwist on node-4")
+        self.stop(3)
+        self.assert_refused(self.start(3, self.old), "use a later kvtwist")
+        self.start(3, TWISTD).wait_for("is back in cluster")
+        self.status()
+        self.assertNotIn("old copy", self.processes.nodes[3].output)
