@@ -22,7 +22,7 @@ FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py))
 
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
-UNIX_ONLY := storage/(lock|migrate|rocks)|cli/(job|job_guard)|service|tap
+UNIX_ONLY := storage/(lock|migrate|rocks)|cli/(job|job_guard)
 
 .PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos clean
 

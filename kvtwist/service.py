@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import hashlib
 import random
-import resource
 import secrets
 import time
 from collections.abc import Callable, Iterable
@@ -61,6 +60,7 @@ from kvtwist.node.membership.reachability import Reachability
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.metrics import NodeMetrics
 from kvtwist.node.partitions import MemoryPartitions, Partitions
+from kvtwist.node.process import open_files_max
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.router import Router
@@ -405,7 +405,7 @@ class Node(Service):
         elapsed_seconds = elapsed_clock(reactor)
         timeouts = Timeouts(reactor, elapsed_seconds)
         limits = config.limits.per_connection()
-        files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        files_max = open_files_max()
         node_limits = config.limits.for_files_max(files_max)
         if node_limits != config.limits:
             _log.info(

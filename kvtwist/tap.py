@@ -13,7 +13,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
-import resource
 import signal
 import sys
 import time
@@ -36,6 +35,7 @@ from kvtwist.errors import ConfigurationError, HasLeft, KvtwistError
 from kvtwist.node import log
 from kvtwist.node.limits import Limits
 from kvtwist.node.log import LogObserver
+from kvtwist.node.process import allow_more_files
 from kvtwist.service import Node, NodeConfig
 from kvtwist.wire.clock import make_monotonic
 from kvtwist.wire.tls import Tls
@@ -391,7 +391,7 @@ class NodeProcess(MultiService):
         Only this user can read the files that the node creates.
         """
         os.umask(0o077)
-        _allow_more_files()
+        allow_more_files()
         with self._ending_at_errors():
             super().startService()
 
@@ -436,15 +436,6 @@ class NodeProcess(MultiService):
         if self._pidfile is not None:
             with contextlib.suppress(OSError):
                 os.unlink(self._pidfile)
-
-
-def _allow_more_files() -> None:
-    """Raise the limit of open files as far as the system allows. Each connection is one file."""
-    files_max, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (most, max(files_max, 10_240)):  # macOS may report "unlimited", but refuse it
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
-            return
 
 
 def _dialable(text: str) -> Address:

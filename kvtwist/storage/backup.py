@@ -28,6 +28,7 @@ from zlib import crc32
 
 from kvtwist.core.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
+from kvtwist.storage.sync import sync
 
 FORMAT = 2
 OLD_FORMAT = 1
@@ -306,7 +307,7 @@ def new_file(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
         try:
             yield stream
             stream.flush()
-            os.fsync(stream.fileno())
+            sync(stream.fileno())
             _check_place(path, overwrite)
             part.replace(path)
         except BaseException:
@@ -336,6 +337,6 @@ def sync_directory(path: Path) -> None:
     """Make all files durable that were created, renamed or removed in *path*."""
     directory = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        sync(directory)
     finally:
         os.close(directory)

@@ -88,6 +88,37 @@ asyncio.run(main())
 """)
         self.assertEqual(self.assert_ends(program), "b'1'\n")
 
+    def test_pytest(self) -> None:
+        """A simulated cluster works, and the fixture skips its tests."""
+        (self.processes.directory / "test_it.py").write_text("""
+from kvtwist.testing import SimulatedCluster
+
+pytest_plugins = ["kvtwist.testing.pytest_plugin"]
+
+def test_real(kvtwist_cluster):
+    assert False
+
+def test_simulated():
+    with SimulatedCluster() as cluster:
+        assert cluster.run(cluster.client().put("a", "1"))
+""")
+        options = ["-q", "-s", "-p", "no:faulthandler", "-p", "no:cacheprovider"]
+        code = f"""
+import os, pytest
+os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+raise SystemExit(pytest.main({options}))
+"""
+        self.assertIn("1 passed, 1 skipped", self.assert_ends(self.python(code)))
+
+    def test_node_with_a_disk(self) -> None:
+        options = ("-n", "--pidfile=", "kvnode", f"--addr={self.processes.peers}")
+        # twistd itself is that of Linux.
+        code = f"import os; os.getuid = os.geteuid = lambda: 1; {TWISTD[-1]}"
+        node = self.processes.run((*on("windows", (*TWISTD[:-1], code)), *options), "node")
+        self.assertNotEqual(node.wait(), 0)
+        self.assertIn("a data directory needs Linux or macOS", node.output)
+        self.assertNotIn("Traceback", node.output)
+
 
 class ReadOnlyTests(PlatformTestCase):
     def test_check(self) -> None:
