@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+from kvtwist.cli.old_data import nodes_to_start
 from kvtwist.core.groups import group_of
 from kvtwist.core.raft import Entry, EntryKind, Ready
 from kvtwist.core.ring import partition_of
@@ -211,6 +212,12 @@ class MigrateTests(OldDataTestCase):
         self.append(TWO, b"n", lambda _: [write(Put(b"n", b"new"))])
         self.migrate(*ALL)
         self.assertEqual([contents(path)[b"n"][0] for path in ALL], [b"new"] * 3)
+
+    def test_local_starts_all_nodes(self) -> None:
+        """A migrated cluster has no map yet, so ``kvcli local`` counts the directories."""
+        self.migrate(*ALL)
+        shutil.copytree(ONE, "node-4.kvtwist")
+        self.assertEqual(len(nodes_to_start(None, {}).names), 4)
 
     def test_a_lost_node(self) -> None:
         """A majority is enough, and the lost node is restored from the same backup."""
