@@ -34,6 +34,11 @@ class OldClientTests(SynchronousTestCase):
         self.assertEqual(self.run_program(*python, "-c", example), "alice\n")
         kvcli = (*releases.command(commit, "kvcli"), f"--peers={processes.peers}")
         self.assertEqual(self.run_program(*kvcli, "incr", "visits"), "1\n")
+        self.run_program(*kvcli, "backup", str(processes.directory / "backup"))
+        restored = processes.kvcli("restore", "backup", "--id=new")
+        self.assertEqual(restored.returncode, 0, restored.stderr)
+        report = json.loads(processes.kvcli("--json", "check", "new.kvtwist").stdout)
+        self.assertEqual((report["sound"], report["checked"]["records"]), (True, 2))
 
         script = str(CHECKOUT / "tests/releases/program.py")
         program = processes.run((*python, script, processes.peers), "program")

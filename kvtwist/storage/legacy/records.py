@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from hashlib import blake2b
+from itertools import chain
 from struct import Struct
 
 from kvtwist.core.groups import FIRST_GENERATION
@@ -68,7 +69,11 @@ def convert_snapshot(chunks: Iterator[bytes]) -> Iterator[bytes]:
     :raises MalformedBytes: it is damaged. Then the result has no valid end.
     """
     stream = _Stream(chunks)
-    if stream.take(len(_MAGIC)) != _MAGIC:
+    magic = stream.take(len(_MAGIC))
+    if magic[:-1] == _MAGIC[:-1] and magic[-1] > _MAGIC[-1]:
+        # The old `kvcli backup` copies the snapshots of later nodes without reading them.
+        return chain((magic,), stream.rest())
+    if magic != _MAGIC:
         raise MalformedBytes("this is not a snapshot of version 1.1")
     revision, index, log_time_ms, session_count, count = stream.fields(_HEADER)
     for _ in range(session_count):
@@ -102,6 +107,9 @@ class _Stream:
         del self._held[:count]
         self._hash.update(data)
         return data
+
+    def rest(self) -> Iterator[bytes]:
+        return chain((bytes(self._held),), self._chunks)
 
     def fields(self, layout: Struct) -> tuple[int, ...]:
         return layout.unpack(self.take(layout.size))
