@@ -80,4 +80,8 @@ def _report(migrated: Migrated, lost: Sequence[str], printer: Printer) -> None:
         f"Start all nodes as before, with --partitions={header.partitions} "
         f"--replicas={header.replicas}"
     )
-    printer.line(f"The original files are in DIR/{ORIGINAL}; remove them when the cluster works")
+    printer.line(
+        f"Each directory has its old files in {ORIGINAL}/: remove them when the cluster works"
+    )
+    if backup is not None:
+        printer.line(f"Then remove {backup}, too")

@@ -48,6 +48,8 @@ from kvtwist.storage.watermarks import Watermarks
 ORIGINAL = "format-2"
 """The subdirectory with the original files. It is a complete data directory."""
 BACKUP = "migration.backup"
+_MARKS_THEN = "marks.migrated"
+"""In `ORIGINAL`: its watermarks as they were copied. Each start of a node changes them."""
 
 
 class Migrated(NamedTuple):
@@ -120,6 +122,8 @@ def migrate(
 
 
 def _open(path: Path, stack: ExitStack) -> _Directory:
+    if not path.exists():
+        raise ConfigurationError(f"{path} does not exist")
     if not (path / "CURRENT").is_file():
         raise ConfigurationError(f"{path} is not the data directory of a node")
     descriptor = os.open(path, os.O_RDONLY)
@@ -157,7 +161,20 @@ def _is_done(directories: Sequence[_Directory]) -> bool:
             f"{used[0].path} has data of this release, but {old[0].path} is not converted: they "
             "belong to different clusters, or one is an old copy"
         )
+    for each in used:
+        _check_not_run(each.path / ORIGINAL)
     return bool(used)
+
+
+def _check_not_run(original: Path) -> None:
+    """After a return to the old release, the latest writes are in the originals."""
+    marks, then = original / "marks", original / _MARKS_THEN
+    if marks.is_file() and then.is_file() and marks.read_bytes() != then.read_bytes():
+        raise ConfigurationError(
+            f"the old release has run on {original} since the migration, and {original.parent} "
+            f"lacks its writes: migrate the {ORIGINAL} directories of all nodes, and start the "
+            "nodes on those"
+        )
 
 
 def _source(directory: _Directory, stack: ExitStack) -> tuple[Path, RocksEngine]:
@@ -197,6 +214,11 @@ def _keep_original(path: Path) -> None:
             shutil.copy2(file, copy)
         with copy.open("rb") as stream:
             os.fsync(stream.fileno())
+    if (path / "marks").is_file():
+        with (original / _MARKS_THEN).open("wb") as then:
+            then.write((path / "marks").read_bytes())
+            then.flush()
+            os.fsync(then.fileno())
     sync_directory(original)
     sync_directory(path)
 

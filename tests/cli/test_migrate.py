@@ -246,7 +246,7 @@ class RefusalTests(OldDataTestCase):
             ("1 of the 3 replicas", ONE, "--lost=node-2", "--lost=node-3"),
             ("--lost=node-1 is not", *ALL, "--lost=node-1"),
             ("both belong to node-1", *ALL, "copy"),
-            ("not the data directory", *ALL, "absent"),
+            ("does not exist", *ALL, "absent"),
         ):
             self.assert_refused(2, says, "migrate", *arguments)
 
@@ -263,6 +263,18 @@ class RefusalTests(OldDataTestCase):
         self.migrate(*ALL)
         self.commit(ONE, lambda _, batch: batch.put(layout.MAP, b"a map"))
         self.assert_refused(2, "has data of this release", "migrate", ONE, f"{TWO}/format-2")
+
+    def test_after_going_back(self) -> None:
+        """The old release has run on the originals. Their writes must not be left behind."""
+        self.migrate(*ALL)
+        self.commit(ONE, lambda _, batch: batch.put(layout.MAP, b"a map"))
+        originals = [f"{path}/format-2" for path in ALL]
+        self.append(originals[1], b"n", lambda _: [write(Put(b"n", b"new"))])
+        marks = Path(originals[0], "marks")
+        marks.write_bytes(marks.read_bytes() + b"\0")
+        self.assert_refused(2, "migrate the format-2 directories", "migrate", *ALL)
+        self.migrate(*originals)
+        self.assertEqual(contents(originals[0])[b"n"][0], b"new")
 
     def test_another_format(self) -> None:
         self.commit(TWO, lambda _, batch: put_format(batch, 1))

@@ -9,6 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.client import window
+from kvtwist.core.groups import META
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.storage.store import Store
@@ -196,7 +197,7 @@ class OverloadTests(LoadCase):
     def test_retry_joins_late_write(self):
         """A write that is slower than its first attempts has one log entry."""
         self.result(self.client.increment("count"))
-        replicas = self.replicas().all().values()
+        replicas = [each for group, each in self.replicas().all().items() if group != META]
         before = sum(replica.raft.last_index for replica in replicas)
         for disk in self.cluster.disks.values():
             disk.stalled_until = self.clock.now + 0.9

@@ -117,6 +117,11 @@ class UpgradeTests(SynchronousTestCase):
         self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
         self.refuse_the_old_release()
 
+    def test_a_node_from_before_the_first_release(self) -> None:
+        """It cannot be upgraded like this, and today's client says so."""
+        self.start(1, command("9e09182", "twistd")).wait_for("listens")
+        self.assertIn(b"see kvcli migrate", self.processes.kvcli("status").stdout)
+
     def roll(self) -> None:
         status = self.restart(1, TWISTD, "--cluster-version-max=1")
         releases = {each["name"]: each["software"] for each in status["nodes"]}
@@ -137,6 +142,7 @@ class UpgradeTests(SynchronousTestCase):
         options = ("--id=node-4", f"--addr=:{free_ports(1)[0]}", f"--join={self.processes.peers}")
         joiner = self.processes.run((*self.old, "-n", "kvnode", *options), "node-4")
         self.assert_refused(joiner, "upgrade kvtwist on node-4")
+        self.assertIn("the cluster version is 2 now", self.processes.nodes[3].output)
         self.stop(3)
         self.assert_refused(self.start(3, self.old), "use a later kvtwist")
         self.start(3, TWISTD).wait_for("is back in cluster")

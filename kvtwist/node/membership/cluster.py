@@ -366,6 +366,8 @@ class Cluster:
             is_changed = before.get(member.name) != (member.address, member.zone)
             if is_changed and member.name != self.me.name:
                 self._heard.pop(member.name, None)  # the map knows better
+        if topology.cluster_version > self.saved.cluster_version:
+            _log.info("the cluster version is {version} now", version=topology.cluster_version)
         self.saved = topology
         self._change()
 

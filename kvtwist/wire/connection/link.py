@@ -279,6 +279,8 @@ class Link:
         trouble = _describe(failure)
         if not (connection.connected or connection.reads or connection.drop_reason):
             trouble = _HUNG_UP
+        elif trouble.endswith("expected_identity is missing"):  # only those nodes ask for it
+            trouble = "it runs a kvtwist from before 0.1.0: use its client, or see kvcli migrate"
         if not isinstance(error, KvtwistError):
             _log.failure(
                 "a bug: the handshake with {address} failed", failure, address=self.address
