@@ -95,8 +95,8 @@ class Nemesis:
             if fault in self._plan.faults:
                 seconds = self._plan.chaos_seconds * self._random.random()
                 self._in(seconds, getattr(self, f"_{fault}"))
-        if "absence" in self._plan.changes:  # only an early one lasts until its member is lost
-            self._in(1 + 2 * self._random.random(), self.operator.absence)
+        if "absence" in self._plan.changes and self._plan.nodes > self._plan.replicas:
+            self._in(self._random.random(), lambda: self.operator.absence(until_lost=True))
 
     def _later(self) -> None:
         seconds = 2 * self._plan.fault_seconds * self._random.random()

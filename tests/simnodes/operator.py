@@ -181,13 +181,16 @@ class Operator:
             await deferLater(self._host, PAUSE_SECONDS, lambda: None)
         self._note("left with a full disk", machine.name)
 
-    def absence(self) -> None:
+    def absence(self, until_lost: bool = False) -> None:
         """A member stays away for long. Others get its replicas. Sometimes it is removed. It comes
-        back with its disk."""
+        back with its disk.
+
+        :param until_lost: it stays away until the others can give it up, and nobody removes it.
+        """
         machine = self._choose(ACTIVE)
         if machine is None:
             return
-        seconds = 3 + 4 * self._random.random()
+        seconds = (8 if until_lost else 3) + 4 * self._random.random()
         self._note("absence", machine.name, round(seconds, 3))
         if self._random.random() < 0.4:
             host = machine.host
@@ -196,7 +199,7 @@ class Operator:
         else:
             machine.crash(self._random.choice(("killed", "power")))
             self._later(seconds, machine.start)
-        if self._random.random() < 0.3:
+        if not until_lost and self._random.random() < 0.3:
             self._later(seconds / 2, lambda: self._begin("remove", machine.name))
 
     def unheard(self) -> None:
