@@ -36,7 +36,7 @@ def hold_signals() -> None:
 
 
 def _block(is_blocked: bool) -> None:
-    if sys.platform != "win32":
+    if sys.platform != "win32" and hasattr(signal, "pthread_sigmask"):
         signal.pthread_sigmask(signal.SIG_BLOCK if is_blocked else signal.SIG_UNBLOCK, _SIGNALS)
 
 

@@ -119,10 +119,13 @@ def _batch(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
     return tuple(map(_batch_result, operations, outcomes))
 
 
-def _batch_result(operation: log.Operation, outcome: Result) -> BatchResult:
+def _batch_result(operation: log.Operation, outcome: Result) -> Any:
+    """A `BatchResult`. With that type, compiled code would return 1 for ``True``."""
     match outcome:
-        case Changed(version):
-            return version if isinstance(operation, log.Put) else True
+        case Changed(version) if isinstance(operation, log.Put):
+            return version
+        case Changed():
+            return True
         case Counted():
             return outcome
         case Found(version, value):

@@ -117,6 +117,19 @@ class PauseTests(LoadCase):
         self.pause(5.5)
         self.result(writing)
 
+    def test_call_right_after_pause(self):
+        """It has not waited for the pause, though the timer notices that only later."""
+        client = self.cluster.client(timeout_seconds=0.1)
+        self.result(client.put("key", "old"))
+        for number in (1, 2, 3):
+            self.cluster.network.host(ip_of(number)).freeze()
+        client.get("key").addErrback(lambda _: None)  # keeps the timer running
+        self.cluster.network.host(CLIENT_IP).freeze()
+        self.cluster.run(1.0)
+        self.outcomes.add(client.put("key", "new"))
+        self.cluster.network.host(CLIENT_IP).thaw()
+        self.assert_ended(0.1)
+
     def test_pauses_without_end(self):
         """A program that is blocked nearly all the time still gets its timeouts."""
         self.put("key", "old")

@@ -125,10 +125,10 @@ class CallsInFlight:
 
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""
-        if now < (grace_until := self._timeouts.grace_until):
+        if now < self._timeouts.grace_until:
             for each in self._calls.values():
                 if each.deadline <= now and not each.had_grace:
-                    each.deadline = min(each.deadline + self._timeouts.pause_seconds, grace_until)
+                    each.deadline = self._timeouts.put_off(each.deadline, each.timeout_seconds)
                     each.had_grace = True
         overdue = [tag for tag, call in self._calls.items() if call.deadline <= now]
         unsent = self._withdraw(overdue) if overdue else ()

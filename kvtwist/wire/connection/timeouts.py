@@ -38,9 +38,7 @@ class Timeouts:
     :param forgives_pauses: for a client, whose program may block the reactor. Meanwhile requests
         stay in this process, and answers in its sockets. That is not the fault of a node.
 
-    :ivar pause_seconds: the length of the last pause.
-    :ivar grace_until: an answer that became overdue during that pause may come until then, but no
-        later than *pause_seconds* after its deadline.
+    :ivar grace_until: until then, requests that the last pause made overdue are `put_off`.
     """
 
     def __init__(
@@ -51,7 +49,7 @@ class Timeouts:
     ) -> None:
         self._forgives_pauses = forgives_pauses
         self._ticked_at = self._resumed_at = self.grace_until = float("-inf")
-        self.pause_seconds = 0.0
+        self._pause_seconds = 0.0
         self.seconds: Callable[[], float] = elapsed_seconds or reactor.seconds
         self._watched: dict[Expiring, None] = {}  # an ordered set
         self._ticker = Ticker(reactor, TICK_SECONDS, self._tick)
@@ -74,11 +72,16 @@ class Timeouts:
         now = self.seconds()
         return began < self._resumed_at or now - max(began, self._ticked_at) > PAUSE_SECONDS_MIN
 
+    def put_off(self, deadline: float, timeout_seconds: float) -> float:
+        """*deadline*, later by the part of the last pause that its request has waited through."""
+        waited_seconds = max(0.0, self._resumed_at - (deadline - timeout_seconds))
+        return min(deadline + min(waited_seconds, self._pause_seconds), self.grace_until)
+
     def _tick(self) -> None:
         now = self.seconds()
         pause_seconds, self._ticked_at = now - self._ticked_at - TICK_SECONDS, now
         if pause_seconds > PAUSE_SECONDS_MIN and self._forgives_pauses:
-            self._resumed_at, self.pause_seconds = now, pause_seconds
+            self._resumed_at, self._pause_seconds = now, pause_seconds
             self.grace_until = now + PAUSE_GRACE_SECONDS
         for expiring in tuple(self._watched):
             try:
