@@ -27,5 +27,5 @@ class AccidentTests(RunCase):
         self.assertEqual(counts["fault: left with a full disk"], 1)
 
     def test_one_way(self):
-        for seed in range(3):
+        for seed in range(8):  # a blind status passes about half of all seeds
             self.assertGreater(self.counts(seed, "one_way", fault_seconds=3.0)["status: warn"], 0)

@@ -43,6 +43,7 @@ class QuickTests(SynchronousTestCase):
         # Otherwise a later test gets the errors of this run.
         self.patch(DebugInfo, "__del__", lambda _: None)
         gc.collect()
+        self.flushLoggedErrors()  # of coroutines that were collected in the middle of a request
 
 
 FOUND_BY = {
