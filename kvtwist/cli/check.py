@@ -23,9 +23,9 @@ def run_check(directory: Path, printer: Printer) -> int:
     try:
         report = check(directory, lambda report: progress.show(_progress(report)))
     except StoreLocked as error:
-        return _failed(printer, error, EXIT_UNAVAILABLE, directory)
+        return failed(printer, error, EXIT_UNAVAILABLE, directory)
     except (KvtwistError, OSError) as error:
-        return _failed(printer, error, EXIT_USAGE, directory)
+        return failed(printer, error, EXIT_USAGE, directory)
     finally:
         progress.clear()
     if printer.as_json:
@@ -36,7 +36,7 @@ def run_check(directory: Path, printer: Printer) -> int:
     return EXIT_PROBLEMS if report.problem_count else EXIT_OK
 
 
-def _failed(printer: Printer, error: KvtwistError | OSError, status: int, directory: Path) -> int:
+def failed(printer: Printer, error: KvtwistError | OSError, status: int, directory: Path) -> int:
     message = str(error)
     if isinstance(error, OSError):
         message = f"{error.filename or directory}: {error.strerror}"

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvtwist.cli.check import failed
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE, EXIT_USAGE
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.restore import EXIT_DAMAGED
@@ -36,13 +37,8 @@ def run_migrate(directories: Sequence[Path], lost: Sequence[str], printer: Print
         end_by(interruption.number)
     except (KvtwistError, OSError) as error:
         progress.clear()
-        message = str(error)
-        if isinstance(error, OSError):
-            message = f"{error.filename or directories[0]}: {error.strerror}"
-        if printer.as_json:
-            printer.object({"error": type(error).__name__, "message": message})
-        printer.error(message)
-        return next((code for kind, code in _EXIT_CODES if isinstance(error, kind)), EXIT_OUTPUT)
+        status = next((code for kind, code in _EXIT_CODES if isinstance(error, kind)), EXIT_OUTPUT)
+        return failed(printer, error, status, directories[0])
     progress.clear()
     if migrated is not None:
         _report(migrated, lost, printer)
