@@ -16,13 +16,13 @@ COMPILED := .venv-compiled
 # Tests that start real processes, and campaigns of made-up schedules: only for `make test-all`.
 SLOW_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py) \
 	tests/storage/test_bitflips.py tests/storage/test_crashes.py \
-	$(wildcard tests/core/raft/test_any_*.py) tests/sim/test_simulation.py \
-	tests/simnodes/test_simulation.py tests/simnodes/test_mutants.py
+	$(wildcard tests/core/raft/test_any_*.py) tests/simulation/raft/test_simulation.py \
+	tests/simulation/nodes/test_simulation.py tests/simulation/nodes/test_mutants.py
 FAST_TESTS := $(filter-out $(SLOW_TESTS), \
-	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py))
+	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py tests/*/*/*/test_*.py))
 
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
-UNIX_ONLY := storage/(lock|migrate|rocks)|cli/(job|job_guard)
+UNIX_ONLY := storage/(lock|migrate|rocks)|cli/data/(job|job_guard)
 
 .PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos clean
 
@@ -72,8 +72,8 @@ fuzz: $(INSTALLED) ## feed the wire with damaged bytes for ten minutes
 SEEDS ?= 1000
 NODE_SEEDS ?= 500
 simulate: $(INSTALLED) ## run SEEDS simulations of a Raft group, NODE_SEEDS of whole clusters
-	$(BIN)/python -m tests.sim --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
-	$(BIN)/python -m tests.simnodes --seeds 0:$(NODE_SEEDS)
+	$(BIN)/python -m tests.simulation.raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
+	$(BIN)/python -m tests.simulation.nodes --seeds 0:$(NODE_SEEDS)
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180

@@ -23,18 +23,22 @@ from setuptools import find_packages, setup
 BUILDS = {"bdist_wheel", "build", "build_ext", "install"}
 COMPILER = ["mypy>=1.18"]
 COMPILED = {
-    "core": "groups partition_map ring",
+    "core": "ring",
+    "core/cluster": "groups partition_map",
     "core/raft": "candidate configuration elections follower leader log message_check messages "
     "progress quorum raft reads replication settings state",
     "core/state": "answers changes commands fields logtime machine operations outcomes "
     "partition_state records sessions snapshot sorted_map",
     "storage": "engine frames layout logs record_cache records states store",
-    "wire": "fast_codec raft_codec rate_limited_log request_id",
+    "wire": "rate_limited_log request_id",
+    "wire/codecs": "fast_codec raft_codec",
     "wire/amp": "boxes codec",
     "wire/connection": "calls limits reader request_tally requests run_queue send_queue "
     "timeouts write_batch writer",
-    "node": "bulk_requests leader_cache memory_limit request router",
-    "node/replication": "batches callbacks compaction expiry lagging_followers leader_balancer "
+    "node/partitions": "callbacks expiry",
+    "node/port": "memory_limit",
+    "node/requests": "bulk_requests leader_cache request router",
+    "node/replication": "batches compaction lagging_followers leader_balancer "
     "multiraft persistence proposals raft_partitions reads replica snapshot_install transport",
     "client": "bulk_sender results sessions",
 }

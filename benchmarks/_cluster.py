@@ -19,10 +19,10 @@ from _peers import python_generator
 from _processes import Generator, PeerFailed, Processes, ended_by_signals
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
-from kvtwist.core.replica_status import ReplicaStatus
+from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
-from kvtwist.wire.replica_status import read_replicas
+from kvtwist.wire.codecs.replica_status import read_replicas
 
 SETTLED_SECONDS_MAX = 60.0
 BALANCED_SECONDS_MAX = 30.0

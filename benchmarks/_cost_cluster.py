@@ -23,14 +23,14 @@ from zope.interface import implementer
 from _sorted_clock import SortedClock
 from kvtwist.client import Client
 from kvtwist.core.address import Address
-from kvtwist.core.topology import ClusterSettings
+from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.node.limits import Limits
 from kvtwist.service import Node, NodeConfig
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import NOT_CACHED, Batch, NotCached
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import Store
+from kvtwist.testing.memory_engine import MemoryEngine
 
 LATENCY_SECONDS = 0.001
 TIMER_LATE_SECONDS = 1e-11

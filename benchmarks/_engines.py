@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.rocks import RocksEngine
+from kvtwist.testing.memory_engine import MemoryEngine
 
 INSTALL = {"lmdb": "pip install lmdb"}
 

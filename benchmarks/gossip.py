@@ -19,8 +19,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from _options import progress
 from _picture import LinearScale, Panel, Scale, draw
 from kvtwist.core.swim import State
-from tests.simswim.mutants import planted, without_lifeguard
-from tests.simswim.world import TICKS_PER_SECOND, World
+from tests.simulation.swim.mutants import planted, without_lifeguard
+from tests.simulation.swim.world import TICKS_PER_SECOND, World
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
 COMMAND = "Simulated in virtual time, with 256 partitions: python benchmarks/gossip.py"

@@ -21,10 +21,10 @@ from _nodes import Nodes
 from _options import missed, progress, seconds
 from _processes import Generator, PeerFailed
 from _workload import OPERATIONS, Sample
-from kvtwist.cli.members import survey_and_map
+from kvtwist.cli.cluster.members import survey_and_map
 from kvtwist.client import Client
-from kvtwist.core.goal import remaining
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.controller.goal import remaining
 
 VALUE_BYTES = 1000
 QUIET_ROUNDS = 10

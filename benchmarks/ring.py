@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from statistics import mean
 
-from kvtwist.core.placement import Moves, Placement, moves, place
+from kvtwist.core.cluster.placement import Moves, Placement, moves, place
 from kvtwist.core.ring import Ring, partition_of
 
 KEYS = [b"user:%d" % number for number in range(100_000)]

@@ -44,7 +44,8 @@ has a session. Then the client decides what the error means for the write
 (`kvtwist.client.sessions`).
 
 An exception with a ``code`` can cross the wire. It may have *details*: the attributes that
-``detail_names`` lists, with types that JSON has. `kvtwist.wire.error_codec` writes and reads them.
+``detail_names`` lists, with types that JSON has. `kvtwist.wire.codecs.error_codec` writes and reads
+them.
 """
 
 from __future__ import annotations

@@ -31,13 +31,8 @@ from twisted.logger import Logger
 from kvtwist import __version__
 from kvtwist.core import deprecated
 from kvtwist.core.address import LOOPBACK, Address, parse_address, parse_addresses
-from kvtwist.core.bootstrap import BootstrapRules
-from kvtwist.core.members import FIXED_IN_MEMORY
-from kvtwist.core.rights import ANY_CALLER, Principal
-from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT
-from kvtwist.core.state.changes import NodeHistory
-from kvtwist.core.status import status_object
-from kvtwist.core.topology import (
+from kvtwist.core.cluster.bootstrap import BootstrapRules
+from kvtwist.core.cluster.topology import (
     PARTITIONS_DEFAULT,
     REPLICAS_DEFAULT,
     ClusterSettings,
@@ -45,28 +40,33 @@ from kvtwist.core.topology import (
     Topology,
     check_name,
 )
+from kvtwist.core.controller.members import FIXED_IN_MEMORY
+from kvtwist.core.rights import ANY_CALLER, Principal
+from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT
+from kvtwist.core.state.changes import NodeHistory
+from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.external.partitions import ExternalPartitions
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.start import GatewayStart
 from kvtwist.node.limits import Limits
-from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.bootstrap import Bootstrap, OnFatalError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.join import Join, Rejoin
+from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.reachability import Reachability
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.metrics import NodeMetrics
-from kvtwist.node.partitions import MemoryPartitions, Partitions
-from kvtwist.node.process import open_files_max
+from kvtwist.node.monitoring.metrics import NodeMetrics
+from kvtwist.node.monitoring.process import open_files_max
+from kvtwist.node.monitoring.story_log import StoryLog
+from kvtwist.node.partitions.interface import MemoryPartitions, Partitions
+from kvtwist.node.port.secure_port import Accept, SecurePort
+from kvtwist.node.port.server import Server
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
-from kvtwist.node.router import Router
-from kvtwist.node.secure_port import Accept, SecurePort
-from kvtwist.node.server import Server
-from kvtwist.node.story_log import StoryLog
+from kvtwist.node.requests.router import Router
 from kvtwist.storage.directory import DataDirectory, RolledBack
 from kvtwist.storage.external import OpenEngine, check_url, open_engine
 from kvtwist.storage.external.grouping import GroupedEngine

@@ -29,13 +29,18 @@ from twisted.python import usage
 
 from kvtwist import software
 from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.topology import (
+    PARTITIONS_DEFAULT,
+    REPLICAS_DEFAULT,
+    check_name,
+    check_zone,
+)
 from kvtwist.core.text import printable
-from kvtwist.core.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, check_name, check_zone
 from kvtwist.errors import ConfigurationError, HasLeft, KvtwistError
-from kvtwist.node import log
 from kvtwist.node.limits import Limits
-from kvtwist.node.log import LogObserver
-from kvtwist.node.process import allow_more_files
+from kvtwist.node.monitoring import log
+from kvtwist.node.monitoring.log import LogObserver
+from kvtwist.node.monitoring.process import allow_more_files
 from kvtwist.service import Node, NodeConfig
 from kvtwist.wire.clock import make_monotonic
 from kvtwist.wire.tls import Tls

@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 from types import SimpleNamespace
 from typing import Any
 
-from kvtwist.cli.authority import Authority, now, write_file
+from kvtwist.cli.cert.authority import Authority, now, write_file
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.wire.tls import Tls
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
-from kvtwist.core.topology import ClusterSettings
+from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.errors import KvtwistError
 from kvtwist.node.limits import Limits
 from kvtwist.service import Node, NodeConfig

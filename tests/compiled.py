@@ -14,25 +14,35 @@ import sys
 from kvtwist import is_compiled
 
 MODULES = {
-    "core": "address bootstrap groups health meta placement ring topology",
+    "cli": "commands show",
+    "cli.cluster": "replicated_status status",
+    "client": "bulk_requests exactly_once operations results sessions",
+    "core": "address ring",
+    "core.cluster": "bootstrap groups meta placement topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
     "paper_elections paper_membership paper_pre_vote paper_reads paper_replication "
     "paper_snapshots paper_transfer pitfalls pitfalls_of_groups progress quiescence quorum "
     "role_changes settings sparing stalled_disk",
     "core.state": "single_put sorted_map",
-    "storage": "backup bitflips check crashes frames logs memory record_cache rocks snapshots "
-    "states store watermarks worker",
-    "wire": "arguments boxes codec commands connection direct_write error_codec fast_codec "
-    "fast_requests flow_control fragments handshake large_boxes link one_way parked_requests "
-    "raft_codec replica_status request_id send_queue timeouts unsent values write_batch",
-    "node": "backup_server bootstrap bulk_requests expiry heartbeats leader_cache limits "
-    "memory_limit meta_group operations peers read_events restore router status stopping "
-    "time_to_live transport",
-    "client": "bulk_requests exactly_once operations results sessions",
-    "cli": "commands replicated_status show status",
-    "sim": "simulation",
-    "testing": "cluster machines",
+    "core.status": "health",
+    "node": "restore stopping",
+    "node.controller": "meta_group",
+    "node.membership": "bootstrap peers",
+    "node.monitoring": "read_events",
+    "node.partitions": "expiry time_to_live",
+    "node.port": "limits memory_limit",
+    "node.replication": "heartbeats status transport",
+    "node.requests": "backup_server bulk_requests leader_cache operations router",
     "processes": "attacks chaos quick_start",
+    "simulation.raft": "simulation",
+    "storage": "backup bitflips check crashes frames logs record_cache rocks snapshots states "
+    "store watermarks worker",
+    "testing": "memory_engine cluster machines",
+    "wire": "commands handshake request_id values",
+    "wire.amp": "arguments boxes codec",
+    "wire.codecs": "error_codec fast_codec fragments raft_codec replica_status",
+    "wire.connection": "connection direct_write fast_requests flow_control large_boxes link "
+    "one_way parked_requests send_queue timeouts unsent write_batch",
 }
 
 

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
+from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.core.state.snapshot import restore
-from kvtwist.core.topology import ClusterSettings
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.service import Node
 from kvtwist.storage.backup import BackupReader

@@ -252,7 +252,9 @@ class PackageTests(SynchronousTestCase):
     def test_only_the_command_line_prints(self) -> None:
         """A node inside another program must leave that program's output alone; what a node has to
         say goes to its log. ``tap`` says why a node cannot start, before there is a log."""
-        self.assert_holds(console_uses, "kvtwist/cli/", "kvtwist/tap.py", "kvtwist/node/log.py")
+        self.assert_holds(
+            console_uses, "kvtwist/cli/", "kvtwist/tap.py", "kvtwist/node/monitoring/log.py"
+        )
 
     def test_nothing_makes_code_out_of_data(self) -> None:
         """T6: bytes from the network or the disk must never become code: whoever reaches the port

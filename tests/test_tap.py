@@ -28,8 +28,8 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from kvtwist import software, tap
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
-from kvtwist.node import log
 from kvtwist.node.limits import Limits
+from kvtwist.node.monitoring import log
 from kvtwist.service import Node, NodeConfig
 from kvtwist.tap import NodeProcess, Options, makeService
 from kvtwist.testing.network import Host

@@ -10,19 +10,14 @@ import sys
 
 import click
 
-from kvtwist.cli import (
-    batch,
-    bench_command,
-    cert_commands,
-    cluster_commands,
-    data,
-    file_commands,
-    lock,
-    many_keys,
-    member_commands,
-    shell,
-)
+from kvtwist.cli import shell
+from kvtwist.cli.bench import command as bench_command
+from kvtwist.cli.cert import commands as cert_commands
+from kvtwist.cli.cluster import cluster_commands, member_commands
+from kvtwist.cli.data import batch, lock, many_keys
+from kvtwist.cli.data import one_key as data
 from kvtwist.cli.exit_codes import EXIT_CODES, EXIT_NOT_FOUND, EXIT_USAGE
+from kvtwist.cli.files import commands as file_commands
 from kvtwist.cli.group import Invocation, cli
 
 __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]

@@ -16,8 +16,8 @@ from kvtwist.client.sessions import ClientSessions, WriteAttempts
 from kvtwist.core.ring import partitions_of
 from kvtwist.errors import KvtwistError, ManyFailed, OutcomeUnknown
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.codecs.error_codec import unpack_error
 from kvtwist.wire.connection.link import Link
-from kvtwist.wire.error_codec import unpack_error
 from kvtwist.wire.retry_policy import is_retryable
 
 BOX_BYTES_MAX = 1 << 20

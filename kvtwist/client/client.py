@@ -63,11 +63,11 @@ from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.deprecated import former_keywords
-from kvtwist.core.partition_map import PartitionMap
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import KEEP_TTL
-from kvtwist.core.topology import Member
 from kvtwist.errors import (
     ConfigurationError,
     KvtwistError,

@@ -28,7 +28,7 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.python.failure import Failure
 
 from kvtwist.client.links import Links, log_if_bug
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import NotSent, OutcomeUnknown
 from kvtwist.wire import commands

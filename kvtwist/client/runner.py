@@ -31,7 +31,7 @@ from kvtwist.client.links import Links, log_if_bug
 from kvtwist.client.request import Request
 from kvtwist.client.sessions import IDLE_MS, ClientSessions, WriteAttempts
 from kvtwist.client.window import LATENCIES_TO_ANSWER, Windows
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
     KvtwistError,

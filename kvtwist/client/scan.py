@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred, DeferredSemaphore
 from kvtwist.client.cursor import Position
 from kvtwist.client.links import abandon
 from kvtwist.client.operations import checked_bytes
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, after_prefix
 from kvtwist.errors import OutcomeUnknown

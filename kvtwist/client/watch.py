@@ -31,7 +31,7 @@ from kvtwist.client.results import Record
 from kvtwist.client.runner import ATTEMPT_SECONDS, kvtwist_error, whole_ms
 from kvtwist.client.scan import partitions_of
 from kvtwist.core.address import Address
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.amp.codec import Values

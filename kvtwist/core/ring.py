@@ -14,7 +14,7 @@ own. So a new member only takes positions from others, and a member that leaves 
 own. More tokens make the shares more even.
 
 **Partitions** are Q equal arcs of the ring, numbered clockwise from position 0.
-`kvtwist.core.placement` chooses the members that hold each partition.
+`kvtwist.core.cluster.placement` chooses the members that hold each partition.
 
 The caller must pass positions from 0 to 2^32 - 1. The number of partitions must be a power of two,
 and must not change while the cluster exists.

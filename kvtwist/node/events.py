@@ -13,8 +13,8 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from kvtwist.core.cluster.groups import Group, partition_of_group
 from kvtwist.core.events import Event
-from kvtwist.core.groups import Group, partition_of_group
 from kvtwist.core.raft import AddLearner, Change, Demote, Promote, Remove, RoleChange
 
 EVENTS_MAX: Final = 4000

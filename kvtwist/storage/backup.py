@@ -26,7 +26,7 @@ from struct import Struct
 from typing import BinaryIO, Protocol
 from zlib import crc32
 
-from kvtwist.core.topology import ClusterSettings
+from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.sync import sync
 

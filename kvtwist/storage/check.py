@@ -21,12 +21,12 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TypeAlias
 
-from kvtwist.core import lineage
+from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, EntryKind, HardState
 from kvtwist.core.state.commands import decode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import NEVER
-from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged
 from kvtwist.storage import layout, logs, states
 from kvtwist.storage.directory import (

@@ -7,7 +7,7 @@ cluster, the database has the map of that cluster, too.
 Other nodes know a voter by its identity, not by its name or address. So two nodes must never use
 the same identity, and a directory must never go back to an earlier state (R11, S7). The watermarks
 show if only the database did. Other members notice if the whole directory did
-(`kvtwist.core.lineage`).
+(`kvtwist.core.cluster.lineage`).
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kvtwist.core import lineage
-from kvtwist.core.lineage import Lineage
-from kvtwist.core.meta import decode, encode
+from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.lineage import Lineage
+from kvtwist.core.cluster.meta import decode, encode
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Restored
-from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame

@@ -1,6 +1,6 @@
 """The interface of a storage engine: an ordered map of bytes, changed by atomic batches.
 
-`kvtwist.storage.memory` and `kvtwist.storage.rocks` implement it, and pass the same tests.
+`kvtwist.testing.memory_engine` and `kvtwist.storage.rocks` implement it, and pass the same tests.
 
 Every method except `Engine.get_cached` may wait for the disk. Any thread may call them, but only
 one thread at a time may call `Engine.commit`.

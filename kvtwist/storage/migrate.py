@@ -24,7 +24,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
-from kvtwist.core.version_floor import floor_of
+from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.errors import ConfigurationError, DiskFull, StoreLocked
 from kvtwist.storage import layout
 from kvtwist.storage.backup import BackupHeader, new_file, sync_directory
@@ -89,7 +89,7 @@ def migrate(
     """Convert the directories of all nodes. Return ``None`` if their cluster runs today's format.
 
     :param lost: the nodes whose directories are gone.
-    :param new_identity: returns a random identity with a `kvtwist.core.version_floor`.
+    :param new_identity: returns a random identity with a `kvtwist.core.cluster.version_floor`.
     :param watch: called with a few words about each step.
     :raises StoreLocked: a directory is in use.
     :raises ConfigurationError, StoreDamaged: acknowledged writes could be lost. Nothing is changed.

@@ -15,11 +15,11 @@ from pathlib import Path
 from shutil import rmtree
 from typing import BinaryIO, TypeAlias
 
-from kvtwist.core.groups import FIRST_GENERATION, group_of
+from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
+from kvtwist.core.cluster.topology import check_name
+from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.core.raft import Configuration, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.topology import check_name
-from kvtwist.core.version_floor import floor_of
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage import logs
 from kvtwist.storage.backup import (
@@ -56,7 +56,7 @@ def restore(
 ) -> tuple[BackupHeader, str]:
     """Create *directory* from *file*, for the node *name*. Return the backup's header and digest.
 
-    :param identity: a new identity for the node, with its `kvtwist.core.version_floor`.
+    :param identity: a new identity for the node, with its `kvtwist.core.cluster.version_floor`.
     :param known_digest: refuse a file with another digest.
     :raises ConfigurationError: the directory is not empty, this release cannot read the file, or
         the file has versions above the floor.

@@ -24,8 +24,9 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from kvtwist import __version__
-from kvtwist.core.groups import FIRST_GENERATION, group_of
-from kvtwist.core.lineage import Lineage, contradicts, is_behind
+from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
+from kvtwist.core.cluster.lineage import Lineage, contradicts, is_behind
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.quorum import majority
@@ -33,7 +34,6 @@ from kvtwist.core.state.commands import decode_entry
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.topology import Topology
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, Unavailable
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupHeader, BackupWriter, new_file

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from kvtwist.core.histogram import Histogram
+from kvtwist.core.status.histogram import Histogram
 from kvtwist.errors import DiskFull, OutcomeUnknown, StorageError, StoreFailed
 from kvtwist.storage.engine import Batch, Engine, NotCached
 from kvtwist.storage.reclaim import (

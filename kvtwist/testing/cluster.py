@@ -15,9 +15,9 @@ from twisted.python.failure import Failure
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.ring import partition_of
-from kvtwist.core.topology import PARTITIONS_DEFAULT
 from kvtwist.service import NodeConfig
 from kvtwist.testing.clock import Clock
 from kvtwist.testing.disk import DiskQuality

@@ -24,10 +24,10 @@ from kvtwist.errors import DiskFull, StorageError, StoreFailed
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.layout import END
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import Store
 from kvtwist.storage.watermarks import Watermark, Watermarks
+from kvtwist.testing.memory_engine import MemoryEngine
 from kvtwist.testing.network import Host
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from typing import Final
 
-from kvtwist.core.histogram import BOUNDS_SECONDS, Histogram
-from kvtwist.core.metrics import Metric
+from kvtwist.core.status.histogram import BOUNDS_SECONDS, Histogram
+from kvtwist.core.status.metrics import Metric
 from kvtwist.web.server import Reply
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"

@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.core.address import Address
 from kvtwist.core.events import Event
-from kvtwist.core.rates import RequestRates
-from kvtwist.core.view import ClusterView, view_of
+from kvtwist.core.status.rates import RequestRates
+from kvtwist.core.status.view import ClusterView, view_of
 from kvtwist.wire.event_reader import EventReader
 from kvtwist.wire.survey import Ask, Survey
 

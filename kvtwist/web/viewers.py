@@ -1,7 +1,7 @@
 """``/events``: the open pages, and what they get.
 
 Each page keeps one request open, and gets server-sent events: ``data:`` and a JSON list of
-messages (`kvtwist.core.view`). The browser connects again by itself after a break.
+messages (`kvtwist.core.status.view`). The browser connects again by itself after a break.
 
 A page that does not read must not fill the memory of this process. While its connection accepts no
 more data, it gets no messages. After that it gets everything anew.
@@ -19,7 +19,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 from zope.interface import implementer
 
-from kvtwist.core.view import Message
+from kvtwist.core.status.view import Message
 
 VIEWERS_MAX: Final = 32
 

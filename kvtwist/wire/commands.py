@@ -9,7 +9,7 @@ The format is stock AMP. A program that imports these classes can talk to a node
 * A receiver answers with an error, and keeps the connection open, if a command is unknown, an
   argument is missing or malformed, or a box is too large.
 * The description of an error is one line of text. If the error has typed details, they follow in a
-  second line as JSON (`kvtwist.wire.error_codec`).
+  second line as JSON (`kvtwist.wire.codecs.error_codec`).
 
 **Commands on data** also share these arguments:
 
@@ -194,7 +194,7 @@ class Hello(amp.Command):
     * ``features``: the optional features of the sender, 32 at most. The receiver ignores unknown
       ones.
     * ``lineages`` (optional): only between nodes. What the sender knows of the data directories of
-      all members, in the format of `kvtwist.core.lineage`.
+      all members, in the format of `kvtwist.core.cluster.lineage`.
 
     Each text has at most 260 characters.
 
@@ -232,7 +232,7 @@ class Ping(amp.Command):
 
 
 class Fragment(amp.Command):
-    """Send a part of a large box (`kvtwist.wire.fragments`). It has no answer.
+    """Send a part of a large box (`kvtwist.wire.codecs.fragments`). It has no answer.
 
     Send it only to a peer that has ``fragments`` among the features of its `Hello`.
 
@@ -256,7 +256,8 @@ class Fragment(amp.Command):
 
 
 class GetBootstrapState(amp.Command):
-    """Ask a node how far it is with founding the cluster (`kvtwist.core.bootstrap.BootstrapView`).
+    """Ask a node how far it is with founding the cluster
+    (`kvtwist.core.cluster.bootstrap.BootstrapView`).
 
     The answer has the node's name, identity, address and settings, and:
 
@@ -326,7 +327,8 @@ class Gossip(amp.Command):
     * ``voters``: pairs of a group and a replica. The sender leads the group, whose replicas change,
       and the replica is a voter now.
     * ``stopped``: pairs of a group and a replica. The sender has the replica, and it cannot go on.
-    * ``liveness``: messages of `kvtwist.core.swim`, in the format of `kvtwist.wire.swim_codec`.
+    * ``liveness``: messages of `kvtwist.core.swim`, in the format of
+      `kvtwist.wire.codecs.swim_codec`.
     """
 
     arguments: ClassVar[_Pairs] = [
@@ -344,7 +346,7 @@ class Gossip(amp.Command):
 class ReadTopology(amp.Command):
     """Ask a member for its map of the cluster, which the meta group has committed.
 
-    * ``topology``: the map, in the format of `kvtwist.core.meta`.
+    * ``topology``: the map, in the format of `kvtwist.core.cluster.meta`.
     """
 
     arguments: ClassVar[_Pairs] = []
@@ -358,7 +360,7 @@ class ChangeMap(amp.Command):
     The answer comes when the new map is committed. A request names a result, so it can be repeated.
 
     * ``change`` and ``subjects``: the request and its arguments, as in
-      `kvtwist.core.members.change`.
+      `kvtwist.core.controller.members.change`.
     * ``cluster_version`` (optional): the highest one that a joining node supports. Default: 1.
     """
 
@@ -387,9 +389,10 @@ class Status(amp.Command):
     * ``unknown_peers``: the addresses in its ``--peers`` that no member has.
     * ``security``: what people should do about the security of the node, as a sentence.
     * ``reads`` and ``writes``: how many requests of clients it has answered since it started.
-    * ``durations``: how many of them took how long (`kvtwist.core.histogram.BOUNDS_SECONDS`).
+    * ``durations``: how many of them took how long
+      (`kvtwist.core.status.histogram.BOUNDS_SECONDS`).
     * ``cluster_version``, ``cluster_version_supported`` and ``cluster_version_max``: that of its
-      map, the highest one of its release, and its option (`kvtwist.core.cluster_version`).
+      map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).
 
     A node with a disk adds:
 
@@ -439,7 +442,7 @@ class DescribeReplicas(amp.Command):
     The answer has the replicas of groups ``first`` and up, at most ``count`` (256 if that is less),
     in the order of their groups. ``following`` is the ``first`` to ask for next; 0: these were the
     last. ``statuses`` is a list in JSON, with an object for each replica. The fields are those of
-    `kvtwist.core.replica_status.ReplicaStatus`.
+    `kvtwist.core.status.replica_status.ReplicaStatus`.
     """
 
     arguments: ClassVar[_Pairs] = [(b"first", Natural()), (b"count", Natural())]
@@ -457,8 +460,8 @@ class ReadEvents(amp.Command):
     * ``started_ms``: when the node started, as in its `Hello`. If this has changed, the node counts
       its events from 1 again: begin again with ``after`` 0.
     * ``latest``: the number of its latest event. If this is lower than ``after``, do the same.
-    * ``events``: a list in JSON (`kvtwist.wire.event_codec`). It has at most 60,000 bytes. Ask for
-      the events after them, until you have the ``latest`` one.
+    * ``events``: a list in JSON (`kvtwist.wire.codecs.event_codec`). It has at most 60,000 bytes.
+      Ask for the events after them, until you have the ``latest`` one.
     """
 
     arguments: ClassVar[_Pairs] = [(b"after", Natural()), (b"timeout_ms", Natural(optional=True))]
@@ -872,8 +875,8 @@ class RaftMessages(amp.Command):
 
     * ``cluster``: the cluster's id (16 bytes). A node refuses messages of another cluster.
     * ``messages``: any number of messages of any groups, in the order of sending. The format is in
-      `kvtwist.wire.raft_codec`. It has at most 1 MiB, or a single longer message. An empty one only
-      shows that the sender is alive.
+      `kvtwist.wire.codecs.raft_codec`. It has at most 1 MiB, or a single longer message. An empty
+      one only shows that the sender is alive.
     * ``willing`` (optional): whether the sender accepts leadership. Without it, nothing has
       changed.
     * ``lineages`` (optional): as in `Hello`, but only the sender's own, or those that have changed.

@@ -20,8 +20,8 @@ from twisted.python.failure import Failure
 from kvtwist.core.address import Address
 from kvtwist.core.events import Event
 from kvtwist.errors import KvtwistError
+from kvtwist.wire.codecs.event_codec import read_events
 from kvtwist.wire.commands import ReadEvents
-from kvtwist.wire.event_codec import read_events
 from kvtwist.wire.survey import Ask
 
 WAIT_SECONDS: Final = 20.0

@@ -15,9 +15,9 @@ from typing import Any
 from kvtwist.core.text import printable
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.wire.amp.boxes import BoxLimits
+from kvtwist.wire.codecs.fragments import FEATURE as FRAGMENTS
+from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX
 from kvtwist.wire.commands import PROTOCOL_VERSION
-from kvtwist.wire.fragments import FEATURE as FRAGMENTS
-from kvtwist.wire.fragments import FRAGMENT_BYTES_MAX
 
 TEXT_LENGTH_MAX = 260
 """Limit for each text, in characters. It is enough for the longest host name with a port."""

@@ -14,22 +14,22 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
-from kvtwist.core.members import FIXED_IN_MEMORY
-from kvtwist.core.meta import decode
-from kvtwist.core.replica_status import ReplicaStatus
-from kvtwist.core.status import ClusterStatus
-from kvtwist.core.topology import Member, Topology
+from kvtwist.core.cluster.meta import decode
+from kvtwist.core.cluster.topology import Member, Topology
+from kvtwist.core.controller.members import FIXED_IN_MEMORY
+from kvtwist.core.status.replica_status import ReplicaStatus
+from kvtwist.core.status.status import ClusterStatus
 from kvtwist.errors import KvtwistError, Refused, Unavailable
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.replica_status import read_replicas
+from kvtwist.wire.codecs.replica_status import read_replicas
 from kvtwist.wire.values import read_topology
 
 ASK_SECONDS: Final = 1.0
 
 Ask: TypeAlias = Callable[[Address, type[amp.Command], Values, float], Deferred[Values]]
 """Sends a command to the node at an address: `kvtwist.client.Client.ask`, or
-`kvtwist.node.server.Server.ask`. The last argument is the timeout in seconds."""
+`kvtwist.node.port.server.Server.ask`. The last argument is the timeout in seconds."""
 
 
 class Survey(ClusterStatus):

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 
 from kvtwist.core.address import parse_address
-from kvtwist.core.bootstrap import BootstrapView
-from kvtwist.core.partition_map import PartitionMap
-from kvtwist.core.topology import (
+from kvtwist.core.cluster.bootstrap import BootstrapView
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import (
     STATES,
     ClusterSettings,
     FoundingRecord,

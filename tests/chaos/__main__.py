@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from kvtwist.core.topology import REPLICAS_DEFAULT
+from kvtwist.core.cluster.topology import REPLICAS_DEFAULT
 from tests.chaos.campaign import Campaign, Plan, run_to_end
 from tests.chaos.cluster import Cluster
 from tests.chaos.evidence import FILE, read, write

@@ -15,7 +15,7 @@ from typing import Any
 from twisted.internet.task import deferLater
 
 from kvtwist.client.client import Client
-from kvtwist.core.topology import ACTIVE, LOST, REPLACE_AFTER_SECONDS_DEFAULT, Topology
+from kvtwist.core.cluster.topology import ACTIVE, LOST, REPLACE_AFTER_SECONDS_DEFAULT, Topology
 from kvtwist.errors import KvtwistError
 from tests.chaos.cluster import Cluster
 from tests.chaos.moves import Moves

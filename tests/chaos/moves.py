@@ -14,14 +14,14 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client.client import Client
 from kvtwist.core.address import parse_address
-from kvtwist.core.groups import LEAVING, META, Group, group_of
-from kvtwist.core.meta import decode
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.groups import LEAVING, META, Group, group_of
+from kvtwist.core.cluster.meta import decode
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Topology, place_groups
 from kvtwist.core.raft import Role
-from kvtwist.core.topology import Topology, place_groups
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
-from kvtwist.wire.replica_status import read_replicas
+from kvtwist.wire.codecs.replica_status import read_replicas
 from tests.chaos.cluster import Cluster
 from tests.chaos.outages import LOST, Row
 from tests.chaos.schedule import Kind

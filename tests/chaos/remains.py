@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvtwist.core.groups import replicas_at
+from kvtwist.core.cluster.groups import replicas_at
 from kvtwist.core.raft import Entry
 from kvtwist.storage import logs
 from kvtwist.storage.check import check

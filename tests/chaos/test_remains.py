@@ -8,17 +8,17 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.groups import META, first_group, group_of
+from kvtwist.core.cluster.groups import META, first_group, group_of
+from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.core.raft import Configuration, Entry, EntryKind, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.commands import Write, encode
 from kvtwist.core.state.operations import Put
-from kvtwist.core.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.storage import logs
 from kvtwist.storage.directory import put_map
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import HARD, RECORD, data_prefix, group_key
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.states import new_state
+from kvtwist.testing.memory_engine import MemoryEngine
 from tests.chaos.remains import Remains, compare, misplaced
 
 GROUP = 3

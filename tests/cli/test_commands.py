@@ -10,13 +10,14 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli import batch, data
-from kvtwist.cli import cluster as cluster_commands
+from kvtwist.cli.cluster import ring as cluster_commands
+from kvtwist.cli.cluster.status import status
+from kvtwist.cli.data import batch
+from kvtwist.cli.data import one_key as data
 from kvtwist.cli.show import Printer
-from kvtwist.cli.status import status
 from kvtwist.client import Client, Put, Record
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.ring import RING_SIZE, Ring, hash_bytes
-from kvtwist.core.topology import Topology
 from kvtwist.errors import (
     KvtwistError,
     NotANumber,

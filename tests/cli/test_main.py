@@ -18,7 +18,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import errors, software
-from kvtwist.cli import backup, local, run
+from kvtwist.cli import run
+from kvtwist.cli.files import backup
+from kvtwist.cli.local import local
 from kvtwist.cli.main import main
 from kvtwist.cli.program import EXIT_CODES, Invocation, cli
 from kvtwist.cli.run import exit_code_of, explain

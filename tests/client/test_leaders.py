@@ -8,10 +8,10 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.protocols import amp
 
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
-from kvtwist.node.router import Router
-from kvtwist.node.server import Server
+from kvtwist.node.port.server import Server
+from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Get, Put
 from kvtwist.wire.connection.connection import Arguments
 from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of

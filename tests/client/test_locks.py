@@ -19,7 +19,7 @@ from twisted.internet.task import Clock, deferLater
 
 from kvtwist.client import Client, Condition, Delete, HeldLock, Lock, Put
 from kvtwist.client.lock_claim import SUFFIX
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import (
     ConditionsFailed,
     DifferentTags,

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.client import window
-from kvtwist.core.groups import META
+from kvtwist.core.cluster.groups import META
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.storage.store import Store

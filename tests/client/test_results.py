@@ -17,7 +17,7 @@ from kvtwist.client.request import Request
 from kvtwist.client.results import Record
 from kvtwist.client.runner import GRACE_SECONDS, RequestRunner, attempt_timeout_ms
 from kvtwist.client.sessions import ClientSession, WriteAttempts
-from kvtwist.core.partition_map import PartitionMap
+from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import (
     KvtwistError,
     NodeFault,
@@ -30,8 +30,8 @@ from kvtwist.errors import (
     VersionMismatch,
     WrongGeneration,
 )
-from kvtwist.wire import fast_codec
 from kvtwist.wire.amp.boxes import ANSWER, ASK
+from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.commands import CompareAndSet, Get, Put, PutMany
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.link import Link

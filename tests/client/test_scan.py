@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client, Item
 from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable
-from kvtwist.node import scans
+from kvtwist.node.requests import scans
 from tests.cluster import SimulatedCluster
 from tests.durable import DurableCase, DurableCluster
 

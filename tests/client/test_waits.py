@@ -8,10 +8,10 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Put, Record
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import Unavailable
 from kvtwist.node.limits import Limits
-from kvtwist.node.partitions import MemoryPartitions
+from kvtwist.node.partitions.interface import MemoryPartitions
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of

@@ -9,13 +9,13 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.cli.cluster.status import status
 from kvtwist.cli.show import Printer
-from kvtwist.cli.status import status
 from kvtwist.core.address import parse_address
 from kvtwist.core.state.answers import BelowWindow, UnknownSession, Written
 from kvtwist.core.state.commands import OpenSession, Write
 from kvtwist.core.state.operations import Increment
-from kvtwist.core.view import ClusterView
+from kvtwist.core.status.view import ClusterView
 from kvtwist.errors import ConfigurationError, Refused, Unavailable
 from kvtwist.service import NodeConfig
 from kvtwist.web.source import ClusterSource

@@ -38,8 +38,8 @@ from kvtwist.wire.amp.boxes import (
     write_box,
 )
 from kvtwist.wire.amp.codec import codec_of
+from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import COMMANDS, Get, Put, RaftMessages
-from kvtwist.wire.raft_codec import read_messages, write_messages
 from tests.cluster import SimulatedCluster
 from tests.wire.boxes import request_box
 

@@ -10,11 +10,11 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvtwist.client import Client, Record
-from kvtwist.core import bootstrap
-from kvtwist.core.groups import META, group_of
+from kvtwist.core.cluster import bootstrap
+from kvtwist.core.cluster.groups import META, group_of
+from kvtwist.core.cluster.version_floor import FLOOR_MAX, floor_of, with_floor
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import OpenSession
-from kvtwist.core.version_floor import FLOOR_MAX, floor_of, with_floor
 from kvtwist.errors import (
     Compacted,
     ConfigurationError,
@@ -34,7 +34,7 @@ from kvtwist.storage.restore import fill, restore
 from kvtwist.storage.rocks import RocksEngine
 from tests.cluster import ip_of
 from tests.durable import DurableCluster, SteadyDisk
-from tests.node.test_backup_server import BackupCase
+from tests.node.requests.test_backup_server import BackupCase
 from tests.storage.test_backup import written
 
 

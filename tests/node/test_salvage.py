@@ -10,7 +10,7 @@ from errno import ENOSPC
 from pathlib import Path
 from random import Random
 
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
 from kvtwist.storage.backup import new_file

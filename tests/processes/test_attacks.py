@@ -14,8 +14,8 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.wire.amp.boxes import ASK, COMMAND, pair, write_box
+from kvtwist.wire.codecs.fragments import cut
 from kvtwist.wire.commands import Hello, Put
-from kvtwist.wire.fragments import cut
 from kvtwist.wire.handshake import Handshake
 from tests.processes.nodes import TWISTD, Processes
 

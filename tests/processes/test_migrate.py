@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
-from tests.cli.test_migrate import ALL, PARTITIONS, expected, unpack
+from tests.cli.files.test_migrate import ALL, PARTITIONS, expected, unpack
 from tests.processes.nodes import Processes
 
 

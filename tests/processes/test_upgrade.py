@@ -18,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__
 from kvtwist.client.loop_reactor import LoopReactor
-from kvtwist.core.cluster_version import CLUSTER_VERSION
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from tests.chaos.load import History, Keys, Worker
 from tests.linearizability.judge import assert_linearizable
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from kvtwist.core.groups import META
+from kvtwist.core.cluster.groups import META
 from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Put

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import LOOPBACK, Address
+from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.core.raft import Configuration, Entry, EntryKind, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.commands import Command, OpenSession, Write, encode
 from kvtwist.core.state.operations import Put
-from kvtwist.core.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.errors import ConfigurationError, StoreDamaged, StoreFailed, StoreLocked
 from kvtwist.storage import logs
 from kvtwist.storage.check import PROBLEMS_MAX, check, check_view
@@ -34,10 +34,10 @@ from kvtwist.storage.layout import (
     entry_key,
     group_key,
 )
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import new_state
 from kvtwist.storage.watermarks import Watermark
+from kvtwist.testing.memory_engine import MemoryEngine
 from tests.storage.test_rocks import Directories
 
 COMMANDS: list[Command] = [

@@ -21,7 +21,7 @@ from kvtwist.storage.engine import Batch
 from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import BASE, ENTRY, entry_key, group_key, groups_range
 from kvtwist.storage.logs import save, save_base, save_replaced
-from kvtwist.storage.memory import MemoryEngine
+from kvtwist.testing.memory_engine import MemoryEngine
 
 VOTERS = Configuration((1, 2, 3), (4,))
 GROUP = 7

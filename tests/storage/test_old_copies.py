@@ -9,9 +9,9 @@ from dataclasses import replace
 from shutil import copytree
 
 from kvtwist.core.address import LOOPBACK, Address
-from kvtwist.core.groups import VOTER, WantedReplica, group_of
+from kvtwist.core.cluster.groups import VOTER, WantedReplica, group_of
+from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.core.raft import HardState, Ready
-from kvtwist.core.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.errors import StoreDamaged
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.storage import logs

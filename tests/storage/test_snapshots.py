@@ -25,10 +25,10 @@ from kvtwist.storage.layout import (
     SESSION,
     data_range,
 )
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.snapshots import SnapshotWriter, read_snapshot, remove_orphans
 from kvtwist.storage.states import Header, StoredState, load_state, new_state, save_header
+from kvtwist.testing.memory_engine import MemoryEngine
 from tests.storage.test_states import GROUP, apply_all, commands_of, put, small
 from tests.wire.properties import examples
 

@@ -27,9 +27,9 @@ from kvtwist.core.state.records import StateRecord
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage.engine import NOT_CACHED, Batch, NotCached
 from kvtwist.storage.layout import ANSWER, RECORD, STATE, data_range, group_key
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.record_cache import GROUP_BYTES_MAX, OVERHEAD_BYTES, RECORD_BYTES_MAX
 from kvtwist.storage.states import StoredState, load_state, new_state, remove_data
+from kvtwist.testing.memory_engine import MemoryEngine
 from tests.wire.properties import examples
 
 GROUP = 5

@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import DiskFull, NotDone, OutcomeUnknown, StoreFailed
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.memory import MemoryEngine
 from kvtwist.storage.store import REOPEN_SECONDS, Store, StoreCondition
+from kvtwist.testing.memory_engine import MemoryEngine
 
 
 class Slow:

@@ -23,17 +23,17 @@ from twisted.internet import reactor
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.core.state.commands import NO_SESSION, Command, Write
 from kvtwist.core.state.operations import Operation, Put
 from kvtwist.core.state.records import RecordTuple
-from kvtwist.core.topology import ClusterSettings, Member
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication import compaction

@@ -8,8 +8,8 @@ import subprocess
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.histogram import Histogram
-from kvtwist.core.metrics import COUNTER, HISTOGRAM, Metric, gauge
+from kvtwist.core.status.histogram import Histogram
+from kvtwist.core.status.metrics import COUNTER, HISTOGRAM, Metric, gauge
 from kvtwist.errors import DiskFull
 from kvtwist.node.limits import Limits
 from kvtwist.web.metrics import metrics_reply

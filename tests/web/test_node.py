@@ -11,7 +11,7 @@ from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import LOOPBACK, Address
-from kvtwist.core.status import status_object
+from kvtwist.core.status.status import status_object
 from kvtwist.errors import DiskFull
 from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of

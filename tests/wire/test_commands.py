@@ -16,12 +16,13 @@ from typing import Any, ClassVar
 from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.bootstrap import BootstrapView
-from kvtwist.core.topology import ClusterSettings, Member, Topology
+from kvtwist.core.cluster.bootstrap import BootstrapView
+from kvtwist.core.cluster.topology import ClusterSettings, Member, Topology
 from kvtwist.errors import KvtwistError, Refused
-from kvtwist.wire import commands, error_codec
+from kvtwist.wire import commands
 from kvtwist.wire.amp import boxes
 from kvtwist.wire.amp.arguments import Blob, Int64, Natural
+from kvtwist.wire.codecs import error_codec
 from kvtwist.wire.commands import COMMANDS, WRITES, DataCommand
 
 CHECKOUT = Path(__file__).resolve().parents[2]

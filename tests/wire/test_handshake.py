@@ -10,8 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.wire.amp.boxes import BoxReader, write_box
+from kvtwist.wire.codecs.error_codec import read_error, write_error
 from kvtwist.wire.commands import PROTOCOL_VERSION, Hello
-from kvtwist.wire.error_codec import read_error, write_error
 from kvtwist.wire.handshake import (
     FEATURES_MAX,
     TEXT_LENGTH_MAX,

@@ -15,7 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.authority import now, read_certificate
+from kvtwist.cli.cert.authority import now, read_certificate
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import ConfigurationError, HelloRefused
 from kvtwist.wire.amp.boxes import write_box
@@ -23,8 +23,8 @@ from kvtwist.wire.connection.direct_write import write_directly
 from kvtwist.wire.connection.secure_transport import SecureTransport
 from kvtwist.wire.tls import NODE_HOST, Tls, check_node_certificate
 from tests.certificates import Certificates
+from tests.wire.connection.test_direct_write import Socket, transport_to
 from tests.wire.loopback import Cut, Loopback, RawPeer, pieces, whole
-from tests.wire.test_direct_write import Socket, transport_to
 
 ANNA = Principal(Kind.ADMIN, "anna")
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.bootstrap import BootstrapView
-from kvtwist.core.topology import LOST, ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.bootstrap import BootstrapView
+from kvtwist.core.cluster.topology import LOST, ClusterSettings, FoundingRecord, Member
 from kvtwist.errors import ConfigurationError, OutcomeUnknown
 from kvtwist.wire.values import read_topology, read_view, write_topology, write_view
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from kvtwist.core.cluster.topology import PARTITIONS_MAX
 from kvtwist.core.events import Event
 from kvtwist.core.raft import Cause
 from kvtwist.core.story.episodes import PAUSE_SECONDS, Episode, Episodes
-from kvtwist.core.topology import PARTITIONS_MAX
 from kvtwist.core.words import joined, names, numbers_only, partitions
 
 DETAILS_MAX: Final = 100

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
+from kvtwist.core.cluster.topology import PARTITIONS_MAX
 from kvtwist.core.events import Event
 from kvtwist.core.story.episodes import Episode, Episodes
-from kvtwist.core.topology import PARTITIONS_MAX
 from kvtwist.core.words import duration, partitions, size
 
 MOVES_PAUSE_SECONDS: Final = 5.0

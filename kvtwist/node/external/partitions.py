@@ -12,20 +12,20 @@ from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Role
-from kvtwist.core.replica_status import ReplicaStatus
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.commands import Command, OpenSession, SinglePut, Write
 from kvtwist.core.state.scan import FoundPage, ScanRange
-from kvtwist.core.topology import Topology
+from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Refused
 from kvtwist.node.external.records import ExternalRecords, must_forget
-from kvtwist.node.partitions import GENERATION
-from kvtwist.node.replication.callbacks import ReadCallback, SubmittedRequest, WriteCallback
-from kvtwist.node.replication.parked_reads import ParkedReads, WaitingRead
+from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
+from kvtwist.node.partitions.interface import GENERATION
+from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
+from kvtwist.node.partitions.reader import PartitionReader
 from kvtwist.node.replication.status import NodeStatus, PartitionFigures, StatusPage
-from kvtwist.node.snapshots.reader import PartitionReader
 from kvtwist.storage.external import ExternalEngine
 from kvtwist.wire.commands import ChangeMap, ReadTopology
 from kvtwist.wire.connection.connection import Responder
@@ -45,7 +45,7 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class ExternalPartitions:
-    """`kvtwist.node.partitions.Partitions` in an external engine. There is one partition.
+    """`kvtwist.node.partitions.interface.Partitions` in an external engine. There is one partition.
 
     :param name: of this node.
 

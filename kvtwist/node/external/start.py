@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvtwist.core.topology import ClusterSettings, FoundingRecord
+from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.membership.bootstrap import OnFatalError

@@ -1,6 +1,6 @@
 """Founds the cluster: asks the other founders for their state until the cluster exists.
 
-`kvtwist.core.bootstrap` has the rules. This module sends the requests.
+`kvtwist.core.cluster.bootstrap` has the rules. This module sends the requests.
 """
 
 from __future__ import annotations

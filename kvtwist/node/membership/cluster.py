@@ -9,10 +9,10 @@ from typing import Final
 from twisted.logger import Logger
 
 from kvtwist.core.address import Address, parse_address
-from kvtwist.core.bootstrap import BootstrapRules, BootstrapView, GatewayRules, JoinRules
-from kvtwist.core.cluster_version import CLUSTER_VERSION, Support, too_old
-from kvtwist.core.groups import LEAVING
-from kvtwist.core.topology import ClusterSettings, Member, Topology, check_zone
+from kvtwist.core.cluster.bootstrap import BootstrapRules, BootstrapView, GatewayRules, JoinRules
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, too_old
+from kvtwist.core.cluster.groups import LEAVING
+from kvtwist.core.cluster.topology import ClusterSettings, Member, Topology, check_zone
 from kvtwist.errors import ConfigurationError, HasLeft, HelloRefused, Unavailable
 from kvtwist.wire.handshake import Handshake, incompatibility, shown
 
@@ -31,7 +31,7 @@ class Cluster:
 
     **A member may return at another address.** It calls the others, who recognize it by its name
     and its identity. From then on they call it where it is now, although the map has its earlier
-    address. The map follows (`kvtwist.node.replication.meta_group`). It learns of zones in the same
+    address. The map follows (`kvtwist.node.controller.meta_group`). It learns of zones in the same
     way.
 
     :param peers: ``--peers`` or ``--join``. Once the node belongs to a cluster, these are only more

@@ -2,7 +2,7 @@
 
 The request names a result, so it may be repeated, also by another start of this node. The node then
 saves the map. From that moment on it is a member like any other, and gets its share of the replicas
-(`kvtwist.core.planner`).
+(`kvtwist.core.controller.planner`).
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
-from kvtwist.core.groups import LEAVING
-from kvtwist.core.meta import decode
-from kvtwist.core.topology import Topology
+from kvtwist.core.cluster.groups import LEAVING
+from kvtwist.core.cluster.meta import decode
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.errors import ConfigurationError, KvtwistError, Refused, Unavailable
 from kvtwist.node.membership.bootstrap import OnFatalError
 from kvtwist.node.membership.cluster import Cluster

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from twisted.internet.task import LoopingCall
 
-from kvtwist.core.topology import Topology
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.peers import Peers
 

@@ -1,8 +1,9 @@
-"""What the members support now, and the gate for log entries (`kvtwist.core.cluster_version`)."""
+"""What the members support now, and the gate for log entries
+(`kvtwist.core.cluster.cluster_version`)."""
 
 from __future__ import annotations
 
-from kvtwist.core.cluster_version import CLUSTER_VERSION, Support, blockers, needed_by
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, blockers, needed_by
 from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.errors import KvtwistError, Refused, Unavailable
 from kvtwist.node.membership.cluster import Cluster

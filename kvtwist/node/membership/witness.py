@@ -1,4 +1,5 @@
-"""Detects data directories that were rolled back, by their lineages (`kvtwist.core.lineage`).
+"""Detects data directories that were rolled back, by their lineages
+(`kvtwist.core.cluster.lineage`).
 
 Members send each other the lineages that they know: all of them in `Hello`, their own with each
 Raft message, and those that have changed once a second. Nothing is announced before it is durable,
@@ -24,9 +25,9 @@ from typing import NamedTuple
 
 from twisted.logger import Logger
 
-from kvtwist.core import lineage
 from kvtwist.core.address import Address
-from kvtwist.core.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run
+from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.storage.directory import DataDirectory, put_diverged, put_lineage

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from kvtwist.core.groups import Group
+from kvtwist.core.cluster.groups import Group
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.replica import Replica
 
@@ -28,7 +28,7 @@ DELAY_ROUNDS_MAX: Final = 128
 
 
 class Liveness(Protocol):
-    """Which members are alive: `kvtwist.node.liveness.NodeLiveness`."""
+    """Which members are alive: `kvtwist.node.membership.liveness.NodeLiveness`."""
 
     def alive_ticks(self, name: str) -> int:
         """For how long *name* has been alive without a pause; 0 if it is silent, or not willing to

@@ -56,7 +56,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvtwist.core.groups import partition_of_group
+from kvtwist.core.cluster.groups import partition_of_group
 from kvtwist.core.raft import InvalidMessage, Message
 from kvtwist.core.raft.message_check import LostEntries
 from kvtwist.errors import (

@@ -15,9 +15,9 @@ from kvtwist.core.raft import Dropped, Entry, EntryKind, Raft, Reason, Role
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.logtime import LogClock
 from kvtwist.errors import KvtwistError, NotLeader, OutcomeUnknown, Overloaded, TooLarge
-from kvtwist.node.replication.callbacks import WriteCallback, notify
+from kvtwist.node.partitions.callbacks import WriteCallback, notify
+from kvtwist.wire.codecs.raft_codec import entry_bytes_for
 from kvtwist.wire.connection.limits import MEMBER_BOXES
-from kvtwist.wire.raft_codec import entry_bytes_for
 
 ENTRY_BYTES_MAX = entry_bytes_for(MEMBER_BOXES)
 """A longer entry is refused, because it would not fit into a message to the followers."""

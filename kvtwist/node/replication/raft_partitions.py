@@ -1,9 +1,9 @@
 """The data of a node that keeps it on disk, with a replica of each group that the topology assigns
 to it.
 
-Each partition is a Raft group (`kvtwist.core.groups`). The leader proposes a write. When a majority
-has it on disk, the leader applies and answers it. A read is answered when a majority has confirmed
-the leader, so it sees all earlier writes.
+Each partition is a Raft group (`kvtwist.core.cluster.groups`). The leader proposes a write. When a
+majority has it on disk, the leader applies and answers it. A read is answered when a majority has
+confirmed the leader, so it sees all earlier writes.
 """
 
 from __future__ import annotations
@@ -17,27 +17,28 @@ from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.groups import META, Group, group_of, partition_of_group, replicas_at
+from kvtwist.core.cluster.groups import META, Group, group_of, partition_of_group, replicas_at
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.seen import Seen
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.seen import Seen
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.core.swim import State
-from kvtwist.core.topology import Topology
 from kvtwist.errors import DiskFull, KvtwistError, NotLeader, Unavailable
+from kvtwist.node.controller.gossip import MapGossip, Report
+from kvtwist.node.controller.map_requests import MapRequests
+from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.liveness import NodeLiveness
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.membership.gossip import MapGossip, Report
-from kvtwist.node.membership.map_requests import MapRequests
+from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.replication.callbacks import SubmittedRequest
+from kvtwist.node.partitions.callbacks import SubmittedRequest
+from kvtwist.node.partitions.parked_reads import WaitingRead
+from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
-from kvtwist.node.replication.meta_group import MetaGroup
 from kvtwist.node.replication.multiraft import TICK_SECONDS, MultiRaft
-from kvtwist.node.replication.parked_reads import WaitingRead
 from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.node.replication.replica import Replica
@@ -51,7 +52,6 @@ from kvtwist.node.replication.status import (
     status_page,
 )
 from kvtwist.node.replication.transport import RaftTransport
-from kvtwist.node.snapshots.reader import PartitionReader, open_partition
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage.directory import NODE_MARK, DataDirectory, put_map, read_map
@@ -70,7 +70,7 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class RaftPartitions:
-    """`kvtwist.node.partitions.Partitions` on disk.
+    """`kvtwist.node.partitions.interface.Partitions` on disk.
 
     :param transport: sends messages to the other nodes.
     :param write_batch: is shared by all connections of the node.

@@ -28,9 +28,9 @@ from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.records import RecordTuple, with_time_left
 from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.node.partitions.callbacks import ReadCallback, notify
+from kvtwist.node.partitions.expiry import ExpiringGroup
 from kvtwist.node.replication.batches import MissingRecords
-from kvtwist.node.replication.callbacks import ReadCallback, notify
-from kvtwist.node.replication.expiry import ExpiringGroup
 from kvtwist.node.replication.proposals import dropped_error
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.states import StoredState

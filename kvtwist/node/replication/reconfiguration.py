@@ -1,7 +1,7 @@
 """Changes the configurations of Raft groups until they equal their rows in the map.
 
-The leader of each group does that. `kvtwist.core.reconfiguration` decides each step. This module
-supplies what a leader knows, and proposes the result.
+The leader of each group does that. `kvtwist.core.controller.reconfiguration` decides each step.
+This module supplies what a leader knows, and proposes the result.
 
 **Order** (M4). A leader follows only a row of its group's own generation. If the row is newer, the
 leader first proposes that generation, and waits until the entry is applied. If the row is older,
@@ -18,8 +18,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from kvtwist.core.groups import Group
-from kvtwist.core.reconfiguration import HandOverFirst, WaitFor, next_step
+from kvtwist.core.cluster.groups import Group
+from kvtwist.core.controller.reconfiguration import HandOverFirst, WaitFor, next_step
 from kvtwist.core.state.commands import SetGeneration
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents

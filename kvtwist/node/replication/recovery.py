@@ -3,7 +3,7 @@
 This waits for the disk. It happens when the node starts, and when its store is opened again after a
 full disk. A replica that a later map gives to a running node is empty, so nothing is read for it.
 
-The map of the cluster says which nodes have a replica of a group (`kvtwist.core.groups`).
+The map of the cluster says which nodes have a replica of a group (`kvtwist.core.cluster.groups`).
 Everything else comes from the disk. A disk is refused if it is older than the watermarks beside it
 (S7).
 
@@ -20,7 +20,9 @@ from dataclasses import replace
 
 from twisted.logger import Logger
 
-from kvtwist.core.groups import FIRST_GENERATION, Group, group_of, replicas_at
+from kvtwist.core.cluster.groups import FIRST_GENERATION, Group, group_of, replicas_at
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.core.raft import (
     Configuration,
     HardState,
@@ -29,8 +31,6 @@ from kvtwist.core.raft import (
     Restored,
     SnapshotMetadata,
 )
-from kvtwist.core.topology import Topology
-from kvtwist.core.version_floor import floor_of
 from kvtwist.storage import logs
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch

@@ -53,13 +53,13 @@ from kvtwist.core.state.commands import (
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
+from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
+from kvtwist.node.partitions.deferreds import DeferredReader, DeferredWriter
+from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.partitions.parked_reads import ParkedReads
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
-from kvtwist.node.replication.callbacks import ReadCallback, WriteCallback
 from kvtwist.node.replication.compaction import Compaction
-from kvtwist.node.replication.deferreds import DeferredReader, DeferredWriter
-from kvtwist.node.replication.expiry import Expiry
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
-from kvtwist.node.replication.parked_reads import ParkedReads
 from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import LogTimestamps, Proposals
 from kvtwist.node.replication.reads import Reads

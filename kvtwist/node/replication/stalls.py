@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from kvtwist.core.groups import Group
+from kvtwist.core.cluster.groups import Group
 from kvtwist.core.raft import Raft
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.node.replication.multiraft import TICK_SECONDS

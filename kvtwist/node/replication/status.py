@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from kvtwist.core.groups import META, Group, partition_of_group
+from kvtwist.core.cluster.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
+from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.stalls import COMMIT, Stalls
 from kvtwist.storage.store import Store, StoreCondition

@@ -16,7 +16,8 @@ dropped. Messages may get lost: a message that cannot be sent now is not kept.
 After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
 them may know that its directory is an old copy (`kvtwist.node.membership.witness`).
 
-`kvtwist.node.liveness` learns from here which members send messages, and whose ports are closed.
+`kvtwist.node.membership.liveness` learns from here which members send messages, and whose ports are
+closed.
 """
 
 from __future__ import annotations
@@ -27,20 +28,20 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from kvtwist.core.groups import Group
+from kvtwist.core.cluster.groups import Group
+from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.raft import Message
 from kvtwist.core.raft.messages import AppendRequest
-from kvtwist.core.topology import Member, Topology
 from kvtwist.errors import MalformedRequest, Unavailable
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.liveness import NodeLiveness
+from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.witness import Witness
+from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import MEMBER_BOXES
 from kvtwist.wire.connection.link import Link
-from kvtwist.wire.raft_codec import read_messages, write_messages
 
 PULSE_SECONDS: Final = 0.195
 """The interval between pulses. It is in seconds, because a busy node misses ticks. It is a little

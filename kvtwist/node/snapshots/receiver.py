@@ -39,7 +39,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
-from kvtwist.node.snapshots.reader import PIECE_BYTES_MAX, duration_seconds_max
+from kvtwist.node.partitions.reader import PIECE_BYTES_MAX, duration_seconds_max
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.snapshots import BATCH_BYTES, SnapshotWriter, remove_orphans
 from kvtwist.storage.store import Store, StoreCondition

@@ -23,7 +23,7 @@ closed when
 * this replica is no longer the leader, or the other one needs no snapshot any more;
 * the disk is full;
 * the other node does not answer for half a minute;
-* the transfer is too slow (`kvtwist.node.snapshots.reader.duration_seconds_max`);
+* the transfer is too slow (`kvtwist.node.partitions.reader.duration_seconds_max`);
 * this node stops.
 """
 
@@ -39,11 +39,11 @@ from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
+from kvtwist.core.cluster.topology import MOVE_BYTES_PER_SECOND_DEFAULT
 from kvtwist.core.raft.messages import InstallSnapshot
-from kvtwist.core.topology import MOVE_BYTES_PER_SECOND_DEFAULT
 from kvtwist.errors import KvtwistError, Overloaded, Unavailable
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.snapshots.reader import PartitionReader, duration_seconds_max, open_partition
+from kvtwist.node.partitions.reader import PartitionReader, duration_seconds_max, open_partition
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments

@@ -15,7 +15,7 @@ from struct import Struct
 from typing import BinaryIO, NamedTuple
 from zlib import crc32
 
-from kvtwist.core.groups import group_of
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Restored
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind

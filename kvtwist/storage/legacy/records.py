@@ -11,7 +11,7 @@ from hashlib import blake2b
 from itertools import chain
 from struct import Struct
 
-from kvtwist.core.groups import FIRST_GENERATION
+from kvtwist.core.cluster.groups import FIRST_GENERATION
 from kvtwist.core.state.fields import MalformedBytes
 from kvtwist.core.state.partition_state import StateView
 from kvtwist.core.state.records import RecordTuple

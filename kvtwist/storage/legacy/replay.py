@@ -13,7 +13,7 @@ from heapq import merge
 from operator import itemgetter
 from struct import Struct
 
-from kvtwist.core.groups import FIRST_GENERATION
+from kvtwist.core.cluster.groups import FIRST_GENERATION
 from kvtwist.core.raft import EntryKind, Restored
 from kvtwist.core.state.commands import NO_SESSION, Expire, OpenSession, decode
 from kvtwist.core.state.fields import FieldReader, MalformedBytes

@@ -13,11 +13,11 @@ from typing import Any
 
 from kvtwist.errors import NoAnswer, NotSent, OutcomeUnknown, Overloaded
 from kvtwist.wire.amp.boxes import ERROR_CODE, ERROR_DESCRIPTION, Box, OversizedBox, Parts
+from kvtwist.wire.codecs.error_codec import read_error
+from kvtwist.wire.codecs.fast_codec import ANSWERED, read_answer, write_request
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.timeouts import Timeouts
-from kvtwist.wire.error_codec import read_error
-from kvtwist.wire.fast_codec import ANSWERED, read_answer, write_request
 
 
 class CallsInFlight:

@@ -43,9 +43,9 @@ from zope.interface import implementer
 
 from kvtwist.core.rights import ANY_CALLER, Certificate
 from kvtwist.errors import NotSent, Overloaded
-from kvtwist.wire import fast_codec
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.amp.codec import codec_of
+from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.calls import CallsInFlight
 from kvtwist.wire.connection.idle_check import IdleCheck

@@ -14,9 +14,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from kvtwist.wire.amp.boxes import BoxReader
+from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.reader import BoxDispatcher
-from kvtwist.wire.fragments import FRAGMENT_BYTES_MAX
 
 BETWEEN_BYTES_MAX = 2 * FRAGMENT_BYTES_MAX
 """How much a kvtwist peer can send between two fragments of a box, at most.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from kvtwist.core.histogram import BOUNDS_SECONDS, BUCKET_COUNT, Histogram
+from kvtwist.core.status.histogram import BOUNDS_SECONDS, BUCKET_COUNT, Histogram
 from kvtwist.errors import NotANumber, OutcomeUnknown, Refused
 
 

@@ -7,8 +7,8 @@ total size of unanswered requests are limited. A single request may have any siz
 A request that waits for a later event is *parked* (`Parked`). The event may never come. So parked
 requests have a limit of their own, and this end does not wait for them when it stops.
 
-`kvtwist.wire.fast_codec` reads the most frequent requests. After that they take the same path as
-all others.
+`kvtwist.wire.codecs.fast_codec` reads the most frequent requests. After that they take the same
+path as all others.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.histogram import BOUNDS_SECONDS
+from kvtwist.core.status.histogram import BOUNDS_SECONDS
 from kvtwist.errors import (
     Forbidden,
     KvtwistError,
@@ -34,7 +34,7 @@ from kvtwist.errors import (
     Unavailable,
     UnknownCommand,
 )
-from kvtwist.wire import commands, fast_codec
+from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import (
     ANSWER,
     ASK,
@@ -50,12 +50,13 @@ from kvtwist.wire.amp.boxes import (
     write_box,
 )
 from kvtwist.wire.amp.codec import Codec, Values, codec_of
+from kvtwist.wire.codecs import fast_codec
+from kvtwist.wire.codecs.error_codec import crosses_the_wire, write_error
 from kvtwist.wire.connection.calls import overloaded
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
-from kvtwist.wire.error_codec import crosses_the_wire, write_error
 
 Arguments: TypeAlias = Values
 _log = Logger(namespace="kvtwist.wire")
@@ -101,7 +102,7 @@ class PendingRequest:
             incoming.answered(self, b"" if tag is None else self.codec.answer(tag, values))
 
     def answer_body(self, body: bytes) -> None:
-        """Answer with bytes of `kvtwist.wire.fast_codec`: those after the tag."""
+        """Answer with bytes of `kvtwist.wire.codecs.fast_codec`: those after the tag."""
         incoming, self.incoming = self.incoming, None
         if incoming is not None:
             tag, heads = self.tag, fast_codec.ANSWER_HEADS

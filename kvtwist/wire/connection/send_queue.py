@@ -27,7 +27,7 @@ from itertools import count
 from typing import Final
 
 from kvtwist.wire.amp.boxes import ASK, COMMAND, Parts
-from kvtwist.wire.fragments import FRAGMENT_BYTES_MAX, PIECE_BYTES_MAX, cut
+from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX, PIECE_BYTES_MAX, cut
 
 BURST_BYTES: Final = 1 << 16
 """How many bytes of small boxes a burst has. Then Twisted's transports accept no more."""

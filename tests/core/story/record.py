@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from twisted.python.failure import Failure
 
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.events import Event
-from kvtwist.core.groups import group_of
 from kvtwist.core.story import Story, StoryItem
 from kvtwist.errors import DiskFull
 from kvtwist.service import Node

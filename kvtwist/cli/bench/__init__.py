@@ -1,0 +1,1 @@
+"""``kvcli bench``: a load generator."""

@@ -1,0 +1,1 @@
+"""``kvcli cert``: the CA and its certificates."""

@@ -1,0 +1,224 @@
+"""``kvcli cert``: makes the files that let nodes and clients in."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from kvtwist.cli.cert.authority import (
+    CLIENT_DAYS,
+    NODE_DAYS,
+    Authority,
+    certificates_in,
+    end_of,
+    now,
+    read_certificate,
+    write_file,
+)
+from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.show import Printer, counted, table, text_of
+from kvtwist.client import Client
+from kvtwist.core.rights import Certificate, Kind, Principal, read_principal
+from kvtwist.errors import ConfigurationError
+
+AUTHORITY: Final = "authority.pem"
+CA: Final = "ca.pem"
+ISSUED: Final = "issued.txt"
+"""The list of all certificates. `kvcli cert revoke` finds serial numbers there."""
+SECRET: Final = 0o600
+PUBLIC: Final = 0o644
+
+
+def make_authority(directory: Path, asks_passphrase: bool) -> None:
+    """Write ``authority.pem``, ``ca.pem`` and ``admin.pem``."""
+    if (directory / AUTHORITY).exists():
+        raise click.ClickException(
+            f"there is an {AUTHORITY} already: use it, or make another one in another directory"
+        )
+    passphrase = b""
+    if asks_passphrase:
+        passphrase = click.prompt(
+            "Passphrase", hide_input=True, confirmation_prompt=True, err=True
+        ).encode()
+    authority = Authority.new(now())
+    # The last file that is written is the one whose existence ends this command the next time.
+    _write(directory / CA, authority.certificate_pem, PUBLIC)
+    _issue(directory, authority, Principal(Kind.ADMIN, "admin"), None, b"", True, ())
+    _write(directory / AUTHORITY, authority.pem(passphrase), SECRET)
+    click.echo(f"{AUTHORITY}  signs all certificates: keep it here, never on a server")
+    click.echo("admin.pem      is for you: kvcli --cert=admin.pem")
+    click.echo(f"{CA}         has no secret: it is for programs that use AMP without kvtwist")
+
+
+def principals(
+    kind: Kind, names: Iterable[str], read: tuple[bytes, ...] = (), write: tuple[bytes, ...] = ()
+) -> list[Principal]:
+    """The holders of new certificates."""
+    try:
+        return [Principal(kind, name, read, write) for name in names]
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from error
+
+
+def issue(
+    directory: Path,
+    principals: Sequence[Principal],
+    days: int | None,
+    also_trust: Iterable[Path],
+    overwrite: bool,
+    hosts: Sequence[str] = (),
+) -> None:
+    """Write ``NAME.pem`` for each of *principals*."""
+    authority = read_authority(directory)
+    trusted = b"".join(b"".join(_certificates(path)) for path in also_trust)
+    for principal in principals:
+        made = _issue(directory, authority, principal, days, trusted, overwrite, hosts)
+        click.echo(f"{principal.name}.pem  {_rights(principal)}, until {end_of(made):%Y-%m-%d}")
+
+
+def read_authority(directory: Path) -> Authority:
+    """Read ``authority.pem``, and ask for its passphrase if it has one."""
+    path = directory / AUTHORITY
+    try:
+        data = path.read_bytes()
+    except FileNotFoundError:
+        raise click.ClickException(
+            f"there is no {AUTHORITY} here: run 'kvcli cert init' first, or go to the directory "
+            "where you ran it"
+        ) from None
+    except OSError as error:
+        raise click.ClickException(f"cannot read {path}: {error.strerror}") from error
+    passphrase = None
+    if b"ENCRYPTED" in data:
+        passphrase = click.prompt(f"Passphrase of {AUTHORITY}", hide_input=True, err=True).encode()
+    try:
+        return Authority.read(data, passphrase)
+    except (ValueError, TypeError) as error:
+        why = "the passphrase is wrong" if passphrase is not None else "it is damaged"
+        raise click.ClickException(f"cannot use {path}: {why}") from error
+
+
+def show_files(paths: Iterable[Path], printer: Printer) -> None:
+    """Print what the certificates in *paths* say."""
+    rows: list[tuple[str, ...]] = []
+    for path in paths:
+        try:
+            found = read_certificate(_read(path))
+        except ConfigurationError as error:
+            raise click.ClickException(f"{path}: {error}") from error
+        principal = found.principal
+        if printer.as_json:
+            printer.object(
+                {
+                    "file": str(path),
+                    "kind": principal.kind.name.lower(),
+                    "name": principal.name,
+                    "read": [*map(text_of, principal.read)],
+                    "write": [*map(text_of, principal.write)],
+                    "end": end_of(found).isoformat(),
+                    "serial": f"{found.serial:X}",
+                }
+            )
+        end = end_of(found)
+        until = f"{end:%Y-%m-%d}" + (" (ended)" if end <= now() else "")
+        rows.append((principal.name, _rights(principal), until, f"{found.serial:X}"))
+    if not printer.as_json:
+        for line in table(("NAME", "RIGHTS", "VALID UNTIL", "SERIAL"), rows, printer.columns_max):
+            printer.line(line)
+
+
+def serials_of(directory: Path, names: Sequence[str]) -> list[str]:
+    """The serial numbers of all certificates with these names. A name can also be a number."""
+    path, serials, unknown = directory / ISSUED, list[str](), [*names]
+    for line in _read(path).decode("ascii", "replace").splitlines():
+        serial, _, uri = line.split()
+        for name in (serial, read_principal(uri).name):
+            if name in names:
+                serials.append(serial)
+                unknown = [each for each in unknown if each != name]
+    if unknown:
+        raise click.ClickException(f"{path} has no certificate of {unknown[0]}")
+    return serials
+
+
+async def revoke(
+    client: Client, printer: Printer, names: Sequence[str], serials: Sequence[str]
+) -> int:
+    await client.change_map("revoke", *serials)
+    if printer.as_json:
+        printer.object({"revoked": [*serials]})
+    else:
+        certificates = counted(len(serials), "certificate")
+        printer.line(f"no node accepts {', '.join(names)} any more ({certificates})")
+    return EXIT_OK
+
+
+def _rights(principal: Principal) -> str:
+    """For people."""
+    match principal.kind:
+        case Kind.NODE:
+            return "node"
+        case Kind.ADMIN:
+            return "admin"
+    verbs = (("reads", principal.read), ("reads and writes", principal.write))
+    rights = [
+        f"{verb} {'all keys' if b'' in keys else ' '.join(map(text_of, keys))}"
+        for verb, keys in verbs
+        if keys
+    ]
+    return f"client: {', '.join(rights) or 'no keys'}"
+
+
+def _issue(
+    directory: Path,
+    authority: Authority,
+    principal: Principal,
+    days: int | None,
+    also_trust: bytes,
+    overwrite: bool,
+    hosts: Sequence[str],
+) -> Certificate:
+    path = directory / f"{principal.name}.pem"
+    if path.name in (AUTHORITY, CA):
+        raise click.ClickException(f"{path} is the name of another file here: choose another name")
+    if path.exists() and not overwrite:
+        raise click.ClickException(f"{path} exists: use --force to replace it")
+    days = days or (NODE_DAYS if principal.kind is Kind.NODE else CLIENT_DAYS)
+    data, made = authority.issue(principal, now(), days, hosts, also_trust)
+    # First the list: a certificate that is missing there could not be revoked.
+    _note_issued(directory, made)
+    _write(path, data, SECRET)
+    return made
+
+
+def _note_issued(directory: Path, made: Certificate) -> None:
+    line = f"{made.serial:X} {end_of(made):%Y-%m-%d} {made.principal.uri}\n"
+    try:
+        with open(directory / ISSUED, "a", encoding="ascii") as file:
+            file.write(line)
+    except OSError as error:
+        raise click.ClickException(f"cannot write {ISSUED}: {error.strerror}") from error
+
+
+def _write(path: Path, data: bytes, mode: int) -> None:
+    try:
+        write_file(path, data, mode)
+    except OSError as error:
+        raise click.ClickException(f"cannot write {path}: {error.strerror}") from error
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise click.ClickException(f"cannot read {path}: {error.strerror}") from error
+
+
+def _certificates(path: Path) -> Sequence[bytes]:
+    try:
+        return certificates_in(_read(path))
+    except ValueError as error:
+        raise click.ClickException(f"{path} has no certificate") from error

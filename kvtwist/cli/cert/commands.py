@@ -1,0 +1,167 @@
+"""The commands of ``kvcli`` that make certificates, with their options and help."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from kvtwist.cli.group import Invocation, cli, json_too
+
+days_option = click.option(
+    "--days",
+    type=click.IntRange(min=1),
+    metavar="DAYS",
+    help="How long the certificate is valid.  [default: 3650 for nodes, 365 for others]",
+)
+trust_option = click.option(
+    "--also-trust",
+    type=click.Path(path_type=Path, dir_okay=False),
+    multiple=True,
+    metavar="FILE",
+    help="Also trust the authority of this ca.pem. For a change of authorities.",
+)
+force_option = click.option("--force", is_flag=True, help="Overwrite the file if it exists.")
+
+
+@cli.group()
+def cert() -> None:
+    """Make certificates, which let nodes and clients in.
+
+    A certificate says who its holder is, and what the holder may do. It is one file, NAME.pem. The
+    option --cert=FILE names it, for nodes and for kvcli.
+
+    \b
+    kvcli cert init
+    kvcli cert node node-1 node-2 node-3
+    kvcli cert client web --write=app: --read=shared:
+
+    Run these commands in one directory. It has the file authority.pem, which signs all
+    certificates. Whoever has that file can do everything, so never copy it to a server.
+    """
+
+
+@cert.command()
+@click.option("--passphrase", is_flag=True, help="Ask for a passphrase that encrypts the file.")
+def init(passphrase: bool) -> None:
+    """Make a new authority, and a certificate for yourself.
+
+    Writes authority.pem, which signs all certificates; admin.pem for you; and ca.pem, which has no
+    secret, for programs that use AMP without kvtwist.
+    """
+    from kvtwist.cli.cert.cert import make_authority
+
+    make_authority(Path(), passphrase)
+
+
+@cert.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.option("--host", "hosts", multiple=True, metavar="HOST", help="Another host name in it.")
+@days_option
+@trust_option
+@force_option
+def node(
+    names: tuple[str, ...],
+    hosts: tuple[str, ...],
+    days: int | None,
+    also_trust: tuple[Path, ...],
+    force: bool,
+) -> None:
+    """Make certificates for nodes. The name of a node is its --id.
+
+    Copy each file to the machine of its node. A certificate has no address, so the node may move.
+    Whoever has the file of a node can read and change all data.
+    """
+    from kvtwist.cli.cert.cert import issue, principals
+    from kvtwist.core.rights import Kind
+
+    issue(Path(), principals(Kind.NODE, names), days, also_trust, force, hosts)
+
+
+@cert.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@days_option
+@trust_option
+@force_option
+def admin(
+    names: tuple[str, ...], days: int | None, also_trust: tuple[Path, ...], force: bool
+) -> None:
+    """Make certificates for people who operate the cluster.
+
+    They can use all keys, make backups, and change who belongs to the cluster.
+    """
+    from kvtwist.cli.cert.cert import issue, principals
+    from kvtwist.core.rights import Kind
+
+    issue(Path(), principals(Kind.ADMIN, names), days, also_trust, force)
+
+
+@cert.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.option("--read", multiple=True, metavar="PREFIX", help="Read only keys that begin so.")
+@click.option("--write", multiple=True, metavar="PREFIX", help="Read and write keys that begin so.")
+@click.option("--no-keys", is_flag=True, help="Use no keys at all, only the status.")
+@days_option
+@trust_option
+@force_option
+def client(
+    names: tuple[str, ...],
+    read: tuple[str, ...],
+    write: tuple[str, ...],
+    no_keys: bool,
+    days: int | None,
+    also_trust: tuple[Path, ...],
+    force: bool,
+) -> None:
+    """Make certificates for programs that use the cluster.
+
+    Without --read, --write and --no-keys, they can read and write all keys. Each of --read and
+    --write can be given several times.
+    """
+    from kvtwist.cli.cert.cert import issue, principals
+    from kvtwist.core.rights import ALL_KEYS, Kind
+
+    if no_keys and (read or write):
+        raise click.UsageError("--no-keys contradicts --read and --write: use one of them")
+    reads, writes = tuple(map(os.fsencode, read)), tuple(map(os.fsencode, write))
+    if not (no_keys or read or write):
+        writes = ALL_KEYS
+    issue(Path(), principals(Kind.CLIENT, names, reads, writes), days, also_trust, force)
+
+
+@cert.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@json_too
+@click.pass_obj
+def revoke(invocation: Invocation, names: tuple[str, ...]) -> None:
+    """Let no node accept the certificates of NAME any more.
+
+    The nodes close their connections at once. This is for ever, and it concerns all certificates
+    that NAME has had until now. So make the new one afterwards. To revoke only one of them, give
+    its serial number from issued.txt in the place of NAME.
+
+    \b
+    kvcli --cert=admin.pem cert revoke web
+    kvcli cert client web --force
+
+    Run it where issued.txt is.
+    """
+    from kvtwist.cli.cert.cert import revoke as work
+    from kvtwist.cli.cert.cert import serials_of
+
+    serials = serials_of(Path(), names)
+    invocation.run(lambda client, printer: work(client, printer, names, serials), is_write=True)
+
+
+@cert.command()
+@click.argument(
+    "files", type=click.Path(path_type=Path), nargs=-1, required=True, metavar="FILE..."
+)
+@json_too
+@click.pass_obj
+def show(invocation: Invocation, files: tuple[Path, ...]) -> None:
+    """Show whose certificate is in FILE, its rights, its end, and its serial number."""
+    from kvtwist.cli.cert.cert import show_files
+
+    show_files(files, invocation.printer)

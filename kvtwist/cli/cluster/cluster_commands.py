@@ -1,0 +1,239 @@
+"""The commands of ``kvcli`` that show a cluster, set or start one, with their options and help."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from kvtwist.cli.cluster.member_commands import timeout_option, waiting
+from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
+from kvtwist.core.address import DEFAULT_PORT
+
+
+@cli.command()
+@bytes_argument("key")
+@json_too
+@click.pass_obj
+def where(invocation: Invocation, key: bytes) -> None:
+    """Show where KEY is stored: its partition, leader and replicas.
+
+    Keys with the same tag are in the same partition. The tag is the text between the first { and
+    the next }. Without a tag, the whole key counts.
+
+    The leader is the replica that answers requests; normally the owner's. MATCH is the last log
+    entry that the replica has, as far as the leader knows. LAG is the number of entries that it
+    lacks. The partition is available while a majority of its voters take part (quorum). If it is
+    not, the reason is shown. A cluster in memory has one copy of each key, at the owner.
+
+    Exits with 3 if no node can be reached.
+    """
+    from kvtwist.cli.cluster.ring import where as work
+
+    peers = invocation.peers
+    invocation.run(lambda client, printer: work(client, printer, key, peers))
+
+
+@cli.command()
+@click.option("--partitions", "with_partitions", is_flag=True, help="List every partition.")
+@click.option(
+    "--wait", "is_waiting", is_flag=True, help="Return when no replica is missing or behind."
+)
+@timeout_option
+@json_too
+@click.pass_obj
+def status(
+    invocation: Invocation, with_partitions: bool, is_waiting: bool, wait_seconds: float | None
+) -> None:
+    """Say how the cluster is, and show its members.
+
+    LIVENESS is what the other members say: alive, silent, suspect or dead, since when, and
+    according to whom (docs/gossip.md). ANSWERS says whether the member has answered kvcli.
+
+    A member OWNS the partitions that it should lead, and LEADS those that it leads now. It has
+    REPLICAS of these and other partitions. LAG is the number of log entries that it lacks, in the
+    partition where it lacks the most. DISK is ok, or the problem with it.
+
+    A partition is available while a majority of its replicas take part. It is "short of a replica"
+    if one is down or behind. Then no data is lost, but fewer other nodes may fail. A partition
+    that another member than its owner leads works as well. The owner leads again soon after it
+    returns.
+
+    kvcli asks all nodes at the same time, and waits for one second. --json prints all details, for
+    monitoring. With --wait it asks again and again. So you can restart one node after another
+    without an interruption.
+
+    Exits with 0 if all partitions are available, even if a member is down. Exits with 3 if one is
+    not available, if there is no cluster, or if no node answers.
+    """
+    from kvtwist.cli.cluster.status import status as work
+
+    peers, wait = invocation.peers, waiting(is_waiting, wait_seconds)
+    invocation.run(lambda client, printer: work(client, printer, peers, with_partitions, wait))
+
+
+@cli.command()
+@click.option("--follow", is_flag=True, help="Continue with what happens, until Ctrl-C.")
+@click.option("--details", "with_details", is_flag=True, help="Print each vote and hand-over.")
+@json_too
+@click.pass_obj
+def events(invocation: Invocation, follow: bool, with_details: bool) -> None:
+    """Tell what has happened in the cluster.
+
+    The story begins with the oldest event that a node remembers. A node forgets its events when it
+    stops.
+
+    With --follow, warnings come at once, and elections when they are over. A line comes again if
+    kvcli has learned more about it.
+
+    --json prints one object on each line. One that comes again has the same id.
+    """
+    import time
+
+    from kvtwist.cli.cluster.events import events as work
+
+    def reactor() -> Any:
+        from twisted.internet import reactor
+
+        return reactor
+
+    peers = invocation.peers
+    invocation.run(
+        lambda client, printer: work(
+            client, printer, peers, follow, with_details, reactor(), time.time
+        )
+    )
+
+
+@cli.command()
+@click.option(
+    "--with", "joining", multiple=True, metavar="NAME", help="Show what would move to a new member."
+)
+@click.option(
+    "--without", "leaving", multiple=True, metavar="NAME", help="Show what would move if it left."
+)
+@json_too
+@click.pass_obj
+def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, ...]) -> None:
+    """Draw the ring, and each member's share of it.
+
+    With --with or --without, nothing changes. kvcli only computes what the cluster would do.
+    """
+    if joining or leaving:
+        from kvtwist.cli.cluster.rebalance import ring_after
+
+        peers = invocation.peers
+        invocation.run(lambda client, printer: ring_after(client, printer, peers, joining, leaving))
+    else:
+        from kvtwist.cli.cluster.ring import ring as work
+
+        invocation.run(work)
+
+
+@cli.command()
+@click.argument("nodes", type=click.IntRange(1, 16), required=False, metavar="[N]")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    default=DEFAULT_PORT,
+    show_default=True,
+    help="The first node's port; the others have the next ones.",
+)
+@click.option(
+    "--http",
+    type=click.IntRange(0, 65535),
+    help="The port of the page that shows the cluster; 0: no page.  [default: --port + 100]",
+)
+@click.option("--memory", is_flag=True, help="Keep data in memory only.")
+@click.option("--fresh", is_flag=True, help="DELETE the old data in this directory first.")
+@click.option(
+    "--replicas",
+    type=click.IntRange(1),
+    help="Copies of each partition.  [default: 3, or one on each node]",
+)
+@click.option(
+    "--partitions", type=click.IntRange(1), help="The number of partitions, a power of two."
+)
+@click.option("--verbose", is_flag=True, help="Show the nodes' logs.")
+@click.pass_obj
+def local(
+    invocation: Invocation,
+    nodes: int | None,
+    port: int,
+    http: int | None,
+    memory: bool,
+    fresh: bool,
+    replicas: int | None,
+    partitions: int | None,
+    verbose: bool,
+) -> None:
+    """Start a cluster of N nodes on this machine, in the foreground.
+
+    N is 3 by default. When the cluster is ready, this prints the address of a page that shows it,
+    and opens the page if there is a screen. Ctrl-C stops the cluster.
+
+    The data is in this directory, in node-1.kvtwist, node-2.kvtwist and so on. Start the cluster
+    here again to use it again, also with other ports. If N is higher than before, new nodes join.
+    For a new cluster use --fresh, which deletes the old data.
+    """
+    from kvtwist.cli.local.local import run_local
+    from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, ClusterSettings
+    from kvtwist.errors import ConfigurationError
+
+    if nodes is not None and port + nodes - 1 > 65535:
+        raise click.UsageError(f"{nodes} ports from {port} on exceed 65535: choose another --port")
+    chosen = {"replicas": replicas, "partitions": partitions}
+    settings = {name: number for name, number in chosen.items() if number is not None}
+    try:
+        # Check the settings here, so that the error appears once and not for each node.
+        ClusterSettings(partitions or PARTITIONS_DEFAULT, replicas or REPLICAS_DEFAULT)
+        run_local(
+            nodes,
+            port,
+            settings,
+            invocation.printer,
+            page_port=min(port + 100, 65535) if http is None else http,
+            in_memory=memory,
+            is_fresh=fresh,
+            verbose=verbose,
+        )
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from error
+
+
+@cli.group()
+def cluster() -> None:
+    """Show or change the settings of the cluster."""
+
+
+@cluster.command("show")
+@json_too
+@click.pass_obj
+def show_settings(invocation: Invocation) -> None:
+    """Show the settings that "kvcli cluster set" can change."""
+    from kvtwist.cli.cluster.members import show_settings as work
+
+    peers = invocation.peers
+    invocation.run(lambda client, printer: work(client, printer, peers))
+
+
+@cluster.command("set")
+@click.argument("setting", type=click.Choice(("replicas", "replace-after", "rate")))
+@click.argument("value", type=click.IntRange(1))
+@json_too
+@click.pass_obj
+def change_setting(invocation: Invocation, setting: str, value: int) -> None:
+    """Change a setting while the cluster works.
+
+    \b
+    replicas       copies of each partition; each is on another member
+    replace-after  seconds after which others get the replicas of a silent member
+    rate           bytes that a node copies to other members in a second
+    """
+    from kvtwist.cli.cluster.members import change_setting as work
+
+    peers = invocation.peers
+    invocation.run(
+        lambda client, printer: work(client, printer, peers, setting, value),
+        is_write=True,
+    )

@@ -1,0 +1,304 @@
+"""``kvcli status``: how the cluster is, its members, and partitions with problems."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+
+from kvtwist.cli.cluster.waiting import Wait
+from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
+from kvtwist.cli.show import Printer, counted, table
+from kvtwist.client import Client
+from kvtwist.core.address import Address, parse_addresses
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import ACTIVE, JOINING
+from kvtwist.core.controller.rows import useful_voters
+from kvtwist.core.status.health import (
+    ReplicaProblem,
+    Verdict,
+    by_endless_copy,
+    by_replica_problem,
+    by_trouble,
+)
+from kvtwist.core.status.status import IS_OPEN, ClusterStatus, lag_by_member, status_object
+from kvtwist.core.status.summary import not_founded
+from kvtwist.core.text import printable
+from kvtwist.core.words import names, partitions
+from kvtwist.errors import KvtwistError
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.survey import Survey
+
+
+async def status(
+    client: Client, printer: Printer, peers: str, with_partitions: bool, wait: Wait | None = None
+) -> int:
+    if wait is None:
+        survey = Survey(client.ask)
+        await survey.ask_everything(parse_addresses(peers))
+    else:
+        survey = await _wait_until_complete(client, peers, wait)
+    partition_map = survey.partition_map
+    if printer.as_json:
+        printer.object(status_object(survey, with_partitions))
+    if partition_map is None:
+        for line in [] if printer.as_json else _unfounded_lines(survey):
+            printer.line(line)
+        return EXIT_UNAVAILABLE
+    verdicts = survey.verdicts(range(partition_map.settings.partitions))
+    if not printer.as_json:
+        for line in _lines(survey, partition_map, verdicts, with_partitions, printer.columns_max):
+            printer.line(line)
+    is_usable = all(each.is_available for each in verdicts) and survey.divergence() is None
+    return EXIT_OK if is_usable else EXIT_UNAVAILABLE
+
+
+async def _wait_until_complete(client: Client, peers: str, wait: Wait) -> Survey:
+    """Wait until each group has all its replicas, and no replica is behind. Return the answers that
+    say so."""
+    while True:
+        survey = Survey(client.ask)
+        try:
+            await survey.ask_everything(parse_addresses(peers))
+        except KvtwistError as error:
+            missing = str(error)
+        else:
+            missing = _missing(survey)
+        if not missing:
+            wait.end()
+            return survey
+        await wait.pause(missing)
+
+
+def _missing(survey: ClusterStatus) -> str:
+    """Return what is missing first; empty if nothing is."""
+    if survey.partition_map is None:
+        return not_founded(survey.waiting()).text
+    if diverged := survey.divergence():
+        return diverged.text
+    verdicts = survey.verdicts(range(survey.partition_map.settings.partitions))
+    if any(each.trouble or each.replica_problems for each in verdicts):
+        return next(_problems(verdicts))
+    meta = survey.verdict_of_meta()
+    if meta is not None and (meta.trouble or meta.replica_problems):
+        return "the meta group is short of a replica"
+    known = survey.partition_map
+    staying = sum(each.state in (ACTIVE, JOINING) for each in known.members)
+    copies = useful_voters(known.settings.replicas, staying)
+    if known.settings.durable and known.replicas_in_force < copies:
+        return f"each partition gets {copies} copies when the new members are active"
+    return ""
+
+
+def _lines(
+    survey: ClusterStatus,
+    partition_map: PartitionMap,
+    verdicts: Sequence[Verdict],
+    with_partitions: bool,
+    columns_max: int | None,
+) -> Iterator[str]:
+    settings = partition_map.settings
+    keys = survey.key_count(verdicts)
+    summary = survey.summary(verdicts)
+    yield summary.text
+    yield summary.more
+    yield ""
+    yield (
+        f"cluster {partition_map.cluster_id[:8]}, epoch {partition_map.epoch}: "
+        f"{counted(len(partition_map.members), 'member')}, "
+        f"{counted(settings.partitions, 'partition')}, {counted(keys, 'key')}"
+    )
+    yield ""
+    yield from _member_lines(survey, partition_map, verdicts, columns_max)
+    yield from _strangers(partition_map, survey.answers)
+    yield from _other_peers(survey)
+    yield from _version_lines(survey, settings.durable and not partition_map.engine)
+    yield from survey.notes(verdicts)
+    meta = survey.verdict_of_meta()
+    problems = [*_problems(verdicts), *(() if meta is None else _meta_lines(meta))]
+    if problems and survey.divergence() is None:  # else they would only promise an election
+        yield ""
+        yield from problems
+    if with_partitions:
+        yield ""
+        yield from _partition_lines(verdicts if meta is None else [meta, *verdicts], columns_max)
+
+
+def _version_lines(survey: ClusterStatus, is_durable: bool) -> Iterator[str]:
+    by_release: dict[str, list[str]] = {}
+    for name, answer in survey.by_name().items():
+        by_release.setdefault(printable(answer["software"]), []).append(name)
+    releases = "; ".join(f"{each} on {names(who)}" for each, who in sorted(by_release.items()))
+    if is_durable:
+        yield f"cluster version {survey.cluster_version()}, kvtwist {releases}"
+    elif len(by_release) > 1:
+        yield f"kvtwist {releases}"
+    if why := survey.version_blockers():
+        yield f"the cluster version cannot rise: {why}"
+
+
+def _meta_lines(meta: Verdict) -> Iterator[str]:
+    """Report problems of the meta group. They concern no key. If a node is away, other lines say
+    so."""
+    name = "the meta group, which no read or write needs"
+    if not meta.is_available:
+        yield f"UNAVAILABLE: {name}: {meta.trouble}"
+        return
+    for problem in meta.replica_problems:
+        if problem.ends_by_itself:
+            yield f"short of a replica: {name}: {_short(problem)}"
+
+
+def _member_lines(
+    survey: ClusterStatus,
+    partition_map: PartitionMap,
+    verdicts: Sequence[Verdict],
+    columns_max: int | None,
+) -> list[str]:
+    owned = Counter(row[0].name for row in partition_map.replicas)
+    answers, silent, lags = survey.by_name(), survey.silent(), lag_by_member(verdicts)
+    liveness = survey.liveness()
+    rows = [
+        (
+            member.name,
+            str(member.address),
+            f"{liveness[member.name]}",
+            f"{owned[member.name]}",
+            *_answer_cells(member.name, answers.get(member.name), silent, lags.get(member.name)),
+        )
+        for member in partition_map.members
+    ]
+    head = ("MEMBER", "ADDRESS", "LIVENESS", "OWNS", "LEADS", "REPLICAS", "LAG", "KEYS", "DISK")
+    return table((*head, "UP", "ANSWERS"), rows, columns_max)
+
+
+def _answer_cells(
+    name: str, answer: Values | None, silent: Mapping[str, str], lag: int | None
+) -> tuple[str, ...]:
+    """What a member says of itself, and how far it is behind."""
+    lag_text = "-" if lag is None else f"{lag:,}"
+    if answer is None:
+        return ("-", "-", lag_text, "-", "-", "-", f"no: {silent[name]}")
+    condition = answer["condition"]
+    return (
+        _or_dash(answer["leads"]),
+        _or_dash(answer["held"]),
+        lag_text,
+        f"{answer['key_count']:,}",
+        "-" if condition is None else "ok" if condition == IS_OPEN else condition,
+        f"{answer['uptime_ms'] // 1000:,} s",
+        _answers(answer, silent.get(name, "")),
+    )
+
+
+def _answers(answer: Values, missing: str) -> str:
+    trouble = ", ".join(answer["unreachable"])
+    answers = f"yes, but cannot reach {trouble}" if trouble else "yes"
+    return f"{answers}; no answer about its replicas: {missing}" if missing else answers
+
+
+def _or_dash(number: int | None) -> str:
+    return "-" if number is None else f"{number:,}"
+
+
+def _strangers(
+    partition_map: PartitionMap, answers: Mapping[Address, Values | str]
+) -> Iterator[str]:
+    """Report addresses that were asked but belong to no member."""
+    known = {member.address for member in partition_map.members}
+    for address, answer in answers.items():
+        if isinstance(answer, str):
+            if address not in known:
+                yield f"{address}: {answer}"
+        elif address in known:
+            continue
+        elif answer["cluster_id"] != partition_map.cluster_id:
+            yield f"{address} is not in this cluster: it is {answer['name']}"
+        elif partition_map.engine:
+            state = answer["trouble"] or "it works"
+            yield f"{address} is another gateway to the same data, {answer['name']}: {state}"
+
+
+def _other_peers(survey: ClusterStatus) -> Iterator[str]:
+    """Report addresses in ``--peers`` where no member is. A member may answer there and advertise
+    another address: then ``--peers`` is not what is wrong."""
+    members = survey.by_name().values()
+    answered = {str(address) for address, answer in survey.answers.items() if answer in members}
+    listed_by: dict[str, list[str]] = {}
+    for name, answer in survey.by_name().items():
+        for address in {*answer["unknown_peers"]} - answered:
+            listed_by.setdefault(address, []).append(name)
+    for address, who in sorted(listed_by.items()):
+        yield f"no member is at {address}: correct --peers at the next start of {names(who)}"
+
+
+def _problems(verdicts: Sequence[Verdict]) -> Iterator[str]:
+    """Yield all problems with their partitions. Then yield those that move to another member, and
+    those that another member than their owner leads."""
+    elsewhere = [each for each in verdicts if each.leader and not each.is_led_by_owner]
+    for trouble, numbers in by_trouble(verdicts).items():
+        yield f"UNAVAILABLE: {partitions(numbers)}: {trouble}"
+    for member, numbers in by_endless_copy(verdicts).items():
+        yield (
+            f"cannot catch up: {partitions(numbers)}: each snapshot is out of date when it reaches "
+            f"{member}. Raise the rate with kvcli cluster set rate, or write less for a while"
+        )
+    for short, numbers in by_replica_problem(verdicts).items():
+        yield f"short of a replica: {partitions(numbers)}: {_short(short)}"
+    for way, numbers in sorted(_moves(verdicts).items()):
+        yield f"moving: {partitions(numbers)}: {way}"
+    leading: dict[str, list[int]] = {}
+    for each in elsewhere:
+        if each.partition is not None:
+            leading.setdefault(f"{each.leader} instead of {each.owner}", []).append(each.partition)
+    for who, numbers in sorted(leading.items()):
+        yield f"not led by its owner: {partitions(numbers)}: {who}"
+
+
+def _moves(verdicts: Sequence[Verdict]) -> dict[str, list[int]]:
+    """The partitions of which a member waits for a replica that another member will give up."""
+    found: dict[str, list[int]] = {}
+    for each in verdicts:
+        wanted = {*each.members}
+        held = {replica.member for replica in each.replicas if replica.is_voter} - {""}
+        if each.partition is not None and held - wanted and wanted - held:
+            way = f"from {names(held - wanted)} to {names(wanted - held)}"
+            found.setdefault(way, []).append(each.partition)
+    return found
+
+
+def _short(short: ReplicaProblem) -> str:
+    if not short.entries:
+        return f"{short.member} {short.why}".lstrip()
+    entries = "1 entry" if short.entries == 1 else f"{short.entries:,} entries"
+    return f"{short.member} {short.why}, by {entries}"
+
+
+def _partition_lines(verdicts: Sequence[Verdict], columns_max: int | None) -> list[str]:
+    head = ("PARTITION", "OWNER", "LEADER", "TERM", "COMMIT", "LAG", "REPLICAS", "KEYS", "STATE")
+    return table(head, [*map(_partition_row, verdicts)], columns_max)
+
+
+def _partition_row(verdict: Verdict) -> tuple[str, ...]:
+    lag = max((seen.lag for seen in verdict.replicas if seen.lag is not None), default=None)
+    state = verdict.trouble or "; ".join(map(_short, verdict.replica_problems)) or "ok"
+    return (
+        "meta" if verdict.partition is None else f"{verdict.partition}",
+        verdict.owner,
+        verdict.leader or "-",
+        f"{verdict.term:,}",
+        f"{verdict.commit:,}",
+        _or_dash(lag),
+        f"{verdict.present} of {verdict.voters}",
+        f"{verdict.key_count:,}",
+        state if verdict.is_available else f"UNAVAILABLE: {state}",
+    )
+
+
+def _unfounded_lines(survey: ClusterStatus) -> Iterator[str]:
+    summary = not_founded(survey.waiting())
+    yield summary.text
+    yield summary.more
+    yield ""
+    for address, answer in survey.answers.items():
+        if isinstance(answer, str):
+            yield f"{address}: {answer}"

@@ -1,0 +1,113 @@
+"""A command and all processes that it starts, as ``kvcli lock`` sees them.
+
+`kvtwist.cli.data.job_guard` runs them, and describes the orders that are sent from here.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from kvtwist.cli.data import job_guard
+from kvtwist.errors import ConfigurationError
+
+
+class Ending(NamedTuple):
+    """How a job has ended.
+
+    :ivar status: of the command; negative for a signal.
+    :ivar is_lost: whether it was ended because of its lease.
+    """
+
+    status: int
+    is_lost: bool
+
+
+class Job:
+    """Starts a job.
+
+    :param seconds_left: returns how long the lease lasts. Then the job gets SIGTERM.
+    :param kill_seconds: so much later it gets SIGKILL.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        seconds_left: Callable[[], float],
+        kill_seconds: float,
+    ) -> None:
+        self._name = command[0]
+        self._seconds_left = seconds_left
+        self._kill_seconds = kill_seconds
+        their_orders, orders = os.pipe()
+        self._report, their_report = os.pipe()
+        os.set_blocking(orders, False)
+        self._orders = open(orders, "wb", buffering=0)  # noqa: SIM115 (`close` does it)
+        self.renew()
+        job_guard.adopt_orphans(True)
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        arguments = (str(their_orders), str(their_report), json.dumps([*mask]), *command)
+        try:
+            self._guard = subprocess.Popen(
+                (sys.executable, "-I", "-S", job_guard.__file__, *arguments),
+                env=environment,
+                pass_fds=(their_orders, their_report),
+            )
+        except OSError as error:
+            os.close(self._report)
+            self.close()
+            raise self._cannot_run(error.strerror) from error
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            os.close(their_orders)
+            os.close(their_report)
+
+    def renew(self) -> None:
+        """Tell the guard how long the lease lasts now."""
+        # The clock is read first, so a freeze between the two can only make the lease shorter.
+        term_at = job_guard.seconds() + self._seconds_left()
+        self._send(f"lease {term_at} {term_at + self._kill_seconds}")
+
+    def send_signal(self, number: int) -> None:
+        """Signal the command. Whatever it leaves behind is ended after it."""
+        self._send(f"signal {int(number)}")
+
+    def note_ctrl_c(self) -> None:
+        """Like `send_signal`, for the signal that the terminal has sent already."""
+        self._send("interrupted")
+
+    def wait(self) -> Ending:
+        """Block until all processes of the job have ended.
+
+        :raises ConfigurationError: the command cannot be run.
+        """
+        with open(self._report, "rb") as pipe:
+            report = pipe.read()
+        self._guard.wait()
+        if not report:  # the guard was killed, and this process has adopted the job
+            job_guard.Family().kill()
+            return Ending(-signal.SIGKILL, False)
+        fields = json.loads(report)
+        if "error" in fields:
+            raise self._cannot_run(fields["error"])
+        return Ending(fields.get("status", 0), fields["is_lost"])
+
+    def close(self) -> None:
+        self._orders.close()
+        job_guard.adopt_orphans(False)
+
+    def _send(self, order: str) -> None:
+        """Never blocks. If the guard is gone, `wait` finds out."""
+        if not self._orders.closed:
+            with suppress(BrokenPipeError):
+                self._orders.write(f"{order}\n".encode())
+
+    def _cannot_run(self, reason: str | None) -> ConfigurationError:
+        return ConfigurationError(f"{self._name} cannot be run: {reason}")

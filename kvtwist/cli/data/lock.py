@@ -1,0 +1,94 @@
+"""``kvcli lock``: runs another program while it has a lock."""
+
+from __future__ import annotations
+
+import os
+import signal
+from typing import TYPE_CHECKING
+
+import click
+
+from kvtwist.cli.data.one_key import data_command
+from kvtwist.cli.data.time_to_live import time_to_live
+from kvtwist.cli.group import bytes_argument
+from kvtwist.cli.show import Printer
+from kvtwist.cli.signals import end_by, pass_on
+from kvtwist.errors import ConfigurationError, LockLost
+
+if TYPE_CHECKING:
+    from kvtwist.client import Client
+
+
+def time_to_wait(
+    context: click.Context, parameter: click.Parameter, given: str | None
+) -> float | None:
+    """A callback of click."""
+    return 0.0 if given == "0" else time_to_live(context, parameter, given)
+
+
+@data_command(in_shell=False)
+@bytes_argument("key")
+@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND...")
+@click.option(
+    "--ttl",
+    callback=time_to_live,
+    default="10s",
+    show_default=True,
+    metavar="TIME",
+    help="If this machine fails, the lock is free after this time.",
+)
+@click.option(
+    "--wait",
+    callback=time_to_wait,
+    metavar="TIME",
+    help="Exit with 3 if the lock is not free after this time; 0 does not wait.",
+)
+async def lock(
+    client: Client,
+    _: Printer,
+    key: bytes,
+    command: tuple[str, ...],
+    ttl: float,
+    wait: float | None = None,
+) -> int:
+    """Run COMMAND while it has the lock KEY. Exits with the status of COMMAND.
+
+    Only one COMMAND at a time has the lock, and `kvcli get KEY` says on which machine. Its
+    environment has KVTWIST_TOKEN, a number that is higher for each later holder. Signals are passed
+    on. The lock is held until the processes that COMMAND has started have ended, too.
+
+    If the lock is lost, for example because no node can be reached, all of them are ended, first
+    with SIGTERM and soon with SIGKILL. Then the exit code is 5. They are also ended if kvcli is
+    killed, or is stopped for longer than the lease.
+    """
+    from twisted.internet import reactor
+    from twisted.internet.threads import deferToThread
+
+    from kvtwist.cli.data.job import Job
+    from kvtwist.client.locks import RETRY_PART, SAFE_PART
+    from kvtwist.wire.clock import Ticker
+
+    try:
+        wanted = client.lock(key, ttl_seconds=ttl, wait_seconds=wait)
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from error
+    async with wanted as held:
+        environment = {**os.environ, "KVTWIST_TOKEN": str(held.token)}
+        # The other half of the lease's margin is for the kill itself, and for clocks that differ.
+        kill_seconds = (1 - SAFE_PART) * ttl / 2
+        job = Job(command, environment, lambda: held.seconds_left, kill_seconds)
+        pass_on(job.send_signal, job.note_ctrl_c)
+        held.when_lost().addCallback(lambda _: job.renew())
+        renewals = Ticker(reactor, RETRY_PART * ttl, job.renew)
+        renewals.start()
+        try:
+            status, is_lost = await deferToThread(job.wait)
+        finally:
+            renewals.stop()
+            job.close()
+        if is_lost:
+            held.check()
+            raise LockLost(f"the lock {key!r} is lost: its lease was renewed too late")
+    if -status in (signal.SIGINT, signal.SIGTERM):
+        end_by(-status)  # a loop of the shell ends, too
+    return status if status >= 0 else 128 - status

@@ -1,0 +1,257 @@
+"""The commands of ``kvcli`` that read and write keys. Each command is one function.
+
+A command is a coroutine. `data_command` makes a client only when the command runs, so that
+``kvcli --version`` and shell completion do not import Twisted.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Callable, Coroutine
+from functools import update_wrapper
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+
+import click
+
+from kvtwist.cli.data.time_to_live import time_to_live
+from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
+from kvtwist.cli.group import DataCommand, Invocation, bytes_argument, cli, json_too
+from kvtwist.cli.show import Printer, json_of, text_of
+
+if TYPE_CHECKING:
+    from kvtwist.client import Client, Item, Record
+
+_Command = TypeVar("_Command", bound=Callable[..., Coroutine[Any, Any, int]])
+
+_VERSION_MAX = (1 << 63) - 1
+
+
+def data_command(
+    *,
+    is_write: bool = False,
+    name: str | None = None,
+    in_shell: bool = True,
+    question: Callable[..., str | None] | None = None,
+) -> Callable[[_Command], _Command]:
+    """Make a command of the coroutine function. It gets a client, a printer, and its own
+    arguments.
+
+    :param name: by default that of the function.
+    :param in_shell: whether `kvcli shell` can carry it out itself, on a second thread.
+    :param question: returns what to ask a person before the command begins, from its arguments.
+    """
+
+    def add(command: _Command) -> _Command:
+        def invoke(invocation: Invocation, **arguments: Any) -> None:
+            if arguments.get("value") == b"-":
+                arguments["value"] = read_stdin()
+            if question is not None and sys.stdin is not None and sys.stdin.isatty():
+                text = question(**arguments)
+                if text is not None and not click.confirm(text, err=True):
+                    sys.exit(EXIT_NOT_FOUND)
+            invocation.run(
+                lambda client, printer: command(client, printer, **arguments), is_write=is_write
+            )
+
+        kind = DataCommand if in_shell else click.Command
+        cli.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
+        return command
+
+    return add
+
+
+def binary_stdin() -> BinaryIO:
+    """:raises OSError: when the command has no standard input."""
+    if sys.stdin is None:
+        raise OSError(errno.EBADF, "standard input is closed")
+    return sys.stdin.buffer
+
+
+def read_stdin() -> bytes:
+    try:
+        return binary_stdin().read()
+    except OSError as error:
+        raise click.ClickException(f"the value cannot be read: {error.strerror}") from error
+
+
+@data_command(is_write=True)
+@bytes_argument("key")
+@bytes_argument("value")
+@click.option(
+    "--ttl",
+    callback=time_to_live,
+    metavar="TIME",
+    help="Delete KEY after this time: 500ms, 30s, 10m, 2h, 7d.",
+)
+@json_too
+async def put(
+    client: Client,
+    printer: Printer,
+    key: bytes,
+    value: bytes,
+    ttl: float | None = None,
+) -> int:
+    """Write VALUE under KEY, and replace an existing value.
+
+    If VALUE is -, it is read from standard input, byte for byte. Write -- before a KEY or VALUE
+    that starts with a dash. Prints nothing when done.
+    """
+    version = await client.put(key, value, ttl_seconds=ttl)
+    if printer.as_json:
+        printer.object({**json_of("key", key), "version": version})
+    return EXIT_OK
+
+
+@data_command(is_write=True)
+@bytes_argument("key")
+@click.argument("time", callback=time_to_live)
+@json_too
+async def touch(client: Client, printer: Printer, key: bytes, time: float | None) -> int:
+    """Set after what time KEY expires; exit with 1 if there is none.
+
+    A TIME is a number and one of ms, s, m, h and d, for example 30s. With "never", KEY stays for
+    ever. Its value and version stay as they are.
+    """
+    touched = await client.touch(key, time)
+    if printer.as_json:
+        printer.object({**json_of("key", key), "touched": touched})
+    if not touched:
+        printer.error(f"{text_of(key)}: not found")
+        return EXIT_NOT_FOUND
+    return EXIT_OK
+
+
+@data_command()
+@bytes_argument("key")
+@click.option("--raw", is_flag=True, help="Write the value byte for byte, without a line end.")
+@click.option(
+    "--stale", is_flag=True, help="Ask any replica: works without a majority, may be old."
+)
+@json_too
+async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bool = False) -> int:
+    """Print the value of KEY; exit with 1 if there is none.
+
+    A value that is not UTF-8 text is shown with escapes, as in Python; --raw writes its bytes.
+    --json has text as "value", and everything else as "value_base64". A key that expires has
+    "ttl_seconds", the time that is left:
+
+    \b
+    {"key": "user:42", "value": "alice", "version": 3}
+    {"key": "photo", "value_base64": "/9j/4AAQ", "version": 7, "ttl_seconds": 61.5}
+    """
+    record = await client.get(key, consistency="stale" if stale else None)
+    if record is None:
+        printer.error(f"{text_of(key)}: not found")
+        return EXIT_NOT_FOUND
+    if printer.as_json:
+        value = json_of("value", record.value)
+        printer.object({**json_of("key", key), **value, **version_fields(record)})
+    elif raw:
+        printer.raw(record.value)
+    else:
+        printer.text(text_of(record.value))
+    return EXIT_OK
+
+
+def key_unless_prefix(
+    context: click.Context, parameter: click.Parameter, given: str | None
+) -> bytes | None:
+    """The KEY of a command that can have a ``--prefix`` instead."""
+    has_prefix = context.params.get("prefix") is not None
+    if given is None and not has_prefix:
+        raise click.MissingParameter(ctx=context, param=parameter)
+    if given is not None and has_prefix:
+        raise click.UsageError("KEY and --prefix exclude each other.", context)
+    return None if given is None else os.fsencode(given)
+
+
+def version_fields(record: Record | Item) -> dict[str, float]:
+    """The JSON members with the version and the time to live, if the key expires."""
+    version: dict[str, float] = {"version": record.version}
+    return version if record.ttl_seconds is None else {**version, "ttl_seconds": record.ttl_seconds}
+
+
+def deletion_question(prefix: str | None, **_: object) -> str | None:
+    """What to ask before many keys are deleted."""
+    return f"Delete all keys that begin with {prefix!r}?" if prefix else None
+
+
+@data_command(is_write=True, question=deletion_question)
+@click.argument("key", required=False, callback=key_unless_prefix)
+@click.option(
+    "--version", type=click.IntRange(1, _VERSION_MAX), help="Only if KEY is at this version."
+)
+@click.option("--prefix", is_eager=True, help="Delete all keys that begin with this text.")
+@json_too
+async def delete(
+    client: Client,
+    printer: Printer,
+    key: bytes | None = None,
+    version: int | None = None,
+    prefix: str | None = None,
+) -> int:
+    """Delete KEY; exit with 1 if there is none.
+
+    With --version, delete KEY only if it is at that version; otherwise exit with 1. With --prefix,
+    delete many keys. On a terminal this asks first.
+    """
+    if key is None:
+        from kvtwist.cli.data.many_keys import delete_all
+
+        return await delete_all(client, printer, os.fsencode(prefix or ""))
+    deleted = await client.delete(key, version=version)
+    if printer.as_json:
+        printer.object({**json_of("key", key), "deleted": deleted})
+    if not deleted:
+        printer.error(f"{text_of(key)}: not found")
+        return EXIT_NOT_FOUND
+    return EXIT_OK
+
+
+@data_command(is_write=True)
+@bytes_argument("key")
+@bytes_argument("value")
+@click.argument("version", type=click.IntRange(0, _VERSION_MAX))
+@json_too
+async def cas(client: Client, printer: Printer, key: bytes, value: bytes, version: int) -> int:
+    """Write VALUE only if KEY is at VERSION (compare and set).
+
+    VERSION 0 means: only if KEY does not exist. `kvcli get --json` shows versions. If VALUE is -,
+    it is read from standard input. Prints the new version. If KEY is at another version, prints
+    that version and its value, and exits with 1.
+    """
+    new_version = await client.compare_and_set(key, value, version)
+    if printer.as_json:
+        printer.object({**json_of("key", key), "version": new_version})
+    else:
+        printer.line(str(new_version))
+    return EXIT_OK
+
+
+@data_command(is_write=True)
+@bytes_argument("key")
+@click.option(
+    "--by",
+    type=click.IntRange(-(1 << 63), (1 << 63) - 1),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="The number to add; may be negative.",
+)
+@json_too
+async def incr(client: Client, printer: Printer, key: bytes, by: int) -> int:
+    """Add to the number under KEY, and print the sum.
+
+    A KEY that does not exist counts as 0. The value is the number in decimal digits, from -2^63 to
+    2^63 - 1. If KEY has another value, or the sum is out of range, nothing changes and the exit
+    code is 4.
+    """
+    counted = await client.increment(key, by)
+    if printer.as_json:
+        number = {"number": counted.number, "version": counted.version}
+        printer.object({**json_of("key", key), **number})
+    else:
+        printer.line(str(counted.number))
+    return EXIT_OK

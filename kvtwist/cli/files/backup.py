@@ -1,0 +1,160 @@
+"""``kvcli backup``: writes all data of a running cluster into one file."""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvtwist import __version__
+from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
+from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.run import MakeClient, exit_code_of, run
+from kvtwist.cli.show import Printer, counted
+from kvtwist.cli.signals import Interruption, end_by
+from kvtwist.client import Client
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Member
+from kvtwist.errors import KvtwistError, StorageError, Unavailable
+from kvtwist.storage.backup import BackupHeader, BackupWriter, new_file
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+
+
+async def backup(
+    client: Client,
+    printer: Printer,
+    file: Path,
+    overwrite: bool,
+    created_ms: int,
+    progress: ProgressLine,
+) -> int:
+    """Write *file*, print a summary, and return the exit code."""
+    table = await client.topology()
+    settings = table.settings
+    header = BackupHeader(
+        table.cluster_id,
+        settings.partitions,
+        settings.replicas,
+        settings.tokens_per_member,
+        created_ms,
+        __version__,
+    )
+    try:
+        with new_file(file, overwrite=overwrite) as stream:
+            writer = BackupWriter(stream, header)
+            copy = _Copy(client, table, writer, progress)
+            for number in range(settings.partitions):
+                await copy.partition(number)
+            digest = writer.finish()
+            file_bytes = stream.tell()
+    finally:
+        progress.clear()
+    if printer.as_json:
+        printer.object(
+            {
+                "file": str(file),
+                "bytes": file_bytes,
+                "keys": copy.keys,
+                "partitions": settings.partitions,
+                "cluster_id": table.cluster_id,
+                "digest": digest,
+            }
+        )
+    else:
+        what = f"{counted(copy.keys, 'key')} of {counted(settings.partitions, 'partition')}"
+        printer.line(f"{file}: {what}, {counted(file_bytes, 'byte')}, digest {digest}")
+    return EXIT_OK
+
+
+class _Copy:
+    """Copies partitions from their leaders into a file.
+
+    :ivar keys: the number of keys so far.
+    """
+
+    def __init__(
+        self, client: Client, table: PartitionMap, writer: BackupWriter, progress: ProgressLine
+    ) -> None:
+        self.keys = 0
+        self._client = client
+        self._table = table
+        self._writer = writer
+        self._progress = progress
+
+    async def partition(self, number: int) -> None:
+        arguments = {"partition": number}
+        reader, opened = await self._client.ask_leader(number, commands.OpenBackup, arguments)
+        try:
+            await self._partition(number, reader, opened)
+        except Unavailable as error:
+            raise Unavailable(
+                f"partition {number} cannot be read from {reader.name} at {reader.address}: "
+                f"{error}",
+                waiting_for=[reader.name],
+            ) from error
+
+    async def _partition(self, number: int, reader: Member, opened: Values) -> None:
+        self._writer.begin(number, opened["applied_index"])
+        written, pieces, last = 0, 0, False
+        while not last:
+            self._show(number, written, opened["data_bytes"])
+            arguments = {"backup": opened["backup"], "number": pieces}
+            answer = await self._client.ask(reader.address, commands.ReadBackup, arguments)
+            self._writer.add(answer["piece"])
+            written, pieces, last = written + len(answer["piece"]), pieces + 1, answer["last"]
+        self._writer.end()
+        self.keys += opened["key_count"]
+        self._show(number + 1, 0, 0)
+
+    def _show(self, number: int, written: int, expected: int) -> None:
+        """Each partition fills the same part of the bar, because the sizes of the later ones are
+        unknown."""
+        part = min(999, 1000 * written // expected) if expected else 0
+        total = self._table.settings.partitions
+        done_bytes = counted(self._writer.stream_bytes + written, "byte")
+        shown = f"{number} of {counted(total, 'partition')}, {done_bytes}"
+        self._progress.show_share(1000 * number + part, 1000 * total, shown)
+
+
+def run_backup(make_client: MakeClient, printer: Printer, file: Path, overwrite: bool) -> None:
+    """Make a backup, and exit. After Ctrl-C there is no file."""
+    run(lambda reactor: _run(reactor, make_client, printer, file, overwrite))
+
+
+async def _run(
+    reactor: Any, make_client: MakeClient, printer: Printer, file: Path, overwrite: bool
+) -> int:
+    progress = ProgressLine(sys.stderr)
+    try:
+        client = make_client(reactor)
+        created_ms = int(time.time() * 1000)
+        work = Deferred.fromCoroutine(
+            backup(client, printer, file, overwrite, created_ms, progress)
+        )
+        interruption = Interruption(lambda: reactor.callFromThread(work.cancel))
+        return await work
+    except CancelledError:
+        end_by(interruption.number)
+    except (KvtwistError, OSError) as error:
+        return failed(printer, error)
+
+
+def failed(printer: Printer, error: KvtwistError | OSError) -> int:
+    """Print why there is no file, and return the exit code."""
+    if isinstance(error, OSError):
+        message, status = (
+            f"cannot write {error.filename or 'the file'}: {error.strerror}",
+            EXIT_OUTPUT,
+        )
+    elif isinstance(error, StorageError):
+        message, status = str(error), EXIT_UNAVAILABLE
+    else:
+        message, status = str(error), exit_code_of(error)
+    if printer.as_json:
+        printer.object({"error": type(error).__name__, "message": message})
+    printer.error(message)
+    return status

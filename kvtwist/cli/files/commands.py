@@ -1,0 +1,178 @@
+"""The commands of ``kvcli`` for data directories and backups, with their options and help."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from kvtwist.cli.group import Invocation, cli, json_too
+
+
+@cli.command()
+@click.argument("directory", type=click.Path(path_type=Path), metavar="DIR")
+@json_too
+@click.pass_obj
+def check(invocation: Invocation, directory: Path) -> None:
+    """Verify all data in the data directory DIR of a stopped node.
+
+    Reads every record, verifies its checksum, and checks that all parts fit together. Changes
+    nothing. Prints how much was checked of each kind, and the first problems, one on each line.
+
+    Exits with 0 if there are no problems, and with 1 if there are some. Exits with 2 if DIR is not
+    a readable data directory. Exits with 3 if a running node uses it.
+    """
+    from kvtwist.cli.files.check import run_check
+
+    sys.exit(run_check(directory, invocation.printer))
+
+
+@cli.command()
+@click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@json_too
+@click.pass_obj
+def backup(invocation: Invocation, file: Path, force: bool) -> None:
+    """Write all data of the running cluster into FILE.
+
+    The copy of a partition shows one moment, and has all writes that were acknowledged before its
+    copy began. The moments of different partitions differ, because nothing stops during a backup.
+    So only keys with the same tag are consistent with each other.
+
+    FILE has checksums of everything. It appears only when it is complete and on the disk. Nodes may
+    be down while every partition is available (see `kvcli status`). A cluster in memory (--memory)
+    has no backups. `kvcli restore` makes a new cluster from FILE.
+
+    Exits with 3, and writes no file, if a partition cannot be read. Exits with 74 if FILE cannot be
+    written.
+    """
+    from kvtwist.cli.files.backup import run_backup
+
+    if str(file) == "-":
+        raise click.UsageError("a backup cannot go to standard output: use the name of a file")
+    run_backup(invocation.client, invocation.printer, file, force)
+
+
+@cli.command()
+@click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
+@click.option("--id", "name", required=True, metavar="NAME", help="The node's --id.")
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="The new data directory; must be empty or missing.  [default: NAME.kvtwist]",
+)
+@click.option(
+    "--digest",
+    metavar="HEX",
+    help="Refuse FILE unless it has this digest, which `kvcli backup` printed.",
+)
+@click.option(
+    "--versions-above",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="N",
+    help="Begin new versions above N, if that is more than the clock in microseconds. "
+    "At most 2**52.",
+)
+@json_too
+@click.pass_obj
+def restore(
+    invocation: Invocation,
+    file: Path,
+    name: str,
+    data_dir: Path | None,
+    digest: str | None,
+    versions_above: int,
+) -> None:
+    """Make a new node's data directory from the backup FILE.
+
+    Do this once for each founder of a new cluster, with the same FILE. Then start them all with the
+    --partitions that this command prints. The new cluster has all keys with their values and
+    versions, and its own cluster id. If the founders were restored from different files, or some
+    are empty, they found no cluster, and say why. Clients of the old cluster notice that this is
+    another one. New versions and fencing tokens begin at this machine's time in microseconds, above
+    all that the old cluster has issued. So stop the old cluster first, and check the clock.
+
+    \b
+    kvcli restore monday.backup --id=node-1
+    twistd -n kvnode --id=node-1 --addr=:8001 --peers=:8001,:8002,:8003
+
+    Each directory has all data until the cluster is founded; then each node keeps its part. The
+    whole FILE is verified before anything is written. Its checksums find damage. Only --digest
+    finds a file that somebody changed on purpose.
+
+    Exits with 1 if FILE is damaged or has another digest. Exits with 2 if FILE is not a readable
+    backup, or DIR is not empty. Exits with 74 if DIR cannot be written.
+    """
+    from kvtwist.cli.files.restore import run_restore
+
+    directory = data_dir or Path(f"{name}.kvtwist")
+    sys.exit(run_restore(file, directory, name, digest, invocation.printer, versions_above))
+
+
+@cli.command()
+@click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
+@click.argument(
+    "directories", type=click.Path(path_type=Path), metavar="DIR...", nargs=-1, required=True
+)
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@click.option(
+    "--without-missing",
+    is_flag=True,
+    help="Leave partitions empty if none of the directories has their data.",
+)
+@json_too
+@click.pass_obj
+def salvage(
+    invocation: Invocation,
+    file: Path,
+    directories: tuple[Path, ...],
+    force: bool,
+    without_missing: bool,
+) -> None:
+    """Make a backup of what is left of a cluster.
+
+    Use this only if most disks of a partition are lost for good. Stop all nodes first. DIR... are
+    the data directories that are left of all nodes. Nothing in them is changed.
+
+    For each partition, the replica with the newest log is used. The output names its directory, and
+    says whether the last writes may be missing. If a replica is damaged, the next best one is used.
+    `kvcli restore` makes a new cluster from FILE.
+
+    Exits with 2 if a directory cannot be used, or if FILE exists. Exits with 3, and writes no file,
+    if the data of a partition is missing. Exits with 74 if FILE cannot be written.
+    """
+    from kvtwist.cli.files.salvage import run_salvage
+
+    sys.exit(run_salvage(file, directories, force, without_missing, invocation.printer))
+
+
+@cli.command()
+@click.argument(
+    "directories", type=click.Path(path_type=Path), metavar="DIR...", nargs=-1, required=True
+)
+@click.option(
+    "--lost",
+    multiple=True,
+    metavar="NAME",
+    help="A node whose directory is gone or damaged. May be repeated.",
+)
+@json_too
+@click.pass_obj
+def migrate(invocation: Invocation, directories: tuple[Path, ...], lost: tuple[str, ...]) -> None:
+    """Convert a cluster's data directories from format 2.
+
+    Stop all nodes first; kill -9 will do. DIR... are the data directories of all nodes. If they are
+    on several machines, copy them to one, and back afterwards. Then start the nodes with the same
+    commands as before. The cluster has every acknowledged key, value and version, and a new id.
+
+    The original files stay in DIR/format-2. If the command is interrupted, repeat it.
+
+    Exits with 1 if a directory is damaged. Exits with 2 if one is missing, or does not belong to
+    the others. Exits with 3 if a node is running. Exits with 74 if there is no room.
+    """
+    from kvtwist.cli.files.migrate import run_migrate
+
+    sys.exit(run_migrate(directories, lost, invocation.printer))

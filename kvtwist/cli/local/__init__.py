@@ -1,0 +1,1 @@
+"""``kvcli local``: a whole cluster on this machine."""

@@ -1,0 +1,113 @@
+"""The map of the cluster as bytes: one record in the meta group, under one key.
+
+`encode` and `decode` convert a `Topology`. Besides the members and the replicas, the record has
+facts that a node cannot compute later:
+
+* the next free ids of groups and replicas, because no id is used twice (R11)
+* the *cluster version*, which says what the members may write
+
+**The format** is JSON with sorted keys and no spaces, so each map has exactly one encoding. The
+field ``format`` has a number. If a later release wrote the record, `decode` refuses it. The epoch
+is not in the bytes: it is the record's version in the group's state machine.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any
+
+from kvtwist.core.address import parse_address
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
+from kvtwist.core.cluster.groups import Group, WantedReplica, partition_of_group
+from kvtwist.core.cluster.topology import (
+    ClusterSettings,
+    FoundingRecord,
+    Member,
+    Topology,
+)
+from kvtwist.errors import ConfigurationError
+
+TOPOLOGY_KEY = b"topology"
+
+_FORMAT = 5
+_SETTINGS = (
+    "is_paused",
+    "move_bytes_per_second",
+    "replace_after_seconds",
+    "replicas_in_force",
+    "replicas_wanted",
+)
+
+
+def encode(topology: Topology) -> bytes:
+    fields = {
+        "format": _FORMAT,
+        "cluster_version": topology.cluster_version,
+        "founding": {
+            "members": [_member_row(member) for member in topology.founding.members],
+            "settings": asdict(topology.settings),
+        },
+        "members": [
+            [*_member_row(member), member.state, member.zone] for member in topology.members
+        ],
+        "settings": {name: getattr(topology, name) for name in _SETTINGS},
+        "groups": [
+            [id, partition_of_group(id), each.generation, each.replicas, each.next_replica]
+            for id, each in sorted(topology.groups.items())
+        ],
+        "next_group": topology.next_group,
+        "revoked": topology.revoked,
+    }
+    return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
+
+
+def decode(data: bytes, epoch: int) -> Topology:
+    """Read the map of this *epoch*.
+
+    :raises ConfigurationError: when a later release wrote it, or the bytes are damaged.
+    """
+    try:
+        fields: Mapping[str, Any] = json.loads(data)
+        for what, found, known in (
+            ("format", fields["format"], _FORMAT),
+            ("version", fields["cluster_version"], CLUSTER_VERSION),
+        ):
+            if found > known:
+                raise ConfigurationError(
+                    f"the cluster's topology is of {what} {found}, and this release knows {known}: "
+                    "use a later kvtwist"
+                )
+        founding = fields["founding"]
+        groups = [_group(*each) for each in fields["groups"]]
+        return Topology(
+            FoundingRecord(_members(founding["members"]), ClusterSettings(**founding["settings"])),
+            epoch,
+            members=_members(fields["members"]),
+            groups={group.id: group for group in groups},
+            next_group=fields["next_group"],
+            cluster_version=fields["cluster_version"],
+            revoked=tuple(fields["revoked"]) if fields["format"] > 4 else (),
+            **{name: fields["settings"][name] for name in _SETTINGS},
+        )
+    except (ValueError, TypeError, KeyError, IndexError, RecursionError) as error:
+        raise ConfigurationError(f"the cluster's topology cannot be read: {error}") from error
+
+
+def _member_row(member: Member) -> list[str]:
+    return [member.name, member.identity, str(member.address)]
+
+
+def _members(rows: list[list[str]]) -> tuple[Member, ...]:
+    return tuple(
+        Member(name, identity, parse_address(address), *state_and_zone)
+        for name, identity, address, *state_and_zone in rows
+    )
+
+
+def _group(
+    id: int, _: int | None, generation: int, replicas: list[list[Any]], next_replica: int
+) -> Group:
+    rows = tuple(WantedReplica(*each) for each in replicas)
+    return Group(id, generation, rows, next_replica)

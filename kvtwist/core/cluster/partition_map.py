@@ -1,0 +1,60 @@
+"""Which nodes hold which partition: what other programs know of the cluster's topology.
+
+`kvtwist.wire.values.read_topology` reads it from the answer of a node.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import ClusterSettings, Member
+from kvtwist.core.ring import partition_of
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionMap:
+    """The members of a cluster, and the replicas and the leader of each partition.
+
+    :ivar settings: with the number of replicas that people want now.
+    :ivar replicas: for each partition, the members that hold it. The first one is its owner.
+    :ivar leaders: for each partition, its leader, or ``None`` if the node did not know it.
+    :ivar replicas_in_force: how many replicas each partition should have now.
+    :ivar is_paused: whether no replica may be moved or repaired.
+    :ivar engine: the external engine that has the data, for people. Empty if the members have it.
+    :ivar suspects: the names of the members that are suspect or dead, according to the node.
+    """
+
+    cluster_id: str
+    epoch: int
+    settings: ClusterSettings
+    members: tuple[Member, ...]
+    replicas: tuple[tuple[Member, ...], ...]
+    leaders: tuple[Member | None, ...] = ()
+    replicas_in_force: int = 0
+    is_paused: bool = False
+    engine: str = ""
+    suspects: frozenset[str] = frozenset()
+
+    def partition_of(self, key: bytes) -> int:
+        return partition_of(key, self.settings.partitions)
+
+    def leader_address(self, partition: int) -> Address:
+        """The address of the leader, or of the first preferred replica if the leader is unknown.
+
+        That is the owner, unless it is suspect. The owner leads its partition most of the time.
+        """
+        leader = self.leaders[partition] if self.leaders else None
+        return (leader or self.preferred_replicas(partition)[0]).address
+
+    def preferred_replicas(self, partition: int) -> tuple[Member, ...]:
+        """The members that hold the partition and are not suspect.
+
+        If they are no majority, the node that sent the map may be cut off. Then all members count.
+        """
+        row = self.replicas[partition]
+        trusted = tuple(each for each in row if each.name not in self.suspects)
+        return trusted if 2 * len(trusted) > len(row) else row
+
+    def member(self, name: str) -> Member | None:
+        return next((member for member in self.members if member.name == name), None)

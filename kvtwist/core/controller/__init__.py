@@ -1,0 +1,1 @@
+"""How the cluster map changes: operator requests, the planner, and Raft reconfiguration steps."""

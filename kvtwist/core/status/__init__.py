@@ -1,0 +1,1 @@
+"""What nodes report, and the health, metrics and dashboard views that follow from it."""

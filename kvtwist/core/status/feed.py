@@ -1,0 +1,78 @@
+"""Makes all messages of the page: from views of a cluster, its events, and what people do.
+
+A live page and a recording have the same `Feed`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvtwist.core.events import Event
+from kvtwist.core.status.view import Changes, ClusterView, Message, story_message
+from kvtwist.core.story import Story, StoryItem
+
+ITEMS_MAX: Final = 300
+"""So many items of the story are kept for pages that are opened later."""
+
+
+class Feed:
+    """The messages about one cluster.
+
+    :param began_seconds: what happened earlier changes only the story.
+    :param late_seconds: events arrive so late. So everything else is dated back, and the order of
+        times is right.
+    """
+
+    def __init__(self, began_seconds: float, late_seconds: float = 0.0) -> None:
+        self._began_seconds = began_seconds
+        self._late_seconds = late_seconds
+        self._last_seconds = 0.0
+        self._changes = Changes()
+        self._story = Story()
+        self._items: dict[int, StoryItem] = {}
+        self._acts: list[StoryItem] = []
+        self._act_count = 0
+        self._messages: list[Message] = []
+
+    def see(self, now_seconds: float, view: ClusterView) -> None:
+        """Add what has changed since the last view."""
+        self._add(self._changes.message(now_seconds - self._late_seconds, view))
+
+    def happened(self, event: Event) -> None:
+        """Add the next event."""
+        self._story.add(event)
+        if event.at_seconds >= self._began_seconds:
+            self._add(self._changes.message_of(event))
+
+    def tell(self, now_seconds: float, text: str, why: str = "") -> None:
+        """Add to the story what a person has done, and perhaps why."""
+        self._act_count += 1  # these ids are negative, and those of the story are not
+        self._acts.append(StoryItem(-self._act_count, now_seconds, "act", "act", text, why=why))
+
+    def take(self, now_seconds: float) -> list[Message]:
+        """All new messages, in the order of their times."""
+        acts, self._acts = self._acts, []
+        # The events of the last moment may still come.
+        items = [*acts, *self._story.take(now_seconds - self._late_seconds)]
+        for item in items:
+            self._items[item.id] = item
+        while len(self._items) > ITEMS_MAX:
+            del self._items[next(iter(self._items))]
+        if items:
+            self._add(story_message(now_seconds - self._late_seconds, items))
+        messages, self._messages = self._messages, []
+        return messages
+
+    def everything(self, now_seconds: float) -> list[Message]:
+        """What a new page has to know."""
+        at_seconds = now_seconds - self._late_seconds
+        return [
+            self._changes.everything(at_seconds),
+            story_message(at_seconds, self._items.values()),
+        ]
+
+    def _add(self, message: Message | None) -> None:
+        """Times never go back."""
+        if message is not None:
+            message["t"] = self._last_seconds = max(self._last_seconds, message["t"])
+            self._messages.append(message)

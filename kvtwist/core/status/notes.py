@@ -1,0 +1,111 @@
+"""What people should know about members that come, go or stay away, in sentences.
+
+``kvcli status`` prints them below its table. If a command helps, the sentence names it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import ACTIVE, Member
+from kvtwist.core.status.health import Verdict
+from kvtwist.core.words import joined, names, partitions
+
+
+def notes(
+    partition_map: PartitionMap,
+    silent: Collection[str],
+    verdicts: Sequence[Verdict] = (),
+    old_copies: Collection[str] = (),
+) -> Iterator[str]:
+    """:param silent: the members that do not answer.
+    :param verdicts: of all groups.
+    :param old_copies: those of *silent* that run, but were rolled back.
+    """
+    if not partition_map.settings.durable:
+        return
+    for member in partition_map.members:
+        if text := _of_member(member, member.name in {*silent} - {*old_copies}):
+            yield text
+    active = [each.name for each in partition_map.members if each.state == ACTIVE]
+    holders = {member.name for row in partition_map.replicas for member in row}
+    idle = {*active} - holders
+    if idle and len(active) == 2 < partition_map.settings.replicas:
+        has = "has" if len(idle) == 1 else "have"
+        yield (
+            f"{names(idle)} {has} no data until there are 3 members: 2 copies would survive no "
+            "more failures than 1"
+        )
+    zones = {each.zone_on_ring for each in partition_map.members if each.state == ACTIVE}
+    if len(zones) < partition_map.replicas_in_force <= len(active):
+        yield (
+            "there are fewer zones than copies of a partition, so some copies share a zone: add a "
+            "node with another --zone"
+        )
+    away = {name for name in active if name in silent and name in holders} - {*old_copies}
+    if about_salvage := [*salvage_notes(verdicts, silent, old_copies)]:
+        yield from about_salvage
+    elif away and len(active) <= partition_map.replicas_in_force:
+        its = "its disk is" if len(away) == 1 else "the disks are"
+        yield (
+            f"no other member can take the copies of {names(away)}, because all members have "
+            f"copies already: start {names(away)} again or, if {its} lost, with --join and "
+            "--replace"
+        )
+    if partition_map.is_paused:
+        yield "copies are neither moved nor repaired: use kvcli rebalance resume"
+
+
+def salvage_notes(
+    verdicts: Sequence[Verdict], silent: Collection[str], old_copies: Collection[str] = ()
+) -> Iterator[str]:
+    """Point to ``kvcli salvage`` if the missing disks of a group leave it without a majority."""
+    if lost := [each for each in verdicts if each.needs_salvage]:
+        yield (
+            f"the disks of a majority of {_groups(lost)} are lost, and no running node can help: "
+            "see kvcli salvage --help"
+        )
+    away: set[str] = set()
+    for verdict in verdicts:
+        holders = [each.member for each in verdict.replicas if each.is_voter and each.member]
+        left = sum(name not in silent for name in holders)
+        if not verdict.is_available and left < verdict.needed <= len(holders):
+            away.update(name for name in holders if name in silent)
+    if stopped := away - {*old_copies}:
+        its = "its disk is" if len(stopped) == 1 else "their disks are"
+        yield (
+            f"start {names(stopped)} again. If {its} lost for good, no running node can help: see "
+            "kvcli salvage --help"
+        )
+    elif away:
+        yield f"there is no majority without the data of {names(away)}: see kvcli salvage --help"
+
+
+def _groups(verdicts: Sequence[Verdict]) -> str:
+    numbers = [each.partition for each in verdicts if each.partition is not None]
+    meta = ["the meta group"] if len(numbers) < len(verdicts) else []
+    return joined([partitions(numbers), *meta] if numbers else meta)
+
+
+def _of_member(member: Member, is_silent: bool) -> str:
+    name = member.name
+    match member.state:
+        case "joining" if is_silent:
+            return (
+                f"{name} has joined, but does not answer: start it, or use kvcli member remove "
+                f"{name}"
+            )
+        case "joining":
+            return f"{name} is joining: it gets its share of the data in a moment"
+        case "leaving":
+            return (
+                f"{name} is leaving, and other members get its copies: kvcli member recommission "
+                f"{name} cancels this"
+            )
+        case "lost":
+            return (
+                f"{name} was silent for so long that other members get its copies: start it again, "
+                f"or use kvcli member remove {name}"
+            )
+    return ""

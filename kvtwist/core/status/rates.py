@@ -1,0 +1,78 @@
+"""How many requests a cluster answers in a second, and how long they take.
+
+Nodes only count (`kvtwist.wire.commands.Status`). A rate is the difference between two moments.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from kvtwist.core.status.histogram import BUCKET_COUNT, percentile_seconds
+
+WINDOW_SECONDS: Final = 2.0
+"""Rates are averages over about so long. Otherwise they would jump with each look."""
+
+
+class Counts(NamedTuple):
+    """What a node has counted since its start.
+
+    :ivar durations: see `kvtwist.core.status.histogram.Histogram.counts`.
+    """
+
+    reads: int
+    writes: int
+    durations: Sequence[int]
+
+
+class Rates(NamedTuple):
+    """The whole cluster.
+
+    :ivar reads: in a second, like *writes*.
+    :ivar slowest_seconds: 1 in 100 requests took longer; 0 if there were none.
+    """
+
+    reads: float = 0.0
+    writes: float = 0.0
+    slowest_seconds: float = 0.0
+
+
+class RequestRates:
+    """Compares what the nodes have counted at different moments."""
+
+    def __init__(self) -> None:
+        self._looks: deque[tuple[float, dict[str, Counts]]] = deque()
+
+    def update(self, at_seconds: float, answers: Mapping[str, Mapping[str, Any]]) -> Rates:
+        """Return the rates of the last seconds.
+
+        :param answers: the answer of each node to ``Status``, by its name. A node that is new, or
+            has started again, does not count yet.
+        """
+        now = {
+            name: Counts(answer["reads"], answer["writes"], answer["durations"])
+            for name, answer in answers.items()
+            if len(answer["durations"] or ()) == BUCKET_COUNT  # an older release sends none
+        }
+        self._looks.append((at_seconds, now))
+        while len(self._looks) > 2 and at_seconds - self._looks[1][0] >= WINDOW_SECONDS:
+            self._looks.popleft()
+        began_seconds, before = self._looks[0]
+        seconds = at_seconds - began_seconds
+        pairs = [
+            (before[name], counts)
+            for name, counts in now.items()
+            if name in before and sum(counts.durations) >= sum(before[name].durations)
+        ]
+        if not pairs or seconds <= 0:
+            return Rates()
+        durations = [
+            sum(new.durations[bucket] - old.durations[bucket] for old, new in pairs)
+            for bucket in range(BUCKET_COUNT)
+        ]
+        return Rates(
+            sum(new.reads - old.reads for old, new in pairs) / seconds,
+            sum(new.writes - old.writes for old, new in pairs) / seconds,
+            percentile_seconds(durations, 99),
+        )

@@ -1,0 +1,481 @@
+"""The status of a cluster, from the answers of its nodes.
+
+`kvtwist.wire.survey` asks the nodes. ``kvcli status``, ``/status.json`` and the page show the
+result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from kvtwist.core.address import Address
+from kvtwist.core.cluster.cluster_version import FIRST_VERSION, Support, blockers
+from kvtwist.core.cluster.groups import meta_voters
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import ACTIVE
+from kvtwist.core.status.health import (
+    ReplicaHealth,
+    Verdict,
+    by_endless_copy,
+    by_replica_problem,
+    by_trouble,
+    judge,
+    judge_in_memory,
+)
+from kvtwist.core.status.links import Link, LinkFault, broken_links, link_faults
+from kvtwist.core.status.notes import notes
+from kvtwist.core.status.replica_status import ReplicaStatus
+from kvtwist.core.status.rollbacks import divergence, rollback_notes
+from kvtwist.core.status.summary import UP, Summary, not_founded, summarize, summarize_gateway
+from kvtwist.core.words import duration
+
+IS_OPEN: Final = "open"
+IS_FULL: Final = "the disk is full"
+_STATES: Final = ("unknown", "alive", "silent", "suspect", "dead")
+"""How a member is, from unknown to the worst."""
+_OLD_COPY: Final = "its data directory is an old copy"
+_OF_ANOTHER: Final = "it belongs to another cluster, or to none yet"
+
+Answer: TypeAlias = dict[str, Any]
+"""The answer of a node to `kvtwist.wire.commands.Status`."""
+
+
+class MemberLiveness(NamedTuple):
+    """How a member is, according to the others.
+
+    :ivar state: "alive", "silent", "suspect", "dead", or "unknown" if no other member reports it.
+    :ivar seconds: for how long it has been so.
+    :ivar accusers: the members that call it silent, suspect or dead.
+    """
+
+    state: str = "unknown"
+    seconds: float = 0.0
+    accusers: Sequence[str] = ()
+
+    def __str__(self) -> str:
+        """For example ``dead for 12 s (node-1, node-2)``."""
+        if self.state == "unknown":
+            return "-"
+        according_to = f" ({', '.join(self.accusers)})" if self.accusers else ""
+        return f"{self.state} for {duration(self.seconds)}{according_to}"
+
+    def as_object(self) -> dict[str, Any]:
+        """The fields of a member's JSON object."""
+        return {
+            "liveness": self.state,
+            "liveness_seconds": self.seconds,
+            "according_to": [*self.accusers],
+        }
+
+
+class ClusterStatus:
+    """What the nodes have answered, and what follows from it.
+
+    :ivar partition_map: the topology; ``None`` if no node that answered belongs to a cluster.
+    :ivar answers: for each address the node's status, or the reason why there is none.
+    :ivar described: the replicas of each member that described them, by its name.
+    :ivar undescribed: why other members did not describe their replicas.
+    """
+
+    def __init__(self) -> None:
+        self.partition_map: PartitionMap | None = None
+        self.answers: dict[Address, Answer | str] = {}
+        self.described: dict[str, list[ReplicaStatus]] = {}
+        self.undescribed: dict[str, str] = {}
+
+    def _of_cluster(self) -> dict[Address, Answer]:
+        cluster_id = self.partition_map.cluster_id if self.partition_map else ""
+        return {
+            address: answer
+            for address, answer in self.answers.items()
+            if isinstance(answer, dict) and answer["cluster_id"] == cluster_id
+        }
+
+    def by_name(self) -> dict[str, Answer]:
+        """Return the answers of the members, by name. A node counts as the member whose name it
+        gives, at any address."""
+        return {answer["name"]: answer for answer in self._of_cluster().values()}
+
+    def _old_copies(self) -> dict[str, Answer]:
+        """Return the answers of the nodes that were rolled back. They belong to no cluster now."""
+        answers = (each for each in self.answers.values() if isinstance(each, dict))
+        return {each["name"]: each for each in answers if each.get("rolled_back")}
+
+    def divergence(self) -> Summary | None:
+        """Return the state of the cluster if members have diverged. Nothing is more important."""
+        return divergence(self.by_name().values())
+
+    def waiting(self) -> dict[str, list[str]]:
+        """Return for each node that answers which other founders it waits for."""
+        return {
+            answer["name"]: answer["waiting_for"]
+            for answer in self.answers.values()
+            if isinstance(answer, dict)
+        }
+
+    def silent(self) -> dict[str, str]:
+        """Return the members that did not answer everything, with the reasons."""
+        assert self.partition_map is not None
+        answers, old_copies = self.by_name(), self._old_copies()
+        silent = dict(self.undescribed)
+        for member in self.partition_map.members:
+            if member.name not in answers:
+                answer = self.answers.get(member.address, "not asked")
+                if isinstance(answer, dict):
+                    has_moved = answer["name"] in answers
+                    answer = f"{answer['name']} is there now" if has_moved else _OF_ANOTHER
+                if member.name in old_copies:
+                    answer = _OLD_COPY
+                silent[member.name] = answer
+        return silent
+
+    def disks(self) -> dict[str, str]:
+        """Return the members that cannot write to their disks, with the reasons."""
+        return {
+            name: answer["trouble"] or answer["condition"]
+            for name, answer in self.by_name().items()
+            if answer["condition"] not in (None, IS_OPEN)
+        }
+
+    def states(self) -> dict[str, str]:
+        """Return the state of each member, for `kvtwist.core.status.summary`."""
+        assert self.partition_map is not None
+        states = {member.name: UP for member in self.partition_map.members}
+        for name, answer in self.by_name().items():
+            if answer["condition"] not in (None, IS_OPEN):
+                states[name] = "full" if answer["condition"] == IS_FULL else "failed"
+        silent = self.silent().items()
+        return states | {name: "old" if why == _OLD_COPY else "silent" for name, why in silent}
+
+    def _current_answers(self) -> dict[str, Answer]:
+        """Return the answers that count for news about other members. A node with a full disk can
+        have an old map for long. Its news can be about an earlier node with the same name."""
+        answers, full = self.by_name(), self.disks()
+        epoch = max((each["epoch"] for each in answers.values()), default=0)
+        return {
+            name: each
+            for name, each in answers.items()
+            if name not in full or each["epoch"] == epoch
+        }
+
+    def _links(self) -> tuple[set[Link], list[LinkFault]]:
+        """Return the broken links, and their likely causes."""
+        assert self.partition_map is not None
+        members = self.partition_map.members
+        known = {member.name for member in members}
+        answers = {name: each for name, each in self._current_answers().items() if name in known}
+        broken = broken_links(members, answers, self.partition_map.settings.durable)
+        return broken, link_faults(members, answers, broken)
+
+    def verdicts(
+        self, partitions: Iterable[int], lost_members: Collection[str] = ()
+    ) -> list[Verdict]:
+        """Judge some partitions.
+
+        :param lost_members: they certainly do nothing, even if others are still connected to them.
+        """
+        partition_map, silent, disks = self.partition_map, self.silent(), self.disks()
+        connected, reports = self._connected() - {*lost_members}, self._by_partition()
+        assert partition_map is not None
+        settings = partition_map.settings
+        wanted = partition_map.replicas_in_force
+        verdicts, links = [], self._links()
+        for partition in partitions:
+            members = tuple(member.name for member in partition_map.replicas[partition])
+            verdicts.append(
+                judge(
+                    partition,
+                    members,
+                    reports.get(partition, {}),
+                    silent,
+                    disks,
+                    connected,
+                    wanted,
+                    *links,
+                )
+                if settings.durable
+                else judge_in_memory(partition, members, silent)
+            )
+        return verdicts
+
+    def verdict_of_meta(self) -> Verdict | None:
+        """Return the state of the meta group, if any node has a replica of it."""
+        reports = self._by_partition().get(None, {})
+        if self.partition_map is None or not reports:
+            return None
+        held = {other.member for each in reports.values() for other in each.others} | {*reports}
+        members = tuple(each.name for each in self.partition_map.members if each.name in held)
+        wanted = meta_voters(sum(each.state == ACTIVE for each in self.partition_map.members))
+        silent, disks = self.silent(), self.disks()
+        return judge(
+            None, members, reports, silent, disks, self._connected(), wanted, *self._links()
+        )
+
+    def _connected(self) -> set[str]:
+        """Return the silent members to which all members that answered have a connection. Such a
+        node may have no free connection for this client."""
+        assert self.partition_map is not None
+        answers = self.by_name()
+        lost = {text.partition(" ")[0] for each in answers.values() for text in each["unreachable"]}
+        return {
+            member.name
+            for member in self.partition_map.members
+            if member.name not in answers and str(member.address) not in lost
+        }
+
+    def _by_partition(self) -> dict[int | None, dict[str, ReplicaStatus]]:
+        """Return for each partition what each member reports about its replica."""
+        reports: dict[int | None, dict[str, ReplicaStatus]] = {}
+        for name, rows in self.described.items():
+            for row in rows:
+                reports.setdefault(row.partition, {})[name] = row
+        return reports
+
+    def summary(
+        self,
+        verdicts: Sequence[Verdict],
+        states: Mapping[str, str] | None = None,
+        slowest_seconds: float = 0.0,
+    ) -> Summary:
+        """The state of a cluster that has been founded.
+
+        :param verdicts: of all partitions.
+        :param states: of the members, if more is known than the nodes have answered.
+        :param slowest_seconds: as for `kvtwist.core.status.summary.summarize`.
+        """
+        assert self.partition_map is not None
+        settings, engine = self.partition_map.settings, self.partition_map.engine
+        if engine and not self.silent():
+            trouble = next(iter(self.disks().values()), "")
+            return summarize_gateway(engine, trouble, slowest_seconds)
+        if diverged := self.divergence():
+            return diverged
+        states = states or self.states()
+        _, faults = self._links()
+        return summarize(
+            verdicts, states, settings.replicas, settings.durable, slowest_seconds, faults
+        )
+
+    def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
+        """What people should know about members that come, go or stay away, about their links, and
+        about the security of each node.
+
+        :param verdicts: of all partitions.
+        """
+        assert self.partition_map is not None
+        about_security = [answer.get("security") or "" for answer in self.by_name().values()]
+        old_copies, has_diverged = self._old_copies(), self.divergence() is not None
+        about_rollbacks = [*rollback_notes(old_copies.values(), has_diverged)]
+        if has_diverged:  # all other advice would destroy data, or be in vain
+            return [*filter(None, about_security), *about_rollbacks]
+        _, faults = self._links()
+        groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
+        return [
+            *filter(None, about_security),
+            *about_rollbacks,
+            *(f"{each.fact}: {each.advice}" for each in faults),
+            *notes(self.partition_map, self.silent(), groups, old_copies),
+        ]
+
+    def cluster_version(self) -> int:
+        answers = self.by_name().values()
+        return max((each.get("cluster_version") or FIRST_VERSION for each in answers), default=1)
+
+    def version_blockers(self) -> str:
+        """Return why the cluster version is below that of the latest release among the members;
+        empty if it is not, or if it is about to rise."""
+        assert self.partition_map is not None
+        supports: dict[str, Support | None] = {
+            each.name: None for each in self.partition_map.members
+        }
+        for name, answer in self.by_name().items():
+            version = answer.get("cluster_version_supported") or FIRST_VERSION
+            supports[name] = Support(version, answer.get("cluster_version_max") or 0)
+        highest = max((each.version for each in supports.values() if each), default=FIRST_VERSION)
+        has_map = self.partition_map.settings.durable and not self.partition_map.engine
+        return blockers(highest, supports) if has_map and highest > self.cluster_version() else ""
+
+    def silent_for(self) -> dict[str, list[str]]:
+        """Return for each member the other members that hear nothing from it."""
+        answers = self.by_name()
+        assert self.partition_map is not None
+        return {
+            member.name: [name for name, each in answers.items() if member.name in each["silent"]]
+            for member in self.partition_map.members
+        }
+
+    def liveness(self) -> dict[str, MemberLiveness]:
+        """Return for each member how it is, according to the others.
+
+        The nodes may differ for a moment. Then the worst news counts.
+        """
+        silent_for = self.silent_for()
+        found = dict.fromkeys(silent_for, MemberLiveness())
+        for answer in self._current_answers().values():
+            for each in answer["seen"]:
+                name, state, seconds = each["name"], each["state"], each["for_ms"] / 1000
+                accusers = silent_for.get(name, []) if state == "silent" else each["accusers"]
+                known = found.get(name, MemberLiveness())
+                if (_STATES.index(state), seconds) > (_STATES.index(known.state), known.seconds):
+                    found[name] = MemberLiveness(state, seconds, sorted(accusers))
+        return found
+
+    def sizes(self) -> dict[int, int]:
+        """Return the bytes of each partition, as far as its replicas are known."""
+        return {
+            partition: max(each.data_bytes for each in reports.values())
+            for partition, reports in self._by_partition().items()
+            if partition is not None
+        }
+
+    def key_count(self, verdicts: Sequence[Verdict]) -> int:
+        """Count the keys of the cluster, as far as its nodes answer."""
+        assert self.partition_map is not None
+        if self.partition_map.settings.durable:
+            return sum(verdict.key_count for verdict in verdicts)
+        return sum(answer["key_count"] for answer in self.by_name().values())
+
+
+# -- as JSON ------------------------------------------------------------------------------------
+
+
+def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[str, Any]:
+    """Return the status of a cluster as a JSON object."""
+    partition_map = status.partition_map
+    if partition_map is None:
+        summary = not_founded(status.waiting())
+        return {"founded": False, "summary": summary._asdict(), "nodes": _nodes(status)}
+    verdicts = status.verdicts(range(partition_map.settings.partitions))
+    lags = lag_by_member(verdicts)
+    return {
+        "founded": True,
+        "summary": status.summary(verdicts)._asdict(),
+        "cluster_id": partition_map.cluster_id,
+        "epoch": partition_map.epoch,
+        "cluster_version": status.cluster_version(),
+        "cluster_version_blocked_by": status.version_blockers() or None,
+        "partitions": partition_map.settings.partitions,
+        "key_count": status.key_count(verdicts),
+        "available": sum(each.is_available for each in verdicts),
+        "complete": _complete_count(partition_map, verdicts),
+        "led_by_owner": sum(each.is_led_by_owner for each in verdicts),
+        "unavailable": [
+            {"why": why, "partitions": partitions}
+            for why, partitions in by_trouble(verdicts).items()
+        ],
+        "short": [
+            {
+                "member": short.member or None,
+                "why": short.why,
+                "entries": short.entries,
+                "partitions": partitions,
+            }
+            for short, partitions in by_replica_problem(verdicts).items()
+        ],
+        "diverged": status.divergence() is not None,
+        "cannot_catch_up": by_endless_copy(verdicts),
+        "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
+        "notes": status.notes(verdicts),
+        "meta": None if (meta := status.verdict_of_meta()) is None else partition_object(meta),
+        **({"partition_list": [*map(partition_object, verdicts)]} if with_partitions else {}),
+    }
+
+
+def _nodes(status: ClusterStatus) -> list[dict[str, Any]]:
+    members = status.partition_map.members if status.partition_map else ()
+    names = {member.address: member.name for member in members}
+    states = {member.name: member.state for member in members}
+    liveness = status.liveness() if status.partition_map else {}
+    nodes: list[dict[str, Any]] = [
+        {"address": str(address), "answers": True, **answer}
+        if isinstance(answer, dict)
+        else {
+            "name": names.get(address),
+            "address": str(address),
+            "answers": False,
+            "error": answer,
+        }
+        for address, answer in status.answers.items()
+    ]
+    return [
+        {
+            **node,
+            "state": states.get(node["name"]),
+            **liveness.get(node["name"], MemberLiveness()).as_object(),
+        }
+        for node in nodes
+    ]
+
+
+def partition_object(verdict: Verdict) -> dict[str, Any]:
+    """Return a partition as a JSON object."""
+    return {
+        "partition": verdict.partition,
+        "group": verdict.group or None,
+        "available": verdict.is_available,
+        "why": verdict.trouble or None,
+        "owner": verdict.owner,
+        "leader": verdict.leader or None,
+        "term": verdict.term,
+        "commit": verdict.commit,
+        "voters": verdict.voters,
+        "needed": verdict.needed,
+        "present": verdict.present,
+        "key_count": verdict.key_count,
+        "replicas": [*verdict.members],
+        "replica_states": [
+            {
+                "member": seen.member,
+                "replica": seen.replica or None,
+                "voter": seen.is_voter,
+                "role": seen.status.role.value if seen.status else None,
+                "term": seen.status.term if seen.status else None,
+                "commit": seen.status.commit if seen.status else None,
+                "applied": seen.status.applied if seen.status else None,
+                "last": seen.status.last if seen.status else None,
+                "compacted": seen.status.compacted if seen.status else None,
+                "quiescent": seen.status.is_quiescent if seen.status else None,
+                "key_count": seen.status.key_count if seen.status else None,
+                "bytes": seen.status.data_bytes if seen.status else None,
+                "match": _match(seen),
+                "lag": seen.lag,
+                "sending": seen.progress.sending.value if seen.progress else None,
+                "absent": seen.absent or None,
+            }
+            for seen in verdict.replicas
+        ],
+    }
+
+
+def _match(seen: ReplicaHealth) -> int | None:
+    known = seen.progress
+    return known.match if known is not None and known.has_reported else None
+
+
+# -- figures ------------------------------------------------------------------------------------
+
+
+def _complete_count(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> int:
+    """Count the partitions that have all replicas that ``--replicas`` asks for."""
+    if _is_too_small(partition_map):
+        return 0
+    return sum(each.is_available and not each.replica_problems for each in verdicts)
+
+
+def _is_too_small(partition_map: PartitionMap) -> bool:
+    """Whether there are too few members for the wanted number of replicas. A cluster in memory has
+    one copy of each partition, so it never is."""
+    settings = partition_map.settings
+    return settings.durable and partition_map.replicas_in_force < settings.replicas
+
+
+def lag_by_member(verdicts: Iterable[Verdict]) -> dict[str, int]:
+    """Return how many log entries each member lacks, in the partition where it lacks the most. Only
+    leaders know this."""
+    lags: dict[str, int] = {}
+    for verdict in verdicts:
+        for seen in verdict.replicas:
+            if seen.lag is not None:
+                lags[seen.member] = max(seen.lag, lags.get(seen.member, 0))
+    return lags

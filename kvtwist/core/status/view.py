@@ -1,0 +1,344 @@
+"""The messages that the page gets: a cluster as JSON, and only what has changed.
+
+In: a `ClusterView`, which is everything that is known about the cluster at one moment. Out: a
+message with the differences from the view before. There are a few views a second. Elections are
+faster, so each event changes the picture at once. A live page and a recording get the same
+messages. `docs/page.md` lists their fields.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from kvtwist.core.cluster.topology import ACTIVE
+from kvtwist.core.events import Event
+from kvtwist.core.raft.quorum import majority
+from kvtwist.core.status.health import ReplicaHealth, Verdict
+from kvtwist.core.status.rates import Rates
+from kvtwist.core.status.status import ClusterStatus
+from kvtwist.core.status.summary import UP, election, not_founded
+from kvtwist.core.story import StoryItem
+
+Message: TypeAlias = dict[str, Any]
+"""A JSON object. ``t`` is its time in seconds."""
+
+INDEX_SECONDS: Final = 0.95
+"""Under load the indexes of all partitions change all the time. A partition in which nothing else
+has changed is sent once in so many seconds."""
+
+
+class NodeView(NamedTuple):
+    """One member.
+
+    :ivar state: `kvtwist.core.status.summary.UP`, or one of its ``STATES``.
+    :ivar held: the number of partitions of which it has a copy.
+    :ivar membership: "joining", "leaving" or "lost"; empty for an active member.
+    :ivar accusation: "suspect" or "dead", if the other members say so.
+    """
+
+    state: str
+    held: int = 0
+    membership: str = ""
+    accusation: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterView:
+    """Everything that is known about a cluster at one moment.
+
+    :ivar copies: the wanted number of replicas of each partition.
+    :ivar verdicts: one for each partition, in their order.
+    :ivar cuts: pairs of members that do not reach each other.
+    :ivar summary: level, sentence, second sentence.
+    :ivar rates: requests per second; see `docs/page.md`.
+    :ivar unreached: the members that the program under test does not reach; ``None`` if there is no
+        such program.
+    """
+
+    members: tuple[str, ...] = ()
+    copies: int = 0
+    nodes: Mapping[str, NodeView] = field(default_factory=dict)
+    verdicts: Sequence[Verdict] = ()
+    cuts: Iterable[tuple[str, str]] = ()
+    summary: tuple[str, str, str] | None = None
+    rates: Mapping[str, float | None] | None = None
+    unreached: Collection[str] | None = None
+
+
+def view_of(
+    status: ClusterStatus,
+    known_states: Mapping[str, str],
+    known_cuts: Collection[tuple[str, str]] | None = None,
+    rates: Rates | None = None,
+) -> ClusterView:
+    """What the nodes have answered, as the page shows it.
+
+    :param known_states: what is known about nodes that do not answer, by name.
+    :param known_cuts: the pairs of members that do not reach each other, each in the order of the
+        alphabet. ``None``: only the nodes know.
+    :param rates: how many requests there are; ``None`` if that is not known.
+    """
+    partition_map = status.partition_map
+    if partition_map is None:
+        waiting = status.waiting()
+        nodes = dict.fromkeys(known_states, "starting") | dict.fromkeys(waiting, "starting")
+        return ClusterView(
+            nodes={name: NodeView(state) for name, state in nodes.items()},
+            summary=not_founded(waiting),
+        )
+    settings = partition_map.settings
+    cuts = _cuts(status) if known_cuts is None else known_cuts
+    states = {
+        name: known_states.get(name, state) if state == "silent" else state
+        for name, state in status.states().items()
+    }
+    alone = [name for name in states if states[name] == UP and _is_cut_off(name, states, cuts)]
+    states |= dict.fromkeys(alone, "cut off")
+    lost = [name for name, state in known_states.items() if state in ("down", "frozen")]
+    verdicts = [
+        _without_deaf_leader(each, cuts)
+        for each in status.verdicts(range(settings.partitions), lost)
+    ]
+    held = Counter(member.name for row in partition_map.replicas for member in row)
+    memberships = {
+        member.name: member.state for member in partition_map.members if member.state != ACTIVE
+    }
+    accusations = {
+        name: liveness.state
+        for name, liveness in status.liveness().items()
+        if liveness.state in ("suspect", "dead")
+    }
+    return ClusterView(
+        members=tuple(member.name for member in partition_map.members),
+        copies=settings.replicas,
+        nodes={
+            name: NodeView(state, held[name], memberships.get(name, ""), accusations.get(name, ""))
+            for name, state in states.items()
+        },
+        verdicts=verdicts,
+        cuts=cuts,
+        summary=status.summary(verdicts, states, rates.slowest_seconds if rates else 0.0),
+        rates=_rates_row(rates) if rates else None,
+    )
+
+
+def _without_deaf_leader(verdict: Verdict, cuts: Collection[tuple[str, str]]) -> Verdict:
+    """A leader that reaches no majority can serve nothing, also before it notices that."""
+    leader = verdict.leader
+    reached = [
+        each
+        for each in verdict.replicas
+        if each.is_voter and (min(leader, each.member), max(leader, each.member)) not in cuts
+    ]
+    if verdict.trouble or len(reached) >= verdict.needed:
+        return verdict
+    trouble = f"its leader {leader} does not reach a majority of the copies"
+    return replace(verdict, trouble=trouble, replica_problems=())
+
+
+def _rates_row(rates: Rates) -> dict[str, float | None]:
+    """Rounded, so that a small change makes no message."""
+    slowest_ms = round(1000 * rates.slowest_seconds, 1) or None  # none: there were no requests
+    return {"writes": round(rates.writes), "reads": round(rates.reads), "slowest_ms": slowest_ms}
+
+
+def _cuts(status: ClusterStatus) -> set[tuple[str, str]]:
+    """The pairs of members that answer, and do not reach each other."""
+    assert status.partition_map is not None
+    answers = status.by_name()
+    names = {str(member.address): member.name for member in status.partition_map.members}
+    return {
+        (min(name, other), max(name, other))
+        for name, answer in answers.items()
+        for text in answer["unreachable"]
+        if (other := names.get(text.partition(" ")[0])) in answers
+    }
+
+
+def _is_cut_off(name: str, states: Mapping[str, str], cuts: Collection[tuple[str, str]]) -> bool:
+    """Whether a member that answers reaches none of the others that answer."""
+    others = [other for other, state in states.items() if other != name and state == UP]
+    return len(others) > 1 and all((min(name, each), max(name, each)) in cuts for each in others)
+
+
+class Changes:
+    """Compares each `ClusterView` with the one before.
+
+    A new viewer has seen nothing, so it needs an object of its own, or `everything`.
+    """
+
+    def __init__(self) -> None:
+        self._parts: Message = {}
+        self._members: Mapping[str, NodeView] = {}
+        self._nodes: dict[str, list[Any]] = {}
+        self._partitions: dict[str, list[Any]] = {}
+        self._sent_at: dict[str, float] = {}
+        self._silent: dict[str, set[str]] = {}  # by member: the nodes that get no messages from it
+
+    def message(self, at_seconds: float, view: ClusterView) -> Message | None:
+        """The differences from the last view; ``None`` if there are none."""
+        changed = _differences(self._parts, _parts(view))
+        if partitions := self._changed_partitions(at_seconds, view.verdicts):
+            changed["partitions"] = partitions
+        self._members = view.nodes
+        changed |= self._changed_nodes()
+        return {"t": _rounded(at_seconds), **changed} if changed else None
+
+    def everything(self, at_seconds: float) -> Message:
+        """All facts that were sent so far, in one message."""
+        return {
+            "t": _rounded(at_seconds),
+            **self._parts,
+            "nodes": dict(self._nodes),
+            "partitions": dict(self._partitions),
+        }
+
+    def message_of(self, event: Event) -> Message | None:
+        """What *event* changes at once: a new leader, or partitions whose leader is silent."""
+        fields = event.fields
+        match event.kind:
+            case "role" if fields["role"] == "leader":
+                return self._new_leader(event)
+            case "silent":
+                observers = self._silent.setdefault(fields["member"], set())
+                observers.add(event.node)
+                if len(observers) >= majority(len(self._nodes)):
+                    return self._without_leader(event.at_seconds, fields["member"])
+            case "alive":
+                self._silent.get(fields["member"], set()).discard(event.node)
+        return None
+
+    def _new_leader(self, event: Event) -> Message | None:
+        name, term = f"{event.fields['partition']}", event.fields["term"]
+        before = self._partitions.get(name)
+        if before is None or before[1] > term:
+            return None
+        self._partitions[name] = [event.node, term, before[2], "", before[4]]
+        vote = [event.fields["partition"], term, event.node, [*event.fields["votes"]]]
+        return {
+            "t": _rounded(event.at_seconds),
+            "partitions": {name: self._partitions[name]},
+            "votes": [vote],
+            **self._changed_nodes(),
+            **self._election(),
+        }
+
+    def _without_leader(self, at_seconds: float, member: str) -> Message | None:
+        changed: Message = {}
+        for name, (leader, term, commit, _, copies) in self._partitions.items():
+            if leader == member:
+                left = [[who, last, "away" if who == member else how] for who, last, how in copies]
+                trouble = f"its leader {member} is silent"
+                self._partitions[name] = changed[name] = ["", term, commit, trouble, left]
+        if not changed:
+            return None
+        return {
+            "t": _rounded(at_seconds),
+            "partitions": changed,
+            **self._changed_nodes(),
+            **self._election(),
+        }
+
+    def _changed_nodes(self) -> Message:
+        """The view may be older than an event. So the partitions say how many a node leads."""
+        led = Counter(leader for leader, *_ in self._partitions.values())
+        rows = {
+            name: [node.state, led[name], node.held, node.membership, node.accusation]
+            for name, node in self._members.items()
+        }
+        for row in rows.values():
+            while row[-1] == "":  # most members have neither, and a recording has many rows
+                row.pop()
+        changed = _differences(self._nodes, rows)
+        return {"nodes": changed} if changed else {}
+
+    def _election(self) -> Message:
+        """The summary of this moment. The next view has a better one, but an election can be over
+        by then."""
+        waiting = sum(not leader for leader, *_ in self._partitions.values())
+        summary = [*election(waiting, len(self._partitions))]
+        return _differences(self._parts, {"summary": summary}) if waiting else {}
+
+    def _changed_partitions(self, now: float, verdicts: Sequence[Verdict]) -> Message:
+        changed: Message = {}
+        for verdict in verdicts:
+            name, row = f"{verdict.partition}", partition_row(verdict)
+            before = self._partitions.get(name)
+            if row == before or (before is not None and row[1] < before[1]):
+                continue  # the view may be older than an event
+            is_due = now - self._sent_at.get(name, float("-inf")) >= INDEX_SECONDS
+            if is_due or before is None or _without_indexes(row) != _without_indexes(before):
+                self._partitions[name] = changed[name] = row
+                self._sent_at[name] = now
+        return changed
+
+
+def story_message(at_seconds: float, items: Iterable[StoryItem]) -> Message:
+    """New or changed items of the story. An item without text is removed."""
+    rows = []
+    for item in items:
+        row: Message = {"id": item.id, "at": _rounded(item.at_seconds), "kind": item.kind}
+        row |= {"level": item.level, "text": item.text}
+        if item.took_seconds:
+            row["took"] = item.took_seconds
+        if item.details:
+            row["more"] = [*item.details]
+        if item.why:
+            row["why"] = item.why
+        rows.append(row)
+    return {"t": _rounded(at_seconds), "story": rows}
+
+
+def partition_row(verdict: Verdict) -> list[Any]:
+    """Leader, term, commit index, trouble, and for each copy its member, last entry and state."""
+    copies = [
+        [each.member, each.status.last if each.status else 0, _state_of_copy(each)]
+        for each in verdict.replicas
+    ]
+    leader = "" if verdict.trouble else verdict.leader
+    return [leader, verdict.term, verdict.commit, verdict.trouble, copies]
+
+
+def _state_of_copy(replica: ReplicaHealth) -> str:
+    if not replica.is_voter:
+        return "new"
+    if replica.absent:
+        return "away"
+    return "behind" if replica.progress is not None and replica.progress.is_behind else ""
+
+
+def _without_indexes(row: Sequence[Any]) -> list[Any]:
+    leader, term, _, trouble, copies = row
+    return [leader, term, trouble, [(member, state) for member, _, state in copies]]
+
+
+def _parts(view: ClusterView) -> Message:
+    """The facts that are sent as a whole."""
+    parts: Message = {"cuts": sorted([*sorted(pair)] for pair in view.cuts)}
+    if view.members:
+        parts |= {
+            "members": [*view.members],
+            "copies": view.copies,
+            "count": len(view.verdicts),
+        }
+    if view.summary is not None:
+        parts["summary"] = [*view.summary]
+    if view.rates is not None:
+        parts["rates"] = dict(view.rates)
+    if view.unreached is not None:
+        parts["unreached"] = sorted(view.unreached)
+    return parts
+
+
+def _differences(before: Message, now: Message) -> Message:
+    """Return what is new in *now*, and remember it in *before*."""
+    changed = {name: value for name, value in now.items() if before.get(name) != value}
+    before.update(changed)
+    return changed
+
+
+def _rounded(seconds: float) -> float:
+    return round(seconds, 3)

@@ -1,0 +1,1 @@
+"""The control plane: changes the cluster map in the meta group, and spreads it to all members."""

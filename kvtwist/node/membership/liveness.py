@@ -1,0 +1,243 @@
+"""Which members are alive: the only place of a node that knows it.
+
+There are two questions, and each has one answer:
+
+* **Does this node hear a member?** `NodeLiveness.is_alive` decides about elections and requests. A
+  member is *silent* after half a second without a Raft message or pulse, or when its port
+  refuses connections.
+* **What do the members say together?** `NodeLiveness.view` is for people. A member can be suspect
+  or dead (`kvtwist.core.swim`).
+
+The time without messages is counted in ticks of this node, not in seconds. So a node that was
+frozen itself does not believe that all others are silent (W7).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.swim import Liveness, Message, State, Swim
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.multiraft import TICK_SECONDS
+
+
+@dataclass(slots=True, eq=False)
+class _Member:
+    """Another member.
+
+    :ivar heard_tick: when its last message arrived, or when it became a member.
+    :ivar alive_since_tick: since when it has not been silent.
+    :ivar willing_tick: when it has last said that it is willing to lead.
+    :ivar was_heard: whether a message has come since this node started.
+    :ivar is_willing: whether it is willing to lead.
+    :ivar accusation: the last event about it: suspect, dead, or alive if it is neither.
+    """
+
+    identity: str
+    heard_tick: int
+    alive_since_tick: int
+    willing_tick: int = 0
+    was_heard: bool = False
+    is_willing: bool = False
+    accusation: State = State.ALIVE
+
+
+class MemberView(NamedTuple):
+    """How a member is.
+
+    :ivar seconds: for how long it has been so.
+    :ivar accusers: the members that call it suspect or dead.
+    """
+
+    state: State
+    seconds: float
+    accusers: tuple[str, ...]
+
+
+class NodeLiveness:
+    """What one node knows of the others.
+
+    :param name: of this node.
+    :param start_count: how often its data directory was used.
+    :param seconds: a monotonic clock.
+    :param random: returns a number from 0 to 1.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        identity: str,
+        start_count: int,
+        events: NodeEvents,
+        seconds: Callable[[], float],
+        random: Callable[[], float],
+    ) -> None:
+        self._name = name
+        self._events = events
+        self._seconds = seconds
+        self._tick_seconds = seconds()
+        self._swim = Swim(identity, start_count, random)
+        self._members: dict[str, _Member] = {}
+        self._names: dict[str, str] = {}
+        self._on_silent: Callable[[str], None] = lambda name: None
+        self._send: Callable[[str, Sequence[Message]], None] = lambda name, messages: None
+
+    def start(
+        self,
+        on_silent: Callable[[str], None],
+        send: Callable[[str, Sequence[Message]], None],
+    ) -> None:
+        """The cluster is founded.
+
+        :param on_silent: called with the name of a member that has become silent.
+        :param send: sends messages to a member, or drops them.
+        """
+        self._on_silent, self._send = on_silent, send
+        self._tick_seconds = self._seconds()
+
+    def follow(self, topology: Topology) -> None:
+        """The map has these members now. A new one has half a second to send its first message."""
+        self._names = {each.identity: each.name for each in topology.members}
+        identities = {name: each for each, name in self._names.items() if name != self._name}
+        self._swim.follow([*identities.values()])
+        for name, known in [*self._members.items()]:
+            if identities.get(name) != known.identity:
+                del self._members[name]
+                self._events.member_removed(name)
+        now_tick = self._swim.now_tick
+        for name, identity in identities.items():
+            if name not in self._members:
+                self._members[name] = _Member(identity, now_tick, now_tick)
+                self._swim.heard(identity)
+
+    # -- what the node notices --------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """50 milliseconds have passed, or more if this node was frozen or busy."""
+        before, self._tick_seconds = self._tick_seconds, self._seconds()
+        missed = round((self._tick_seconds - before) / TICK_SECONDS) - 1
+        for identity in self._swim.tick(max(0, missed)):
+            self._report_silent(self._names[identity])
+        self._send_messages()
+        for change in self._swim.take_changes():
+            self._report_accusation(change)
+
+    def _send_messages(self) -> None:
+        """Send all messages of this tick for the same member together."""
+        by_name: dict[str, list[Message]] = {}
+        for identity, message in self._swim.take_messages():
+            name = self._names.get(identity)
+            if name in self._members:  # the map may have changed since then
+                by_name.setdefault(name, []).append(message)
+        for name, messages in by_name.items():
+            self._send(name, messages)
+
+    def _names_of(self, identities: Iterable[str]) -> list[str]:
+        return [self._names[each] for each in identities if each in self._names]
+
+    def receive(self, name: str, messages: Iterable[Message]) -> None:
+        """Messages of a member have come. The answers leave with the next tick."""
+        if name in self._members:
+            for message in messages:
+                self._swim.receive(self._members[name].identity, message)
+
+    def heard(self, name: str, is_willing: bool | None) -> bool:
+        """A Raft message or a pulse of a member has come. Return whether the member is willing
+        to lead again.
+
+        :param is_willing: ``None`` if it does not say that.
+        """
+        member = self._members[name]
+        was_silent = not self._swim.hears(member.identity)
+        self._swim.heard(member.identity)
+        member.heard_tick, member.was_heard = self._swim.now_tick, True
+        if was_silent:
+            member.alive_since_tick = self._swim.now_tick
+            self._events.member_alive(name)
+        before = member.is_willing
+        if is_willing is not None:
+            member.is_willing = is_willing
+        if is_willing:
+            member.willing_tick = member.heard_tick
+        return member.is_willing and not before
+
+    def refused(self, name: str) -> None:
+        """The port of a member refuses connections. Waiting for its messages would only cost
+        time."""
+        was_alive = self.is_alive(name)
+        self._swim.refused(self._members[name].identity)
+        if was_alive:
+            self._report_silent(name)
+
+    def _report_silent(self, name: str) -> None:
+        self._events.member_silent(name)
+        self._on_silent(name)
+
+    def _report_accusation(self, change: Liveness) -> None:
+        """Make an event of what the members say together. Silence has events of its own."""
+        name = self._names.get(change.identity, "")
+        member = self._members.get(name)
+        is_accused = change.state in (State.SUSPECT, State.DEAD)
+        accusation = change.state if is_accused else State.ALIVE
+        if member is None or accusation is member.accusation:
+            return
+        member.accusation = accusation
+        if is_accused:
+            accusers = self._names_of(change.accusers)
+            self._events.member_accused(name, accusation.name.lower(), accusers)
+        else:
+            self._events.member_contradicted(name)
+
+    # -- what the node asks -----------------------------------------------------------------------
+
+    def is_alive(self, name: str) -> bool:
+        """Whether *name* is not silent."""
+        member = self._members.get(name)
+        return member is not None and self._swim.hears(member.identity)
+
+    def is_willing(self, name: str) -> bool:
+        """Whether *name* has last said that it is willing to lead."""
+        return self._members[name].is_willing
+
+    def alive_ticks(self, name: str) -> int:
+        """For how long *name* has been alive without a pause; 0 if it is silent, or not willing to
+        lead."""
+        member = self._members.get(name)
+        if member is None or not member.is_willing or not self.is_alive(name):
+            return 0
+        return self._swim.now_tick - member.alive_since_tick
+
+    def unwilling_ticks(self, name: str) -> int:
+        """For how long *name* has been alive, but not willing to lead; else 0."""
+        member = self._members[name]
+        if member.is_willing or not self.is_alive(name):
+            return 0
+        return self._swim.now_tick - max(member.willing_tick, member.alive_since_tick)
+
+    def view(self, name: str) -> MemberView:
+        """What the members say together about another one.
+
+        :raises KeyError: when it is not a member.
+        """
+        known = self._swim.liveness(self._members[name].identity)
+        seconds = (self._swim.now_tick - known.since_tick) * TICK_SECONDS
+        return MemberView(known.state, round(seconds, 2), tuple(self._names_of(known.accusers)))
+
+    def views(self) -> dict[str, MemberView]:
+        """The `view` of each other member, by name."""
+        return {name: self.view(name) for name in self._members}
+
+    def suspects(self) -> list[str]:
+        """The members that are suspect or dead. Clients ask other members first."""
+        return [name for name, each in self._members.items() if each.accusation is not State.ALIVE]
+
+    def silent_ticks(self, name: str) -> int:
+        """For how long *name* has been silent; 0 if it is not."""
+        return 0 if self.is_alive(name) else self._swim.now_tick - self._members[name].heard_tick
+
+    def has_heard(self, name: str) -> bool:
+        """Whether *name* has sent a message since this node started, and is not silent."""
+        return self.is_alive(name) and self._members[name].was_heard

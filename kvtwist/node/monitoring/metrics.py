@@ -1,0 +1,291 @@
+"""The metrics of a node: `kvtwist.web.metrics` writes them for Prometheus.
+
+Most numbers are counters that the parts of the node keep anyway. They are put together only for a
+request to ``/metrics``. A node never asks other nodes for its metrics: each leader counts its own
+partitions, so the sum over all nodes describes the cluster.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
+
+from kvtwist import __version__, is_compiled
+from kvtwist.core.cluster.topology import Member
+from kvtwist.core.events import Event
+from kvtwist.core.raft import Cause
+from kvtwist.core.status.histogram import Histogram
+from kvtwist.core.status.metrics import COUNTER, GAUGE, HISTOGRAM, Labels, Metric, counter, gauge
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.witness import Witness
+from kvtwist.node.monitoring.process import process_metrics
+from kvtwist.node.partitions.interface import Partitions
+from kvtwist.node.port.server import Server
+from kvtwist.node.requests.router import Router
+from kvtwist.storage.store import DiskUse, Store
+
+TIMER_SECONDS: Final = 0.1
+LEADER: Final = "leader"
+_COUNTED: Final = (
+    ("won", Cause.TIMEOUT.value),
+    ("won", Cause.HAND_OVER.value),
+    ("lost", Cause.HAND_OVER.value),
+    ("lost", Cause.TERM.value),
+    ("lost", Cause.NO_MAJORITY.value),
+    ("lost", Cause.DISK.value),
+    ("snapshot", "done"),
+    ("snapshot", "failed"),
+    ("refused", "connections_max"),
+    ("refused", "connections_per_address_max"),
+    ("refused", "requests_in_flight_max"),
+    ("refused", "request_bytes_in_flight_max"),
+)
+"""These counters begin at 0. Otherwise Prometheus would not see their first event."""
+
+
+class NodeMetrics:
+    """Puts the numbers of a node together.
+
+    :param trouble: says why the node is not ready; empty if it is.
+    :param store: ``None`` for a node in memory.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        cluster: Cluster,
+        partitions: Partitions,
+        peers: Peers,
+        router: Router,
+        server: Server,
+        witness: Witness,
+        events: NodeEvents,
+        store: Store | None,
+        trouble: Callable[[], str],
+    ) -> None:
+        self._cluster = cluster
+        self._partitions = partitions
+        self._peers = peers
+        self._router = router
+        self._server = server
+        self._witness = witness
+        self._store = store
+        self._trouble = trouble
+        self._disk_use: DiskUse | None = None
+        self._is_measuring_disk = False
+        self._counts = Counter(dict.fromkeys(_COUNTED, 0))
+        self._led: set[int] = set()
+        self._applied = self._synced = 0
+        self._seconds = reactor.seconds
+        self._late = Histogram()
+        self._expected_at = 0.0
+        self._timer = LoopingCall(self._tick)
+        self._timer.clock = reactor
+        self._stop_listening = events.listen(self._on_event)
+
+    def start(self) -> None:
+        """Start to measure how late timers are."""
+        self._expected_at = self._seconds() + TIMER_SECONDS
+        self._timer.start(TIMER_SECONDS, now=False)
+        self._measure_disk()
+
+    def stop(self) -> None:
+        self._timer.stop()
+        self._stop_listening()
+
+    def all(self) -> Iterator[Metric]:
+        """All metrics, as they are now."""
+        self._measure_disk()
+        yield Metric(
+            "kvtwist_build_info",
+            GAUGE,
+            "The version of the node. Always 1.",
+            {(__version__, "yes" if is_compiled() else "no"): 1},
+            ("version", "compiled"),
+        )
+        ready = not self._trouble()
+        yield gauge("kvtwist_ready", "Whether the node should get requests.", int(ready))
+        meaning = "Whether the data directory is an old copy that is not replaced yet."
+        yield gauge("kvtwist_rolled_back", meaning, int(bool(self._cluster.rolled_back)))
+        meaning = (
+            "Members that this node refuses, because each may have writes that the other lacks."
+        )
+        yield gauge("kvtwist_diverged_members", meaning, len(self._witness.diverged_members()))
+        yield from self._partition_metrics()
+        yield from self._member_metrics()
+        yield from self._request_metrics()
+        yield from self._disk_metrics()
+        meaning = "How late the timers of the node are. Then the node has too much to do."
+        yield Metric("kvtwist_timer_delay_seconds", HISTOGRAM, meaning, {(): self._late})
+        yield from process_metrics(self._cluster.handshake().started_ms / 1000)
+
+    # -- partitions -----------------------------------------------------------------------------
+
+    def _partition_metrics(self) -> Iterator[Metric]:
+        topology = self._cluster.topology
+        total = topology.settings.partitions if topology is not None else 0
+        now = self._partitions.figures()
+        complete, missing = now.complete, now.missing
+        if topology is not None and topology.is_too_small:
+            complete, missing = 0, complete + missing
+        yield gauge("kvtwist_partitions", "Partitions of the whole cluster.", total)
+        yield Metric(
+            "kvtwist_led_partitions",
+            GAUGE,
+            "Partitions that this node leads and can use, by the state of their replicas.",
+            {("complete",): complete, ("missing",): missing},
+            ("replicas",),
+        )
+        yield gauge("kvtwist_keys", "Keys in the partitions that this node leads.", now.key_count)
+        meaning = "Entries of the partitions led here that have no majority yet."
+        yield gauge("kvtwist_waiting_entries", meaning, now.waiting_entries)
+        yield Metric(
+            "kvtwist_replica_lag_entries",
+            GAUGE,
+            "Entries that a member lacks, in the partition led here where it lacks the most.",
+            {(name,): now.lags.get(name, 0) for name in self._other_names()},
+            ("member",),
+        )
+        # A counter must not fall, and the end of a log can be replaced.
+        self._applied = max(self._applied, now.applied_entries)
+        self._synced = max(self._synced, now.synced_entries)
+        meaning = "Entries that this node has applied to its partitions."
+        yield counter("kvtwist_applied_entries_total", meaning, self._applied)
+        meaning = "Entries that this node has written to its logs."
+        yield counter("kvtwist_synced_entries_total", meaning, self._synced)
+
+    def _on_event(self, event: Event) -> None:
+        """Count what has happened. `NodeEvents` tells each event once."""
+        fields = event.fields
+        match event.kind:
+            case "role":
+                partition, is_leader = fields["partition"], fields["role"] == LEADER
+                if is_leader:
+                    self._led.add(partition)
+                    self._counts["won", fields["cause"]] += 1
+                elif partition in self._led:
+                    self._led.remove(partition)
+                    self._counts["lost", fields["cause"]] += 1
+            case "refused":
+                self._counts["refused", fields["limit"]] += fields["count"]
+            case "snapshot":
+                result = "done" if fields["result"] == "done" else "failed"
+                self._counts["snapshot", result] += 1
+
+    def _counted(self, name: str, kind: str, label: str, meaning: str) -> Metric:
+        values: dict[Labels, float | Histogram] = {
+            (what,): count for (each, what), count in self._counts.items() if each == kind
+        }
+        return Metric(name, COUNTER, meaning, values, (label,))
+
+    # -- members and requests -------------------------------------------------------------------
+
+    def _others(self) -> list[Member]:
+        topology, me = self._cluster.topology, self._cluster.me.name
+        return [each for each in topology.members if each.name != me] if topology else []
+
+    def _other_names(self) -> list[str]:
+        return [member.name for member in self._others()]
+
+    def _member_metrics(self) -> Iterator[Metric]:
+        links = {member.name: self._peers.control_to(member.address) for member in self._others()}
+        is_alive = self._partitions.is_alive
+        yield Metric(
+            "kvtwist_member_alive",
+            GAUGE,
+            "Whether this node hears from the member.",
+            {
+                (name,): int(link.connection is not None and is_alive(name))
+                for name, link in links.items()
+            },
+            ("member",),
+        )
+        yield Metric(
+            "kvtwist_round_trip_seconds",
+            GAUGE,
+            "How long the last ping of the member took.",
+            {
+                (name,): link.round_trip_seconds
+                for name, link in links.items()
+                if link.round_trip_seconds is not None
+            },
+            ("member",),
+        )
+        meaning = "How often a replica here became the leader of its partition."
+        yield self._counted("kvtwist_leaderships_total", "won", "cause", meaning)
+        meaning = "How often a replica here stopped leading its partition."
+        yield self._counted("kvtwist_leaderships_lost_total", "lost", "cause", meaning)
+        meaning = "Snapshots that this node has sent."
+        yield self._counted("kvtwist_snapshots_total", "snapshot", "result", meaning)
+
+    def _request_metrics(self) -> Iterator[Metric]:
+        tallies = {command.__name__: tally for command, tally in self._router.tallies.items()}
+        yield Metric(
+            "kvtwist_requests_total",
+            COUNTER,
+            "Requests of clients, by their outcome. Refused: the request itself is wrong.",
+            {
+                (name, outcome): count
+                for name, tally in tallies.items()
+                for outcome, count in tally.outcomes().items()
+            },
+            ("command", "outcome"),
+        )
+        yield Metric(
+            "kvtwist_request_seconds",
+            HISTOGRAM,
+            "How long the requests of clients took, on this node.",
+            {(name,): tally.durations() for name, tally in tallies.items()},
+            ("command",),
+        )
+        meaning = "Requests that this node has sent to the leader of their partition."
+        yield counter("kvtwist_forwarded_requests_total", meaning, self._router.forwarded_count)
+        load = self._server.load()
+        yield gauge("kvtwist_requests_in_flight", "Unanswered requests.", load.requests)
+        yield Metric(
+            "kvtwist_connections",
+            GAUGE,
+            "Connections that others have opened.",
+            {("client",): load.clients, ("member",): load.members},
+            ("kind",),
+        )
+        meaning = "Memory for requests and answers: see the limit held_bytes_max."
+        yield gauge("kvtwist_held_bytes", meaning, load.held_bytes)
+        meaning = "Requests and connections over a limit."
+        yield self._counted("kvtwist_refused_total", "refused", "limit", meaning)
+
+    # -- the disk and the process ---------------------------------------------------------------
+
+    def _disk_metrics(self) -> Iterator[Metric]:
+        if self._store is None:
+            return
+        meaning = "How long the disk took to sync a batch of entries."
+        yield Metric("kvtwist_sync_seconds", HISTOGRAM, meaning, {(): self._store.syncs})
+        if self._disk_use is not None:
+            data_bytes, free_bytes = self._disk_use
+            yield gauge("kvtwist_data_bytes", "Disk space that the database uses.", data_bytes)
+            yield gauge("kvtwist_free_bytes", "Disk space that is free.", free_bytes)
+
+    def _measure_disk(self) -> None:
+        """Have a thread of the store measure the disk, because a bad disk may not answer. The next
+        call of `all` has the result."""
+        if self._store is None or self._is_measuring_disk:
+            return
+        self._is_measuring_disk = True
+
+        def measured(result: DiskUse | Failure) -> None:
+            self._is_measuring_disk = False
+            self._disk_use = None if isinstance(result, Failure) else result
+
+        self._store.disk_use().addBoth(measured)
+
+    def _tick(self) -> None:
+        now = self._seconds()
+        self._late.add(max(0.0, now - self._expected_at))
+        self._expected_at = now + TIMER_SECONDS

@@ -1,0 +1,98 @@
+"""Removes expired records and sessions: the leader proposes an entry that does it.
+
+This is not urgent. A record counts as removed from its expiry time on, for every later entry and
+read (`kvtwist.core.state.machine`). The entry frees memory and disk.
+
+If something will expire, and there are no writes, the leader proposes an `Advance` every minute. So
+all replicas have the log time on disk. After a crash of all nodes, a key lives a minute longer at
+most. It also proposes one before a hand-over, and when a member stops, so these cost no time.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from kvtwist.core.state.answers import Answer, Expired
+from kvtwist.core.state.commands import Advance, Command, Expire
+from kvtwist.errors import KvtwistError
+from kvtwist.node.partitions.callbacks import WriteCallback
+
+EXPIRY_TICKS = 20
+"""A replica checks so often whether something has expired. Each group does it at another tick."""
+
+ADVANCE_MS: Final = 60_000
+"""Log time on disk is behind by so much at most."""
+
+
+class ExpiringGroup(Protocol):
+    """A replica: `kvtwist.node.replication.replica.Replica`, or a partition in memory."""
+
+    @property
+    def leads(self) -> bool:
+        """Whether it is the leader."""
+
+    @property
+    def applied_ms(self) -> int:
+        """The log time of the last applied entry."""
+
+    def next_expiry_ms(self) -> int | None:
+        """The log time at which the next record or session expires."""
+
+    def stamp_ms(self) -> int:
+        """The current log time."""
+
+    def submit_write(self, command: Command, callback: WriteCallback) -> KvtwistError | None:
+        """Propose *command*. Returns the error if that fails."""
+
+
+class Expiry:
+    """Removes what has expired in one group. It is the `WriteCallback` of its own entries."""
+
+    __slots__ = ("_has_more", "_is_waiting", "_replica")
+
+    def __init__(self, replica: ExpiringGroup) -> None:
+        self._replica = replica
+        self._is_waiting = False
+        self._has_more = False
+
+    def tick(self, number: int) -> None:
+        """Propose an entry if something has expired. It checks every `EXPIRY_TICKS`, or at each
+        tick while one entry was not enough.
+
+        :param number: of the tick.
+        """
+        if self._is_waiting or not (self._has_more or number % EXPIRY_TICKS == 0):
+            return
+        self._has_more = False
+        replica = self._replica
+        if not replica.leads:
+            return
+        due_ms = replica.next_expiry_ms()
+        if due_ms is None:
+            return
+        # A new leader may not have applied its whole log yet. Then the entry may find nothing to
+        # remove, which does no harm.
+        stamp_ms = replica.stamp_ms()
+        if due_ms <= stamp_ms:
+            self._propose(Expire(stamp_ms, stamp_ms))
+        elif stamp_ms - replica.applied_ms >= ADVANCE_MS:
+            self._propose(Advance(stamp_ms))
+
+    def save_time(self) -> None:
+        """Put the present log time into the log, if this is the leader and something expires."""
+        replica = self._replica
+        if replica.leads and not self._is_waiting and replica.next_expiry_ms() is not None:
+            self._propose(Advance(replica.stamp_ms()))
+
+    def _propose(self, command: Command) -> None:
+        self._is_waiting = True  # before the call: in memory, the answer comes within it
+        if self._replica.submit_write(command, self) is not None:
+            self._is_waiting = False
+
+    def applied(self, answer: Answer) -> None:
+        self._is_waiting = False
+        self._has_more = isinstance(answer, Expired) and answer.is_more
+
+    def lost(self, error: KvtwistError) -> None:
+        """The next leader checks again."""
+        self._is_waiting = False

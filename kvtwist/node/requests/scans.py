@@ -1,0 +1,59 @@
+"""Reads pages of records for clients that go through all keys.
+
+Each page is a request of its own, so a node remembers nothing about a scan. It reads few pages at
+the same time. Otherwise a scan would take the processor from all other requests.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.protocols import amp
+
+from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, ScanRange
+from kvtwist.node.partitions.interface import Partitions, readable
+from kvtwist.node.requests.router import Router
+from kvtwist.wire.commands import Scan
+from kvtwist.wire.connection.connection import Arguments, Connection, Responder
+
+AT_ONCE: Final = 2
+
+
+class Scans:
+    """The responder of `Scan`."""
+
+    def __init__(self, router: Router, partitions: Partitions) -> None:
+        self._router = router
+        self._partitions = partitions
+        self._turns = DeferredSemaphore(AT_ONCE)
+
+    def responders(self) -> dict[type[amp.Command], Responder]:
+        return {Scan: self._read}
+
+    def _read(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
+        number = arguments["partition"]
+        start, end = arguments["start"] or b"", arguments["end"]
+        self._router.check_range(connection.principal.reading, number, start, end)
+        wanted = ScanRange(
+            start,
+            end,
+            min(arguments["limit"] or RECORDS_MAX, RECORDS_MAX),
+            min(arguments["bytes_max"] or BYTES_MAX, BYTES_MAX),
+        )
+        page: Deferred[Any] = self._turns.run(self._partitions.scan, number, wanted)
+        page.addBoth(readable).addCallback(_answer, bool(arguments["keys_only"]))
+        return self._router.with_deadline(page, Scan, self._router.deadline(arguments))
+
+
+def _answer(page: FoundPage, keys_only: bool) -> Arguments:
+    records = [record for _, record in page.records]
+    ttls = [ttl_ms for _, _, ttl_ms in records]
+    return {
+        "keys": [key for key, _ in page.records],
+        "values": None if keys_only else [value for value, _, _ in records],
+        "versions": [version for _, version, _ in records],
+        "ttls": ttls if any(ttls) else None,
+        "next_key": page.next_key,
+        "revision": page.revision,
+    }

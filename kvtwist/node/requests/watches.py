@@ -1,0 +1,240 @@
+"""Answers clients that watch keys.
+
+A request asks for the changes since a revision of each partition. If there are none, it waits for
+the next one. After the answer the node remembers nothing about the client, which asks again.
+
+**A put must not get slow because of a thousand watchers.** The waiting requests are in a dictionary
+by prefix. So a change costs one lookup for each length of a prefix. Watchers that wake together
+make the next ones wait a little (`WAKE_SECONDS`), and then get several changes at once.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any, Final
+
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.core.state.changes import ChangeReader
+from kvtwist.core.state.scan import after_prefix
+from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused
+from kvtwist.node.partitions.interface import Partitions
+from kvtwist.node.requests.router import Router
+from kvtwist.wire.commands import Watch
+from kvtwist.wire.connection.connection import Arguments, Connection, Parked, Responder
+from kvtwist.wire.connection.timeouts import Timeouts
+
+PREFIX_LENGTHS_MAX: Final = 256
+"""The prefixes of all waiting requests can have so many different lengths."""
+WAKE_SECONDS: Final = 0.0005
+"""After *n* requests were woken, the next ones wait for *n* times this long. An answer and the next
+request cost about a fifth of it. So watchers use a fifth of the processor at most."""
+
+
+class WaitingRequests:
+    """The requests that wait for a change.
+
+    :param timeouts: looks regularly whether this node still leads the partitions.
+    """
+
+    def __init__(self, reactor: Any, partitions: Partitions, timeouts: Timeouts) -> None:
+        self._reactor = reactor
+        self._partitions = partitions
+        self._timeouts = timeouts
+        self._by_prefix: dict[bytes, dict[Deferred[None], frozenset[int]]] = {}
+        self._lengths: Counter[int] = Counter()
+        self._watched: Counter[int] = Counter()  # by partition, how many requests wait
+        self._changed: dict[bytes, None] = {}  # an ordered set of prefixes
+        self._waking: Any = None
+        self._next_wake_seconds = 0.0
+
+    async def next_change(self, prefix: bytes, numbers: frozenset[int]) -> None:
+        """Wait until a key with this prefix changes, or this node does not lead one of these
+        partitions any more.
+
+        :raises Overloaded: when the prefixes have too many different lengths.
+        """
+        if prefix not in self._by_prefix:
+            if len(self._lengths) >= PREFIX_LENGTHS_MAX and len(prefix) not in self._lengths:
+                raise Overloaded(
+                    f"clients watch prefixes of {PREFIX_LENGTHS_MAX} different lengths here: use "
+                    "prefixes of similar lengths"
+                )
+            self._by_prefix[prefix] = {}
+            self._lengths[len(prefix)] += 1
+        waiting: Deferred[None] = Deferred()
+        self._by_prefix[prefix][waiting] = numbers
+        self._watched.update(numbers)
+        self._partitions.history.on_change = self._note
+        self._timeouts.watch(self)
+        try:
+            await waiting
+        finally:
+            self._forget(prefix, waiting)
+
+    def _forget(self, prefix: bytes, waiting: Deferred[None]) -> None:
+        requests = self._by_prefix[prefix]
+        self._watched -= Counter(requests.pop(waiting))
+        if not requests:
+            del self._by_prefix[prefix]
+            self._lengths -= Counter((len(prefix),))
+        if not self._by_prefix:
+            self._partitions.history.on_change = None
+
+    def _note(self, partition: int, key: bytes) -> None:
+        """A replica here has applied a change."""
+        if partition not in self._watched:
+            return  # clients ask its leader
+        for length in self._lengths:
+            if key[:length] in self._by_prefix:
+                self._changed[key[:length]] = None
+        if self._changed and self._waking is None:
+            seconds = self._next_wake_seconds - self._timeouts.seconds()
+            self._waking = self._reactor.callLater(max(0.0, seconds), self._wake_changed)
+
+    def _wake_changed(self) -> None:
+        self._waking = None
+        changed, self._changed = self._changed, {}
+        woken = [each for prefix in changed for each in self._by_prefix.get(prefix, ())]
+        self._next_wake_seconds = self._timeouts.seconds() + WAKE_SECONDS * len(woken)
+        _wake(woken)
+
+    def expire(self, now: float) -> bool:
+        """Wake the requests for partitions that have another leader now.
+
+        :returns: whether other requests are left (`kvtwist.wire.connection.timeouts.Expiring`).
+        """
+        lost = {number for number in self._watched if not self._partitions.leads(number)}
+        if lost:
+            _wake(
+                waiting
+                for requests in tuple(self._by_prefix.values())
+                for waiting, numbers in tuple(requests.items())
+                if lost & numbers
+            )
+        return bool(self._by_prefix)
+
+
+def _wake(requests: Iterable[Deferred[None]]) -> None:
+    for waiting in requests:
+        if not waiting.called:  # the callback of another one may have cancelled it
+            waiting.callback(None)
+
+
+class Watches:
+    """The responder of `Watch`."""
+
+    def __init__(
+        self, reactor: Any, router: Router, partitions: Partitions, timeouts: Timeouts
+    ) -> None:
+        self._router = router
+        self._partitions = partitions
+        self._waiting = WaitingRequests(reactor, partitions, timeouts)
+
+    def responders(self) -> dict[type[amp.Command], Responder]:
+        return {Watch: self._watch}
+
+    def _watch(self, connection: Connection, arguments: Arguments) -> Parked:
+        numbers, known = arguments["watched"], arguments["revisions"]
+        prefix, is_stale = arguments["prefix"] or b"", bool(arguments["consistency"])
+        for number in numbers:
+            self._router.check_range(
+                connection.principal.reading, number, prefix, after_prefix(prefix)
+            )
+        if not self._partitions.history.bytes_max:
+            raise Refused("no key can be watched: start the nodes without --watch-bytes-max=0")
+        if known is not None and len(known) != len(numbers):
+            raise MalformedRequest("Watch needs a revision for each partition")
+        revisions = dict(zip(numbers, known or (None,) * len(numbers), strict=True))
+        return Parked(Deferred.fromCoroutine(self._answer(prefix, revisions, is_stale)))
+
+    async def _answer(
+        self, prefix: bytes, revisions: dict[int, int | None], is_stale: bool
+    ) -> Arguments:
+        """:param revisions: by partition, up to which one the client knows all changes."""
+        must_answer = is_stale or not await self._catch_up(revisions)
+        while True:
+            answer = self._read(prefix, revisions, is_stale, must_answer)
+            if answer is not None:
+                return answer
+            try:
+                await self._waiting.next_change(prefix, frozenset(revisions))
+            except CancelledError:
+                must_answer = True
+
+    async def _catch_up(self, revisions: dict[int, int | None]) -> bool:
+        """A client may know a later revision than this node, which has become the leader just now.
+
+        Returns whether this node has the latest revisions now. Partitions without them are left
+        out.
+        """
+        failed: list[int] = []
+
+        def catch_up(number: int) -> Deferred[None]:
+            def not_caught_up(failure: Failure) -> None:
+                failure.trap(KvtwistError, CancelledError)
+                failed.append(number)
+
+            return maybeDeferred(self._partitions.catch_up, number).addErrback(not_caught_up)
+
+        behind = [number for number, after in revisions.items() if self._is_behind(number, after)]
+        await gatherResults([catch_up(number) for number in behind], consumeErrors=True)
+        for number in failed:
+            del revisions[number]
+        return not failed
+
+    def _is_behind(self, number: int, after: int | None) -> bool:
+        try:
+            history = self._partitions.changes(number)
+        except KvtwistError:
+            return False  # `_read` leaves it out
+        return history is not None and after is not None and after > history.revision
+
+    def _read(
+        self,
+        prefix: bytes,
+        revisions: dict[int, int | None],
+        is_stale: bool,
+        must_answer: bool,
+    ) -> Arguments | None:
+        """The answer, or ``None`` if the client knows everything."""
+        reader = ChangeReader(prefix)
+        reached: dict[int, int] = {}
+        forgotten: list[int] = []
+        for number, after in revisions.items():
+            try:
+                history = self._partitions.changes(number, or_voter=is_stale)
+            except KvtwistError:
+                continue
+            if history is None:
+                continue
+            if after is None:
+                reached[number] = history.revision
+                must_answer = True
+            elif history.forgotten <= after <= history.revision:
+                reached[number] = reader.read(history, after)
+            elif is_stale and after > history.revision:
+                reached[number] = after  # this replica is behind
+            else:
+                forgotten.append(number)
+        is_incomplete = len(reached) < len(revisions)
+        if must_answer or is_incomplete or reader.changes or reader.is_full:
+            return _as_arguments(reader, reached, forgotten)
+        revisions.update(reached)
+        return None
+
+
+def _as_arguments(reader: ChangeReader, reached: dict[int, int], forgotten: list[int]) -> Arguments:
+    changes = reader.changes
+    return {
+        "watched": [*reached],
+        "revisions": [*reached.values()],
+        "forgotten": forgotten,
+        "versions": [version for version, _, _, _ in changes],
+        "kinds": [kind for _, kind, _, _ in changes],
+        "keys": [key for _, _, key, _ in changes],
+        "values": [value for _, _, _, value in changes],
+    }

@@ -1,0 +1,1 @@
+"""Converts errors, events and the messages of Raft and SWIM to bytes and back. Sans-IO."""

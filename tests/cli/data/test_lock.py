@@ -1,0 +1,104 @@
+"""``kvcli lock``. The commands are real processes, and the cluster is simulated."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from twisted import internet
+from twisted.internet import threads
+from twisted.internet.defer import Deferred, succeed
+
+from kvtwist.cli.data import lock as module
+from kvtwist.cli.data.job import Ending
+from kvtwist.cli.data.lock import lock
+from kvtwist.cli.show import Printer
+from kvtwist.errors import ConfigurationError, LockLost, LockTaken
+from tests.cli.test_commands import CommandTestCase
+from tests.cli.test_main import keep_signals
+from tests.cluster import CLIENT_IP
+from tests.durable import DurableCluster
+
+
+class LockTests(CommandTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        keep_signals(self)
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.getsignal(signal.SIGHUP))
+        self.patch(internet, "reactor", self.cluster.network.host(CLIENT_IP))
+        self.patch(threads, "deferToThread", lambda wait: succeed(wait()))
+
+    def make_cluster(self) -> DurableCluster:
+        return DurableCluster(3, partitions=1)
+
+    def run_shell(self, text: str) -> int:
+        code, console = self.run_command(lock, b"job", ("sh", "-c", text), 10)
+        self.assertEqual((console.out, console.err), ("", ""))
+        return code
+
+    def test_status(self) -> None:
+        """The exit code is that of the command. Then the lock is free."""
+        self.assertEqual(self.run_shell("exit 0"), 0)
+        self.assertEqual(self.run_shell("exit 7"), 7)
+        self.assertEqual(self.run_shell("kill -KILL $$"), 128 + 9)
+        self.assertIsNone(self.result_of(self.client.get("job")))
+
+    def test_interrupted(self) -> None:
+        """If Ctrl-C or SIGTERM ends the command, it also ends ``kvcli``, and a loop of the
+        shell."""
+        ends: list[int] = []
+        self.patch(module, "end_by", ends.append)
+        self.run_shell("kill -TERM $$")
+        self.assertEqual(ends, [15])
+        self.assertIsNone(self.result_of(self.client.get("job")))
+
+    def test_token(self) -> None:
+        """The command knows the token of the lock."""
+        version = self.result_of(self.client.put("job", "before"))
+        self.result_of(self.client.delete("job"))
+        self.assertEqual(self.run_shell(f'[ "$KVTWIST_TOKEN" -gt {version} ]'), 0)
+
+    def test_taken(self) -> None:
+        """With ``--wait``, the command does not run if another one has the lock too long."""
+        self.result_of(self.client.lock("job", value="web-1").take())
+        for seconds in (0, 2):
+            with self.assertRaises(LockTaken) as caught:
+                self.run_command(lock, b"job", ("false",), 10, seconds)
+            self.assertIn("web-1", str(caught.exception))
+
+    def test_wrong_arguments(self) -> None:
+        """They are errors of the user."""
+        for command, ttl, says in (
+            ("/no/program", 10, "/no/program cannot be run: No such file or directory"),
+            ("true", 0.5, "a time to live of 1 second or more"),
+            ("true", None, "a time to live of 1 second or more"),
+        ):
+            with self.assertRaises(ConfigurationError) as caught:
+                self.run_command(lock, b"job", (command,), ttl)
+            self.assertIn(says, str(caught.exception))
+        self.assertIsNone(self.result_of(self.client.get("job")))
+
+    def test_lost(self) -> None:
+        """If the lock is lost, the command gets SIGTERM."""
+        ready = Path(self.mktemp())
+        waits: list[Callable[[], Ending]] = []
+        ended: Deferred[Ending] = Deferred()
+
+        def wait_later(wait: Callable[[], Ending]) -> Deferred[Ending]:
+            waits.append(wait)
+            return ended
+
+        self.patch(threads, "deferToThread", wait_later)
+        command = ("sh", "-c", f": > {ready}; exec sleep 60")
+        running = Deferred.fromCoroutine(lock(self.client, Printer(False), b"job", command, 10))
+        self.cluster.run(0.1)
+        while not ready.exists():
+            time.sleep(0.01)
+        self.result_of(self.client.delete("job"))
+        self.cluster.run(4.0)
+        ending = waits[0]()
+        self.assertEqual(ending, Ending(-signal.SIGTERM, True))
+        ended.callback(ending)
+        self.assertIn("deleted", str(self.failureResultOf(running, LockLost).value))

@@ -1,0 +1,75 @@
+"""Requests to change the map, when the controller fails."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvtwist.core.cluster.groups import META
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.seen import Seen
+from kvtwist.errors import ConfigurationError, OutcomeUnknown, Unavailable
+from tests.cluster import ip_of
+from tests.durable import DurableCase, replicas_of
+
+
+class MapRequestTests(DurableCase):
+    size = 3
+
+    def setUp(self) -> None:
+        super().setUp()
+        controls = {
+            number: replicas_of(node).all()[META].leads
+            for number, node in self.cluster.nodes.items()
+        }
+        self.first, self.second, self.controller = sorted(controls, key=controls.__getitem__)
+
+    def pause(self, *numbers: int) -> None:
+        self.result(self.cluster.client(*numbers).change_map("pause"))
+
+    def test_the_controller_is_new(self) -> None:
+        """The client asks again until there is one."""
+        self.cluster.crash(self.controller)
+        self.pause(self.first)
+        self.cluster.run(1.5)
+        self.assertTrue(self.cluster.nodes[self.first].cluster.founded().is_paused)
+
+    def test_without_a_majority(self) -> None:
+        """The controller may have written the map already. So the outcome is unknown."""
+        for number in (self.first, self.second):
+            self.cluster.network.host(ip_of(number)).freeze()
+        with self.assertRaises(OutcomeUnknown):
+            self.pause(self.controller)
+
+    def test_without_a_controller(self) -> None:
+        """If no node has taken the request, nothing was done."""
+        self.cluster.crash(self.controller)
+        self.cluster.crash(self.first)
+        self.cluster.run(5.0)
+        with self.assertRaises(Unavailable):
+            self.pause(self.second)
+
+    def test_a_faulty_request(self) -> None:
+        """A request that causes an error fails alone. The next ones are carried out."""
+
+        def faulty(topology: Topology, _: Seen) -> Topology:
+            raise ConfigurationError(f"epoch {topology.epoch}")
+
+        partitions: Any = self.cluster.nodes[self.controller]._partitions
+        with self.assertRaises(ConfigurationError):
+            self.result(partitions._meta_group.change(faulty))
+        self.pause(self.controller)
+        self.assertEqual(self.cluster.fatal_errors, {})
+
+
+class FrozenControllerTests(DurableCase):
+    size = 6
+
+    def test_a_node_without_the_meta_group(self) -> None:
+        """It asks a frozen member last, because that one would not answer."""
+        voters = self.cluster.nodes[1].cluster.founded().groups[META].members
+        (outside,) = (number for number in self.cluster.nodes if f"node-{number}" not in voters)
+        self.cluster.network.host(ip_of(int(voters[0][-1]))).freeze()
+        self.cluster.run(2.0)
+        changed = self.cluster.client(outside).change_map("pause")
+        self.cluster.run(0.5)
+        self.successResultOf(changed)

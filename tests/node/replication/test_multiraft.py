@@ -1,0 +1,62 @@
+"""Replicas write, apply and answer in a safe order."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.core.raft import Entry, EntryKind
+from kvtwist.core.raft.messages import AppendRequest
+from kvtwist.core.state.commands import NO_SESSION, Write, encode
+from kvtwist.core.state.operations import Put
+from kvtwist.errors import OutcomeUnknown
+from kvtwist.node.replication import compaction
+from kvtwist.storage.engine import Batch
+from kvtwist.storage.states import remove_group
+from tests.node.replication.groups import GENERATION, Group, stored_keys
+
+
+def write(value: bytes, stamp_ms: int = 0) -> Write:
+    return Write(stamp_ms, GENERATION, NO_SESSION, 0, 0, (Put(b"k", value),))
+
+
+class OrderTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.group = Group()
+        self.leader = self.group.replica(1)
+
+    def test_no_write_follows_the_deletion(self) -> None:
+        """After a compaction, the new start of the log waits for the next commit. If the replica
+        ends in this moment, its data stays deleted (M3)."""
+        self.patch(compaction, "LOG_ENTRIES_MAX", 4)
+        node, replica = self.group.nodes[3], self.group.replica(3)
+        self.group.put(*[(b"k", b"v")] * 8)
+        self.group.run_until(lambda: replica.raft.log.compacted_index > 0)
+        self.assertTrue(node.replicas._batch, "a write must be waiting")
+        node.replicas.end([replica.group])
+        deletion = Batch()
+        remove_group(deletion, replica.group)
+        node.store.write(deletion)
+        for other in (1, 2):
+            self.group.crash(other)  # `Group` cannot deliver messages to a replica that has ended
+        self.group.run(1.0)
+        self.assertEqual(stored_keys(node.directory.engine), [])
+
+    def test_a_read_waits_for_its_index(self) -> None:
+        """A replica with a slow disk answers a read only after it has applied all writes that were
+        answered before (R5)."""
+        self.group.put((b"k", b"old"))
+        self.group.run(1.0)
+        self.group.disks[3].stalled_until = self.group.network.clock.now + 1.0
+        self.group.put((b"k", b"new"))
+        self.assertEqual(self.group.get(3, b"k"), b"new")
+
+    def test_another_entry_at_the_same_index(self) -> None:
+        """The next leader replaces the entry of a write. The write does not get the answer of the
+        other entry."""
+        self.group.cuts |= {(1, 2), (1, 3)}
+        last, term = self.leader.raft.last_index, self.leader.raft.term
+        lost = self.leader.propose(lambda stamp_ms: write(b"lost", stamp_ms))
+        other = Entry(last + 1, term + 1, EntryKind.DATA, encode(write(b"other")))
+        self.leader.step(AppendRequest(2, 1, term + 1, last, term, (other,), other.index))
+        self.group.run_until(lambda: self.leader.applied_index == other.index)
+        self.failureResultOf(lost, OutcomeUnknown)

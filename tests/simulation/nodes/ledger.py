@@ -1,0 +1,274 @@
+"""The true state of the whole cluster, which no single node can know.
+
+The ledger remembers events, and reads the disks. The invariants are in
+`tests.simulation.nodes.invariants`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.raft import Configuration, Entry
+from kvtwist.core.ring import partition_of
+from kvtwist.node.replication.replica import Replica
+from kvtwist.storage import logs
+from kvtwist.storage.directory import read_map, read_node
+from kvtwist.storage.engine import Batch, EngineView
+from kvtwist.storage.layout import (
+    BASE,
+    ENTRY,
+    HARD,
+    MAP,
+    NODE,
+    STATE,
+    VERSIONED_KINDS,
+    entry_key,
+    group_key,
+    groups_range,
+)
+from kvtwist.storage.layout import group_of as group_of_stored
+from kvtwist.testing.disk import Disk
+from kvtwist.testing.memory_engine import MemoryEngine
+
+GROUP_KINDS = (HARD, BASE, ENTRY, STATE, *VERSIONED_KINDS)
+"""All kinds of keys that belong to a group."""
+
+
+class Violation(Exception):
+    """An invariant does not hold.
+
+    :ivar invariant: its name.
+    """
+
+    def __init__(self, invariant: str, wrong: str) -> None:
+        super().__init__(f"{invariant}: {wrong}")
+        self.invariant = invariant
+
+
+class Promises(NamedTuple):
+    """The promises that a replica has sent, and must not break.
+
+    :ivar term: the highest term that it was in.
+    :ivar vote: the replica that got its vote in that term; 0 if none did.
+    """
+
+    term: int = 0
+    vote: int = 0
+
+
+class Holder(NamedTuple):
+    """The member that has a replica, and its data directory."""
+
+    name: str
+    identity: str
+
+
+class GroupLedger:
+    """The history of one group. Its replicas are known by their ids, because a member can have
+    several replicas of a group, one after the other.
+
+    :ivar committed: the term and content of each entry that any replica has applied, by index.
+    :ivar highest: the last of them.
+    :ivar states: revision, log time, number of keys and bytes of the state machine, by index.
+    :ivar digests: the hash of its whole state, by index.
+    :ivar answers: its answers, by index.
+    :ivar index_of_version: the entry that made each version.
+    :ivar generations: the generation of the membership, by index.
+    :ivar leaders: the replica that leads in each term.
+    :ivar holders: the member of each replica that the map has ever had.
+    :ivar wanted: the voters that the map wants, by generation.
+    :ivar configuration: the last one that is applied anywhere.
+    :ivar promises: by replica.
+    :ivar votes: by replica and term.
+    """
+
+    def __init__(self, configuration: Configuration) -> None:
+        self.committed: dict[int, Entry] = {}
+        self.highest = 0
+        self.states: dict[int, tuple[int, ...]] = {}
+        self.digests: dict[int, bytes] = {}
+        self.answers: dict[int, object] = {}
+        self.index_of_version: dict[int, int] = {}
+        self.generations: dict[int, int] = {}
+        self.leaders: dict[int, int] = {}
+        self.holders: dict[int, Holder] = {}
+        self.wanted: dict[int, tuple[int, ...]] = {}
+        self.configuration = configuration
+        self.promises: dict[int, Promises] = {}
+        self.votes: dict[tuple[int, int], int] = {}
+        self._committed_at = 0, 0
+        self._used = {(0, 0): configuration}
+
+    def name_of(self, replica: int) -> str:
+        """The member that has this replica."""
+        return self.holders[replica].name
+
+    # -- the configurations by which entries are committed ----------------------------------------
+
+    def used(self, index: int, term: int, configuration: Configuration) -> None:
+        """A leader counts acknowledgements with the configuration in this entry."""
+        if self._may_count(index, term):
+            self._used[index, term] = configuration
+
+    def is_configured(self, index: int, term: int) -> None:
+        """The configuration in this entry is committed: no leader uses an earlier one."""
+        if index > self._committed_at[0]:
+            self._committed_at = index, term
+            self._used = {at: each for at, each in self._used.items() if self._may_count(*at)}
+
+    def _may_count(self, index: int, term: int) -> bool:
+        """An entry of an earlier term than a committed one before it has been overwritten."""
+        return index >= self._committed_at[0] and term >= self._committed_at[1]
+
+    @property
+    def configurations(self) -> tuple[Configuration, ...]:
+        """The last one that is committed, and later ones that a leader has used."""
+        return tuple(self._used.values())
+
+
+class Ledger:
+    """The history of all groups.
+
+    :param disks: the disks of all nodes, by name.
+    :ivar rolled_back: the identities of the disks that an old copy has replaced. They are lost.
+    """
+
+    def __init__(self, disks: Mapping[str, Disk]) -> None:
+        self.disks = {**disks}
+        self._earlier: dict[str, Disk] = {}  # by identity
+        self.rolled_back: set[str] = set()
+        self.groups: dict[int, GroupLedger] = {}
+        self.topology: Topology | None = None
+
+    def founded(self, topology: Topology) -> None:
+        """The cluster exists now."""
+        if self.topology is None:
+            self.topology = topology
+
+    def group(self, group: int) -> GroupLedger:
+        known = self.groups.get(group)
+        if known is None:
+            assert self.topology is not None
+            configuration = Configuration(self.topology.first_voters(group))
+            known = self.groups[group] = GroupLedger(configuration)
+        return known
+
+    def group_of_key(self, key: bytes) -> int:
+        assert self.topology is not None
+        return group_of(partition_of(key, self.topology.settings.partitions))
+
+    # -- the disks ------------------------------------------------------------------------------
+
+    def insert(self, name: str, disk: Disk) -> None:
+        """A machine has another disk from now on. What was on the earlier one is not forgotten: it
+        was safe when it was written."""
+        before = self.identity_on_disk(name)
+        if before is not None and before not in self.rolled_back:
+            self._earlier[before] = self.disks[name]
+        self.disks[name] = disk
+
+    def identity_on_disk(self, name: str) -> str | None:
+        """The identity of the disk that a machine has now; ``None`` if it is empty."""
+        frame = self.disks[name].synced.get(NODE)
+        return None if frame is None else _identity_in(frame)
+
+    def has_disk(self, holder: Holder) -> bool:
+        """Whether the member's machine still has this disk."""
+        return self.identity_on_disk(holder.name) == holder.identity not in self.rolled_back
+
+    def map_on_disk(self, name: str) -> Topology | None:
+        """The map of the cluster that a disk would still have after a crash."""
+        return _map_on(self.disks[name])
+
+    def replica_on_disk(self, name: str, group: int) -> int | None:
+        """The replica of *group* that a disk has, as its own map says."""
+        return _replica_on(self.disks[name], name, group)
+
+    def has(self, replica: int, group: int, index: int, term: int) -> bool:
+        """Whether the disk of a replica would still have the entry after a crash, or had it when it
+        was lost. The entries of another replica on the same disk do not count."""
+        holder = self.group(group).holders[replica]
+        disk = self.disks[holder.name]
+        if not self.has_disk(holder):
+            disk = self._earlier[holder.identity]
+        if _replica_on(disk, holder.name, group) != replica:
+            return False
+        frame = disk.synced.get(entry_key(group, index))
+        if frame is not None:
+            return logs.read_entry(entry_key(group, index), frame).term == term
+        return index <= self.base_index(disk, group)
+
+    def base_index(self, disk: Disk, group: int) -> int:
+        """The last compacted entry on a disk."""
+        key = group_key(BASE, group)
+        frame = disk.synced.get(key)
+        return -1 if frame is None else logs.read_base(key, frame).index
+
+    def hard_state(self, name: str, group: int) -> Promises:
+        """The term and vote that a disk would still have after a crash."""
+        key = group_key(HARD, group)
+        frame = self.disks[name].synced.get(key)
+        if frame is None:
+            return Promises()
+        hard = logs.read_hard_state(key, frame)
+        return Promises(hard.term, hard.vote)
+
+    def is_safe(self, group: int, index: int) -> str | None:
+        """An error text if the entry at *index* is not on the disks of a majority; else
+        ``None``."""
+        known = self.group(group)
+        term = known.committed[index].term
+        for configuration in known.configurations:
+            voters = configuration.voters
+            held = [voter for voter in voters if self.has(voter, group, index, term)]
+            if 2 * len(held) > len(voters):
+                return None
+        return (
+            f"group {group}: entry {index} of term {term} is on the disks of {held} only, "
+            f"and the voters are {voters}"
+        )
+
+
+def _map_on(disk: Disk) -> Topology | None:
+    frame = disk.synced.get(MAP)
+    return None if frame is None else _map_in(frame)
+
+
+def _replica_on(disk: Disk, name: str, group: int) -> int | None:
+    topology = _map_on(disk)
+    return None if topology is None else topology.groups[group].replica_of(name)
+
+
+@lru_cache(maxsize=64)
+def _map_in(frame: bytes) -> Topology | None:
+    return read_map(_engine_with(MAP, frame))
+
+
+@lru_cache(maxsize=64)
+def _identity_in(frame: bytes) -> str:
+    record = read_node(_engine_with(NODE, frame), Path("disk"))
+    assert record is not None
+    return record.identity
+
+
+def _engine_with(key: bytes, frame: bytes) -> MemoryEngine:
+    engine, batch = MemoryEngine(), Batch()
+    batch.put(key, frame)
+    engine.commit(batch, sync=True)
+    return engine
+
+
+def groups_in(view: EngineView, kinds: Iterable[bytes] = GROUP_KINDS) -> set[int]:
+    """The groups that have data of these kinds in a store."""
+    return {group_of_stored(key) for kind in kinds for key, _ in view.scan(*groups_range(kind))}
+
+
+def state_of(replica: Replica) -> tuple[int, ...]:
+    """Some numbers about a state machine that cost little time."""
+    machine = replica._state.machine
+    return (machine.revision, machine.log_time_ms, machine.key_count, machine.data_bytes)

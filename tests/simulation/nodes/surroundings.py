@@ -1,0 +1,70 @@
+"""Lowers the limits of nodes for a run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from typing import Any
+
+from kvtwist.client import locks, sessions, watch
+from kvtwist.core.cluster.topology import FoundingRecord, Topology
+from kvtwist.core.controller import planner, rows
+from kvtwist.core.state import changes
+from kvtwist.node.partitions import reader
+from kvtwist.node.replication import compaction, raft_partitions, reconfiguration, recovery
+from kvtwist.node.requests import scans
+from kvtwist.node.snapshots import receiver
+from kvtwist.storage import record_cache
+from tests.simulation.nodes.plan import Plan
+from tests.simulation.raft.mutants.planting import Patch, instead
+
+REPLACE_AFTER_SECONDS = 3
+WATCHED_VALUE_BYTES_MAX = 200
+"""A longer value is not in the history of changes. A watch reads the key instead."""
+
+
+def _made_topology(before: Any) -> Any:
+    def topology(self: FoundingRecord) -> Topology:
+        first: Topology = before(self)
+        return replace(first, replace_after_seconds=REPLACE_AFTER_SECONDS)
+
+    return topology
+
+
+def _name(numbers: Iterator[int]) -> bytes:
+    """The name of a lock. The real one is different in each run."""
+    return b"lock %d" % next(numbers)
+
+
+@contextmanager
+def lowered(plan: Plan) -> Iterator[None]:
+    """A context in which the limits of nodes are those of the plan (X3)."""
+    patch = Patch()
+    try:
+        patch.replace(FoundingRecord, "topology", _made_topology)
+        patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
+        patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
+        patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))
+        patch.replace(raft_partitions, "BALANCE_TICKS", instead(plan.look_ticks))
+        patch.replace(reconfiguration, "STABLE_TICKS", instead(4 * plan.look_ticks))
+        patch.replace(compaction, "LOG_ENTRIES_MAX", instead(plan.log_entries_max))
+        patch.replace(compaction, "HELD_LOG_FACTOR", instead(plan.log_held_times))
+        patch.replace(reader, "_CHUNK_BYTES", instead(plan.snapshot_piece_bytes))
+        patch.replace(reader, "_CHUNKS_PER_PIECE", instead(1))
+        patch.replace(scans, "RECORDS_MAX", instead(3))
+        patch.replace(changes, "VALUE_BYTES_MAX", instead(WATCHED_VALUE_BYTES_MAX))
+        patch.replace(changes, "EXAMINED_MAX", instead(5))
+        patch.replace(watch, "WAIT_SECONDS", instead(2.0))
+        patch.replace(receiver, "BATCH_BYTES", instead(plan.snapshot_piece_bytes))
+        patch.replace(receiver, "IDLE_SECONDS_MAX", instead(2.0))
+        patch.replace(sessions, "IDLE_MS", instead(plan.session_idle_ms))
+        patch.replace(locks, "unique_name", instead(partial(_name, count())))
+        patch.replace(record_cache, "GROUP_BYTES_MAX", instead(plan.recent_bytes))
+        settings = replace(recovery.SETTINGS, quiesce_after_ticks=plan.quiesce_ticks)
+        patch.replace(recovery, "SETTINGS", instead(settings))
+        yield
+    finally:
+        patch.undo()

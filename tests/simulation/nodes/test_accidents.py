@@ -1,0 +1,31 @@
+"""The rare endings of a run are reached, and the check of status is not blind."""
+
+from __future__ import annotations
+
+from kvtwist.testing.garbage import uncollected
+from tests.simulation.nodes.plan import Plan
+from tests.simulation.nodes.simulation import Failure, Simulation
+from tests.simulation.nodes.test_simulation import RunCase
+
+
+class AccidentTests(RunCase):
+    def counts(self, seed, fault, **more):
+        plan = Plan(seed, faults=(fault,), clients=1, think_seconds=0.5, **more)
+        with uncollected():
+            try:
+                return Simulation(plan).run().counts
+            except Failure as failure:
+                wrong = str(failure)
+        raise self.failureException(wrong)
+
+    def test_salvage(self):
+        runs = (self.counts(seed, "double_fault", partitions=1) for seed in range(10))
+        self.assertTrue(any(each["runs that end with salvage"] for each in runs))
+
+    def test_full_disk(self):
+        counts = self.counts(0, "disk_stays_full", nodes=4, chaos_seconds=4.0)
+        self.assertEqual(counts["fault: left with a full disk"], 1)
+
+    def test_one_way(self):
+        for seed in range(8):  # a blind status passes about half of all seeds
+            self.assertGreater(self.counts(seed, "one_way", fault_seconds=3.0)["status: warn"], 0)

@@ -1,0 +1,230 @@
+"""The simulator or a directed test finds each planted bug (X4)."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable
+from inspect import getfullargspec, isfunction, signature
+from typing import Any
+from unittest import TestResult, defaultTestLoader
+
+from twisted.internet.defer import DebugInfo
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.storage.store import Store
+from tests.simulation.nodes.hunting import hunt
+from tests.simulation.nodes.mutants import MUTANTS, planted
+from tests.simulation.raft.mutants.planting import Patch, instead
+
+QUICK = {
+    "appends_acknowledged_before_sync": 2,
+    "applied_index_in_another_batch": 2,
+    "condition_protects_its_own_key_only": 2,
+    "dropped_before_committed": 2,
+    "map_used_before_saved": 4,
+    "never_synced": 2,
+    "old_log_kept": 2,
+    "replica_id_reused": 2,
+    "scan_goes_past_an_unfinished_partition": 1,
+    "sessions_left_behind": 2,
+    "votes_released_before_sync": 2,
+}
+"""Some bugs, with the seeds that find them.
+``python -m tests.simulation.nodes.hunting`` tries all bugs."""
+
+
+class QuickTests(SynchronousTestCase):
+    """Some bugs, to notice quickly if the simulator finds nothing any more."""
+
+    def test_found(self) -> None:
+        """Each bug is found by one of a few seeds (X4)."""
+        for name, seeds in QUICK.items():
+            self.assertTrue(hunt(name, range(seeds), enough=1).found, f"{name} was not found")
+        self.flushLoggedErrors()  # they keep objects of the run alive
+        # Otherwise a later test gets the errors of this run.
+        self.patch(DebugInfo, "__del__", lambda _: None)
+        gc.collect()
+        self.flushLoggedErrors()  # of coroutines that were collected in the middle of a request
+
+
+FOUND_BY = {
+    "answered_by_index_alone": (
+        "node.replication.test_multiraft.OrderTests.test_another_entry_at_the_same_index"
+    ),
+    "applied_index_in_another_batch": (
+        "node.replication.test_raft_partitions.RestartTests.test_a_killed_node_has_everything"
+    ),
+    "cancelled_move_waits": (
+        "core.controller.test_reconfiguration.ExampleTests.test_a_move_is_cancelled"
+    ),
+    "change_noted_when_proposed": "node.requests.test_watches.LeaderTests.test_not_committed",
+    "client_keeps_old_map": "node.controller.test_moves.MoveTests.test_a_running_client",
+    "clock_alone_decides_expiry": (
+        "node.partitions.test_time_to_live.ReplicatedTests.test_an_expired_key_never_comes_back"
+    ),
+    "condition_protects_its_own_key_only": (
+        "core.state.test_operations.BatchTests.test_one_failure_undoes_all"
+    ),
+    "copy_never_ends": "node.snapshots.test_snapshots.LogTests.test_a_learner_needs_one_copy",
+    "deleted_log_returns": (
+        "node.replication.test_multiraft.OrderTests.test_no_write_follows_the_deletion"
+    ),
+    "dropped_before_committed": "node.replication.test_generations.GenerationTests.test_reached",
+    "ended_replica_returns": "node.controller.test_moves.EndedReplicaTests.test_a_crash",
+    "failed_sync_ignored": "storage.test_store.FailureTests.test_a_failed_sync_is_final",
+    "fetched_is_never_out_of_date": (
+        "storage.test_states.StoredStateTests.test_what_was_fetched_is_forgotten_when_it_is_changed"
+    ),
+    "forwarded_again": (
+        "node.requests.test_router.RoutingTests.test_a_write_whose_answer_is_lost_is_not_sent_again"
+    ),
+    "generation_unchecked": "core.state.test_sessions.GenerationTests.test_wrong_generation",
+    "history_survives_a_snapshot": "node.requests.test_watches.LeaderTests.test_snapshot",
+    "kept_answer_loses_its_value": (
+        "client.test_operations.OnDisk.test_a_lost_answer_loses_no_value"
+    ),
+    "late_is_not_done": "node.requests.test_requests.OutcomeTests.test_a_disk_that_stands_still",
+    "leader_removes_itself": (
+        "core.controller.test_reconfiguration.ExampleTests.test_the_leader_moves"
+    ),
+    "learner_answers_stale_reads": "node.requests.test_stale_reads.OtherNodesTests.test_a_learner",
+    "lease_begins_with_the_answer": "client.test_locks.TakeTests.test_late_answer",
+    "lock_deleted_without_version": "client.test_locks.HeldTests.test_another_holder",
+    "lost_by_one_opinion": "core.controller.test_planner.LostMemberTests.test_others_hear_it",
+    "lost_proposals_are_not_done": "node.requests.test_requests.OutcomeTests.test_deposed",
+    "lost_session_begins_anew": (
+        "client.test_exactly_once.FrozenTests.test_the_session_expires_between_attempts"
+    ),
+    "map_used_before_saved": "node.controller.test_moves.EndedReplicaTests.test_a_crash",
+    "map_written_without_epoch": (
+        "node.controller.test_meta_group.TopologyRecordTests.test_two_leaders_write"
+    ),
+    "member_joins_twice": "core.controller.test_members.JoinTests.test_repeated",
+    "memory_outlives_a_full_disk": (
+        "node.replication.test_raft_partitions.DiskTests.test_a_reloaded_replica_has_new_read_numbers"
+    ),
+    "moved_member_is_lost": "node.membership.test_moved_members.MovedMemberTests.test_one_member",
+    "never_synced": (
+        "node.replication.test_raft_partitions.RestartTests.test_nothing_is_answered_before_its_sync"
+    ),
+    "old_log_kept": "node.controller.test_moves.EndedReplicaTests.test_a_crash",
+    "old_map_followed": "node.replication.test_generations.GenerationTests.test_old_map",
+    "present_voter_removed_first": (
+        "core.controller.test_reconfiguration.ExampleTests.test_an_absent_voter_goes_first"
+    ),
+    "promoted_before_all_caught_up": (
+        "core.controller.test_reconfiguration.ExampleTests.test_a_copy_is_not_complete"
+    ),
+    "read_answered_before_applied": (
+        "node.replication.test_multiraft.OrderTests.test_a_read_waits_for_its_index"
+    ),
+    "read_before_own_commit": "core.raft.test_paper_reads.LeaderTests.test_own_entry_first",
+    "read_without_confirmation": "core.raft.test_paper_reads.DeposedTests.test_no_stale_read",
+    "recent_is_never_out_of_date": "storage.test_states.RecordCacheTests.test_what_was_changed",
+    "recent_outlives_a_snapshot": (
+        "node.snapshots.test_snapshots.CatchUpTests.test_records_in_memory"
+    ),
+    "replaced_identity_accepted": (
+        "node.controller.test_membership.LeavingTests.test_a_lost_disk_is_found"
+    ),
+    "replica_id_reused": "core.controller.test_members.MoveTests.test_move",
+    "replica_made_by_message": "node.controller.test_moves.EndedReplicaTests.test_a_late_message",
+    "retry_carried_out_again": "core.state.test_sessions.SessionTests.test_duplicate",
+    "sessions_left_behind": "node.snapshots.test_snapshots.CatchUpTests.test_a_retry_after_it",
+    "sessions_of_each_node": "client.test_exactly_once.RestartTests.test_increments",
+    "silent_group_never_wakes": "core.raft.test_quiescence.WakingTests.test_suspicion",
+    "state_ahead_of_its_log": (
+        "node.replication.test_raft_partitions.RestartTests.test_nothing_is_answered_before_its_sync"
+    ),
+    "status_ignores_links": "simulation.nodes.test_accidents.AccidentTests.test_one_way",
+    "stock_client_sees_generation": "node.controller.test_moves.MoveTests.test_two_maps_at_once",
+    "stopped_new_replica_awaited": "core.controller.test_planner.NewReplicaTests.test_stopped",
+    "strangers_are_heard": "node.replication.test_transport.SenderTests.test_messages_of_strangers",
+    "told_before_synced": (
+        "node.replication.test_raft_partitions.RestartTests.test_nothing_is_answered_before_its_sync"
+    ),
+    "touch_raises_the_version": "core.state.test_expiry.RecordTests.test_touch",
+    "vote_forgotten": "storage.test_logs.SavingTests.test_everything_comes_back",
+    "wrong_batch_is_committed": (
+        "storage.test_store.GroupCommitTests.test_what_comes_meanwhile_goes_together"
+    ),
+}
+"""Bugs, and the test in `tests` that finds each."""
+
+
+def result_of(test: str, bug: str | None) -> TestResult:
+    # Import first. Otherwise the module could import a planted function, and keep it.
+    suite = defaultTestLoader.loadTestsFromName(f"tests.{test}")
+    with planted(bug):
+        return suite.run(TestResult())
+
+
+class NamedTests(SynchronousTestCase):
+    """Most bugs have a test of their own."""
+
+    def test_found(self) -> None:
+        """With the bug, a check of the test fails (X4). Another exception does not count, because
+        the planted code itself may be broken."""
+        for bug, test in FOUND_BY.items():
+            result = result_of(test, bug)
+            self.assertEqual(result.errors, [], f"{test} with {bug}: {result.errors}")
+            self.assertTrue(result.failures, f"{test} does not find {bug}")
+
+    def test_nothing_without(self) -> None:
+        """Without the bugs, the same tests pass."""
+        for test in sorted({*FOUND_BY.values()}):
+            self.assertTrue(result_of(test, None).wasSuccessful(), test)
+
+    def test_none_is_left_out(self) -> None:
+        """Each planted bug is in `QUICK` or in `FOUND_BY`."""
+        self.assertEqual({*QUICK, *FOUND_BY}, {*MUTANTS})
+
+
+class CheckedPatch(Patch):
+    """Refuses a function that does not accept the arguments of the function that it replaces.
+
+    Each call would raise a `TypeError`. So the bug would seem to be found, although it never ran.
+    """
+
+    def replace(self, owner: Any, name: str, made: Callable[[Any], Any]) -> None:
+        before = vars(owner)[name]
+        super().replace(owner, name, made)
+        if isfunction(before):
+            wanted = getfullargspec(before)
+            try:
+                signature(vars(owner)[name]).bind(*wanted.args, **dict.fromkeys(wanted.kwonlyargs))
+            except TypeError as error:
+                raise AssertionError(f"the planted {before.__qualname__}: {error}") from None
+
+
+class PlantingTests(SynchronousTestCase):
+    """Planted bugs are removed again."""
+
+    def test_undone(self) -> None:
+        """A bug is removed even if the run raises an error."""
+        before, during = Store.write, []
+
+        def run() -> None:
+            with planted("never_synced"):
+                during.append(Store.write)
+                raise ZeroDivisionError
+
+        self.assertRaises(ZeroDivisionError, run)
+        self.assertIsNot(during[0], before)
+        self.assertIs(Store.write, before)
+
+    def test_every_one_can_be_planted(self) -> None:
+        """Each bug still fits the code."""
+        for mutant in MUTANTS.values():
+            patch = CheckedPatch()
+            try:
+                mutant.plant(patch)
+                self.assertTrue(patch.is_planted, mutant.name)
+            finally:
+                patch.undo()
+
+    def test_outdated(self) -> None:
+        """A planted function that lacks a parameter is refused."""
+        patch = CheckedPatch()
+        self.addCleanup(patch.undo)
+        self.assertRaises(AssertionError, patch.replace, Store, "write", instead(lambda self: None))

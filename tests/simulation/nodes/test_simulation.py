@@ -1,0 +1,191 @@
+"""Runs the simulator, and checks that its runs are repeatable."""
+
+from __future__ import annotations
+
+import gc
+import os
+import subprocess
+import sys
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.testing.garbage import uncollected
+from tests.linearizability.history import Answer, Kind, Operation, Outcome
+from tests.simulation.nodes.campaign import MINIMUM_PER_RUN, replay_command, too_little
+from tests.simulation.nodes.invariants import Breakdown
+from tests.simulation.nodes.judging import miscounted
+from tests.simulation.nodes.plan import Plan, draw
+from tests.simulation.nodes.simulation import Failure, Simulation, run
+from tests.simulation.nodes.surroundings import lowered
+from tests.simulation.nodes.watching import watched
+
+CHECKOUT = Path(__file__).resolve().parents[3]
+
+SEEDS = range(50)
+
+
+class RunCase(SynchronousTestCase):
+    """The nodes of a run log the errors that the simulator puts into replicas."""
+
+    def tearDown(self) -> None:
+        self.flushLoggedErrors(Breakdown)
+
+
+class BatchTests(RunCase):
+    def test_batch(self) -> None:
+        """No run finds an error. A failure prints the command that replays it."""
+        counts: Counter[str] = Counter()
+        for seed in SEEDS:
+            try:
+                counts.update(run(seed).counts)
+            except Failure as failure:
+                self.fail(explain(failure))
+        # A change of the code changes each run, and in so few the rare events depend on chance.
+        for name, per_run in MINIMUM_PER_RUN.items():
+            needed = per_run * len(SEEDS) if per_run >= 1 else int(per_run >= 0.1)
+            self.assertGreaterEqual(counts[name], needed, f"X1: too little of {name}")
+
+
+def explain(failure: Failure) -> str:
+    """An error message with the command that shows the run."""
+    last, again = failure.trace.last(80), replay_command(failure.seed)
+    return f"{failure}\n{failure.plan}\n{last}\nagain: {again}"
+
+
+class DeterminismTests(RunCase):
+    """The same seed always gives the same run."""
+
+    SEEDS = (1, 4)
+
+    def test_twice(self) -> None:
+        """Two runs in one process are equal, to the last byte on the wire."""
+        for seed in self.SEEDS:
+            self.assertEqual(run(seed).digest, run(seed).digest, f"seed {seed}")
+
+    def test_every_hash_seed(self) -> None:
+        """Runs with different hash seeds of Python are equal."""
+        here = [run(seed).digest for seed in self.SEEDS]
+        program = (
+            "from tests.simulation.nodes.simulation import run\n"
+            f"print(*[run(seed).digest for seed in {self.SEEDS}])"
+        )
+        done = subprocess.run(
+            [sys.executable, "-c", program],
+            cwd=CHECKOUT,
+            env={**os.environ, "PYTHONHASHSEED": "4242"},
+            capture_output=True,
+            text=True,
+            check=True,
+            timeout=300,
+        )
+        self.assertEqual(done.stdout.split(), here)
+
+    def test_digest_sees_differences(self) -> None:
+        """Two seeds have different digests."""
+        self.assertNotEqual(run(1).digest, run(4).digest)
+
+
+def _simulations() -> set[int]:
+    """The identities of the simulations in memory. Other tests may have left some."""
+    return {id(each) for each in gc.get_objects() if type(each) is Simulation}
+
+
+class MemoryTests(RunCase):
+    def test_memory(self) -> None:
+        """Nothing of a run stays in memory, so a campaign can be long."""
+        before = _simulations()
+        run(13)
+        self.assertEqual(_simulations() - before, set())
+
+
+class OperatorTests(RunCase):
+    """The person who changes the members."""
+
+    def test_replaced_disk(self) -> None:
+        """Once a map gives the place of a disk to another one, no majority depends on the old disk,
+        even if somebody puts it back."""
+        simulation = Simulation(Plan(seed=1, partitions=1))
+        inspector = simulation.inspector
+        with uncollected(), watched(inspector), lowered(simulation.plan):
+            simulation._founding()
+            simulation._run_for(1.0)
+            self.assertTrue(inspector.can_lose("node-1"))
+            assert inspector.topology is not None
+            first, *others = inspector.topology.members
+            members = (replace(first, identity=f"{1:032x}"), *others)
+            inspector.changing_map(replace(inspector.topology, members=members), 1)
+            self.assertTrue(inspector.can_lose("node-1"))
+            self.assertFalse(inspector.can_lose("node-2"))
+
+
+class PlanTests(RunCase):
+    def test_every_size(self) -> None:
+        """There are clusters of three to seven nodes, with one to five replicas."""
+        plans = [draw(seed) for seed in range(200)]
+        self.assertEqual({plan.nodes for plan in plans}, {3, 4, 5, 7})
+        self.assertEqual({plan.replicas for plan in plans}, {1, 3, 5})
+        self.assertEqual({plan.heals for plan in plans}, {True, False})
+
+    def test_history_is_judged(self) -> None:
+        """The histories have changes, reads and increments. An empty history would show nothing
+        (X1)."""
+        operations: list[Operation] = []
+        with uncollected():
+            for seed in self.SEEDS:
+                simulation = Simulation(draw(seed))
+                simulation.run()
+                operations += simulation.operations
+            del simulation
+        kinds = Counter(each.kind for each in operations if each.is_answered)
+        self.assertGreater(kinds[Kind.PUT], 50)
+        self.assertGreater(kinds[Kind.GET], 50)
+        self.assertGreater(kinds[Kind.COMPARE_AND_SET], 10)
+        self.assertGreater(kinds[Kind.INCREMENT], 10)
+
+    SEEDS = (1, 3)
+
+
+class CountingTests(SynchronousTestCase):
+    """The simple check for counters."""
+
+    def history(self, *amounts: int, unknown: int, last: int) -> list[Operation]:
+        sums = [sum(amounts[: at + 1]) for at in range(len(amounts))]
+        done = [
+            Operation(
+                "c",
+                b"n",
+                Kind.INCREMENT,
+                at,
+                at + 1,
+                Outcome.ANSWERED,
+                Answer(True, at + 1, b"%d" % sums[at]),
+                amount=amount,
+            )
+            for at, amount in enumerate(amounts)
+        ]
+        seen = Answer(True, 9, b"%d" % last)
+        return [
+            *done,
+            Operation("c", b"n", Kind.INCREMENT, 50, amount=unknown),
+            Operation("c", b"n", Kind.GET, 100, 101, Outcome.ANSWERED, seen),
+        ]
+
+    def test_bounds(self) -> None:
+        """It finds increments that were lost, or counted twice (C2)."""
+        for last in (7, 12):
+            self.assertIsNone(miscounted(b"n", self.history(3, 4, unknown=5, last=last)))
+        for last in (4, 14):
+            self.assertIsNotNone(miscounted(b"n", self.history(3, 4, unknown=5, last=last)))
+
+
+class CampaignTests(SynchronousTestCase):
+    def test_too_little(self) -> None:
+        """A campaign fails if a kind of fault did not happen (X1)."""
+        enough = Counter({name: int(each * 100) + 1 for name, each in MINIMUM_PER_RUN.items()})
+        enough["runs"] = 100
+        self.assertEqual(too_little(enough), [])
+        for name in MINIMUM_PER_RUN:
+            self.assertEqual(len(too_little(enough - Counter({name: enough[name]}))), 1, name)

@@ -1,0 +1,286 @@
+"""Connects an `Inspector` to all nodes during a run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from twisted.python.failure import Failure
+
+from kvtwist.core.cluster.groups import Group, replicas_at
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.raft import Entry, Message
+from kvtwist.core.raft.configuration import AddLearner, Change, Promote
+from kvtwist.core.state.machine import StateMachine
+from kvtwist.node.controller.meta_group import MetaGroup
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.partitions.callbacks import ReadCallback
+from kvtwist.node.replication import reconfiguration
+from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.transport import RaftTransport
+from tests.simulation.nodes.invariants import Inspector
+from tests.simulation.raft.mutants.planting import Patch
+
+
+@contextmanager
+def watched(inspector: Inspector) -> Iterator[None]:
+    """A context in which *inspector* gets all events of all nodes."""
+    patch = Patch()
+    try:
+        _watch_replicas(patch, inspector)
+        _watch_ends(patch, inspector)
+        _watch_maps(patch, inspector)
+        _watch_controller(patch, inspector)
+        _watch_leader(patch, inspector)
+        _watch_copies(patch, inspector)
+        _watch_messages(patch, inspector)
+        _watch_applying(patch, inspector)
+        _watch_reads(patch, inspector)
+        yield
+    finally:
+        patch.undo()
+
+
+def _watch_replicas(patch: Patch, inspector: Inspector) -> None:
+    def made_start(before: Any) -> Any:
+        def start(self: RaftPartitions, topology: Any) -> None:
+            inspector.ledger.founded(topology)
+            inspector.members.started(self._name)
+            assert self._cluster.saved is not None
+            inspector.following(self._name, self._cluster.saved)
+            before(self, topology)
+            inspector.holds(self._name, self._cluster.saved)
+
+        return start
+
+    def made_replica(before: Any) -> Any:
+        def _make_replica(self: RaftPartitions, group: int, changed: Any) -> Replica:
+            replica: Replica = before(self, group, changed)
+            inspector.started(self._name, replica)
+            return replica
+
+        return _make_replica
+
+    def made_collect(before: Any) -> Any:
+        def collect_writes(self: Replica, batch: Any) -> Any:
+            taken = before(self, batch)
+            inspector.taken(self)
+            return taken
+
+        return collect_writes
+
+    patch.replace(RaftPartitions, "start", made_start)
+    patch.replace(RaftPartitions, "_make_replica", made_replica)
+    patch.replace(Replica, "collect_writes", made_collect)
+
+
+def _watch_ends(patch: Patch, inspector: Inspector) -> None:
+    def made_stop(before: Any) -> Any:
+        def _stop_replica(self: MultiRaft, replica: Replica, failure: Failure) -> None:
+            before(self, replica, failure)
+            inspector.stopped(replica, failure.value)
+
+        return _stop_replica
+
+    def made_end(before: Any) -> Any:
+        def follow(self: RaftPartitions, topology: Topology) -> None:
+            held = set(self._multiraft.all())
+            before(self, topology)
+            inspector.ended(self._name, held - self._multiraft.all().keys())
+
+        return follow
+
+    patch.replace(MultiRaft, "_stop_replica", made_stop)
+    patch.replace(RaftPartitions, "follow", made_end)
+
+
+def _watch_maps(patch: Patch, inspector: Inspector) -> None:
+    def made_write_command(before: Any) -> Any:
+        def _write_command(self: MetaGroup, replica: Any, topology: Topology, epoch: int) -> Any:
+            inspector.changing_map(topology, epoch)
+            return before(self, replica, topology, epoch)
+
+        return _write_command
+
+    def made_follow(before: Any) -> Any:
+        def follow(self: Cluster, topology: Topology) -> None:
+            inspector.following(self.me.name, topology)
+            inspector.holds(self.me.name, topology)
+            before(self, topology)
+
+        return follow
+
+    patch.replace(MetaGroup, "_write_command", made_write_command)
+    patch.replace(Cluster, "follow", made_follow)
+
+
+STEPS = (
+    "plan",
+    "follow",
+    "create",
+    "fence",
+    "add",
+    "copy",
+    "promote",
+    "hand over",
+    "remove",
+    "drop",
+    "delete",
+)
+"""The steps of a move, in their order: `kvtwist.node.replication.reconfiguration`."""
+
+
+def _watch_controller(patch: Patch, inspector: Inspector) -> None:
+    """Report the steps of moves that change or follow the map. What a step does has not left the
+    memory of its node yet."""
+
+    def made_write(before: Any) -> Any:
+        def _write(self: MetaGroup, replica: Any, topology: Topology, *rest: Any) -> Any:
+            known = self._cluster.founded()
+            inspector.members.proposed(self._cluster.me.name, known, topology)
+            groups = known.groups
+            if any(_ids(groups[id]) - _ids(row) for id, row in topology.groups.items()):
+                inspector.on_step(self._cluster.me.name, "drop")
+            elif groups != topology.groups:
+                inspector.on_step(self._cluster.me.name, "plan")
+            return before(self, replica, topology, *rest)
+
+        return _write
+
+    def made_follow(before: Any) -> Any:
+        def follow(self: RaftPartitions, topology: Topology) -> None:
+            was_saving, now = self._is_saving_map, replicas_at(self._name, self._groups).items()
+            before(self, topology)
+            if self._is_saving_map and not was_saving:
+                later = replicas_at(self._name, topology.groups).items()
+                step = "delete" if now - later else "create" if later - now else "follow"
+                inspector.on_step(self._name, step)
+
+        return follow
+
+    patch.replace(MetaGroup, "_write", made_write)
+    patch.replace(RaftPartitions, "follow", made_follow)
+
+
+def _watch_leader(patch: Patch, inspector: Inspector) -> None:
+    """Report the steps of moves that the leader of a group does."""
+
+    def made_fence(before: Any) -> Any:
+        def _propose_generation(replica: Replica, after: int) -> None:
+            inspector.step(replica, "fence")
+            before(replica, after)
+
+        return _propose_generation
+
+    def made_change(before: Any) -> Any:
+        def change_membership(self: Replica, change: Change) -> bool:
+            inspector.changing(self, change)
+            is_proposed: bool = before(self, change)
+            if is_proposed:
+                kinds = {AddLearner: "add", Promote: "promote"}
+                inspector.step(self, kinds.get(type(change), "remove"))
+            return is_proposed
+
+        return change_membership
+
+    def made_hand_over(before: Any) -> Any:
+        def hand_over(self: Replica, to: int) -> bool:
+            is_begun: bool = before(self, to)
+            if is_begun and inspector.must_go(self):
+                inspector.step(self, "hand over")
+            return is_begun
+
+        return hand_over
+
+    patch.replace(reconfiguration, "_propose_generation", made_fence)
+    patch.replace(Replica, "change_membership", made_change)
+    patch.replace(Replica, "hand_over", made_hand_over)
+
+
+def _watch_copies(patch: Patch, inspector: Inspector) -> None:
+    def made_install(before: Any) -> Any:
+        def install(self: Replica, *snapshot: Any) -> Any:
+            inspector.step(self, "copy")
+            return before(self, *snapshot)
+
+        return install
+
+    patch.replace(Replica, "install", made_install)
+
+
+def _ids(group: Group) -> set[int]:
+    return {each.id for each in group.replicas}
+
+
+def _watch_messages(patch: Patch, inspector: Inspector) -> None:
+    def made_received(before: Any) -> Any:
+        def _message_received(self: RaftTransport, peer: Any, is_willing: bool) -> None:
+            inspector.members.heard(self._name, peer.member.name)
+            before(self, peer, is_willing)
+
+        return _message_received
+
+    patch.replace(RaftTransport, "_message_received", made_received)
+
+    def made_send(before: Any) -> Any:
+        def send(self: RaftTransport, group: int, message: Message) -> None:
+            inspector.sending(self._name, group, message)
+            before(self, group, message)
+
+        return send
+
+    patch.replace(RaftTransport, "send", made_send)
+
+
+def _watch_applying(patch: Patch, inspector: Inspector) -> None:
+    def made_carry_out(before: Any) -> Any:
+        def _carry_out(self: Replica, entry: Entry, command: Any) -> None:
+            inspector.applying(self, entry)
+            revision = self.revision
+            before(self, entry, command)
+            inspector.applied(self, entry, command, revision)
+
+        return _carry_out
+
+    def made_machine(before: Any) -> Any:
+        def apply_command(self: StateMachine, index: int, command: Any) -> Any:
+            answer = before(self, index, command)
+            inspector.answered(answer)
+            return answer
+
+        return apply_command
+
+    def made_have_fetched(before: Any) -> Any:
+        def add_fetched(self: Replica, found: Any) -> None:
+            state = self._state
+            before(self, found)
+            if self._state is not state:
+                inspector.installed(self)
+
+        return add_fetched
+
+    patch.replace(Replica, "_carry_out", made_carry_out)
+    patch.replace(StateMachine, "apply_command", made_machine)
+    patch.replace(Replica, "add_fetched", made_have_fetched)
+
+
+def _watch_reads(patch: Patch, inspector: Inspector) -> None:
+    def made_submit_read(before: Any) -> Any:
+        def submit_read(self: Replica, reader: ReadCallback) -> Any:
+            inspector.asked(self, reader)
+            return before(self, reader)
+
+        return submit_read
+
+    def made_answer(before: Any) -> Any:
+        def _answer_reads(self: Replica) -> Any:
+            inspector.reading(self)
+            return before(self)
+
+        return _answer_reads
+
+    patch.replace(Replica, "submit_read", made_submit_read)
+    patch.replace(Replica, "_answer_reads", made_answer)

@@ -1,0 +1,94 @@
+"""Bugs in reads with ReadIndex, and in quiescence."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvtwist.core.raft import ReadState, reads, replication
+from kvtwist.core.raft.raft import Raft
+from kvtwist.core.raft.state import Leading, ReadRound, State
+from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+
+
+@mutant
+def read_without_a_round(patch: Patch) -> None:
+    """A leader answers reads at once, without asking whether it is still the leader."""
+
+    def begin_round(state: State, leading: Leading) -> None:
+        asked, leading.waiting_reads = tuple(leading.waiting_reads), []
+        reads._answer(state, asked, state.log.commit_index)
+
+    patch.replace(reads, "begin_round", instead(begin_round))
+
+
+@mutant
+def read_context_reused(patch: Patch) -> None:
+    """All rounds have the same number, so that old answers count (R5)."""
+
+    def next_round(state: State, leading: Leading) -> None:
+        leading.round = 1
+        leading.round_ticks.append((leading.round, state.now))
+
+    patch.replace(reads, "next_round", instead(next_round))
+
+
+@mutant
+def read_confirmed_by_the_round_before(patch: Patch) -> None:
+    """A read joins a round that has already begun (R5)."""
+
+    def begin_round(state: State, leading: Leading) -> None:
+        asked, leading.waiting_reads = tuple(leading.waiting_reads), []
+        leading.rounds.append(ReadRound(leading.round, state.log.commit_index, asked))
+        reads.confirm_rounds(state, leading)
+
+    patch.replace(reads, "begin_round", instead(begin_round))
+
+
+@mutant
+def read_before_own_commit(patch: Patch) -> None:
+    """A new leader answers reads before it has committed an entry of its own term (R4)."""
+    patch.replace(
+        reads, "may_begin_round", instead(lambda state, leading: bool(leading.waiting_reads))
+    )
+
+
+@mutant
+def read_survives_the_term(patch: Patch) -> None:
+    """A follower accepts the answer of a later leader for a read that it sent to an earlier one
+    (R5)."""
+
+    def drop_all(state: State) -> None:
+        leading = state.leading
+        if leading is not None:
+            contexts = [asked.context for asked in leading.waiting_reads]
+            contexts += [each.context for round in leading.rounds for each in round.reads]
+            index = state.log.commit_index
+            state.reads.extend(ReadState(each, index) for each in contexts if each)
+
+    patch.replace(reads, "drop_all", instead(drop_all))
+
+
+@mutant
+def lost_reads_forgotten(patch: Patch) -> None:
+    """Reads that get no answer are not reported as lost."""
+
+    def made(before: Any) -> Any:
+        def drop_all(state: State) -> None:
+            before(state)
+            state.reads_lost.clear()
+
+        return drop_all
+
+    patch.replace(reads, "drop_all", made)
+
+
+@mutant
+def silence_too_soon(patch: Patch) -> None:
+    """A leader becomes quiescent although a replica lacks entries."""
+    patch.replace(replication, "is_replicated", instead(lambda state, leading: True))
+
+
+@mutant
+def silent_leader_does_not_wake(patch: Patch) -> None:
+    """A proposal does not wake a quiescent leader."""
+    patch.replace(Raft, "_wake_to_act", instead(lambda self: None))
