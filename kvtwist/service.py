@@ -61,7 +61,8 @@ from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.process import open_files_max
 from kvtwist.node.monitoring.story_log import StoryLog
-from kvtwist.node.partitions.interface import MemoryPartitions, Partitions
+from kvtwist.node.partitions.interface import Partitions
+from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.port.secure_port import Accept, SecurePort
 from kvtwist.node.port.server import Server
 from kvtwist.node.replication.raft_partitions import RaftPartitions

@@ -34,6 +34,7 @@ from kvtwist.cli.exit_codes import EXIT_BROKEN_PIPE, EXIT_NOT_FOUND, EXIT_OK, EX
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import end_by, hold_signals, raise_at_ctrl_c
+from kvtwist.cli.usage import report_usage
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -147,8 +148,6 @@ class Shell:
 
     def _carry_out_next(self, read_line: ReadLine) -> int:
         """Read a command, and carry it out. Returns its exit code."""
-        from kvtwist.cli.program import report_usage
-
         try:
             words = read_command(read_line)
             return self._carry_out(words) if words else EXIT_OK

@@ -11,7 +11,7 @@ from kvtwist.client import Client, Put, Record
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import Unavailable
 from kvtwist.node.limits import Limits
-from kvtwist.node.partitions.interface import MemoryPartitions
+from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of

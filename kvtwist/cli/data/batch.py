@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvtwist.cli.data.one_key import read_stdin
+from kvtwist.cli.data.command import read_stdin
 from kvtwist.cli.data.time_to_live import seconds_of
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kvtwist.cli.data.one_key import data_command
+from kvtwist.cli.data.command import data_command
 from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.group import bytes_argument
 from kvtwist.cli.show import Printer

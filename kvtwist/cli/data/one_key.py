@@ -1,79 +1,23 @@
-"""The commands of ``kvcli`` that read and write keys. Each command is one function.
-
-A command is a coroutine. `data_command` makes a client only when the command runs, so that
-``kvcli --version`` and shell completion do not import Twisted.
-"""
+"""The commands of ``kvcli`` that read and write one key. Each command is one function."""
 
 from __future__ import annotations
 
-import errno
 import os
-import sys
-from collections.abc import Callable, Coroutine
-from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
+from kvtwist.cli.data.command import data_command
+from kvtwist.cli.data.many_keys import delete_all
 from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
-from kvtwist.cli.group import DataCommand, Invocation, bytes_argument, cli, json_too
+from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.show import Printer, json_of, text_of
 
 if TYPE_CHECKING:
     from kvtwist.client import Client, Item, Record
 
-_Command = TypeVar("_Command", bound=Callable[..., Coroutine[Any, Any, int]])
-
 _VERSION_MAX = (1 << 63) - 1
-
-
-def data_command(
-    *,
-    is_write: bool = False,
-    name: str | None = None,
-    in_shell: bool = True,
-    question: Callable[..., str | None] | None = None,
-) -> Callable[[_Command], _Command]:
-    """Make a command of the coroutine function. It gets a client, a printer, and its own
-    arguments.
-
-    :param name: by default that of the function.
-    :param in_shell: whether `kvcli shell` can carry it out itself, on a second thread.
-    :param question: returns what to ask a person before the command begins, from its arguments.
-    """
-
-    def add(command: _Command) -> _Command:
-        def invoke(invocation: Invocation, **arguments: Any) -> None:
-            if arguments.get("value") == b"-":
-                arguments["value"] = read_stdin()
-            if question is not None and sys.stdin is not None and sys.stdin.isatty():
-                text = question(**arguments)
-                if text is not None and not click.confirm(text, err=True):
-                    sys.exit(EXIT_NOT_FOUND)
-            invocation.run(
-                lambda client, printer: command(client, printer, **arguments), is_write=is_write
-            )
-
-        kind = DataCommand if in_shell else click.Command
-        cli.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
-        return command
-
-    return add
-
-
-def binary_stdin() -> BinaryIO:
-    """:raises OSError: when the command has no standard input."""
-    if sys.stdin is None:
-        raise OSError(errno.EBADF, "standard input is closed")
-    return sys.stdin.buffer
-
-
-def read_stdin() -> bytes:
-    try:
-        return binary_stdin().read()
-    except OSError as error:
-        raise click.ClickException(f"the value cannot be read: {error.strerror}") from error
 
 
 @data_command(is_write=True)
@@ -198,8 +142,6 @@ async def delete(
     delete many keys. On a terminal this asks first.
     """
     if key is None:
-        from kvtwist.cli.data.many_keys import delete_all
-
         return await delete_all(client, printer, os.fsencode(prefix or ""))
     deleted = await client.delete(key, version=version)
     if printer.as_json:

@@ -22,10 +22,10 @@ from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Refused
 from kvtwist.node.external.records import ExternalRecords, must_forget
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
-from kvtwist.node.partitions.interface import GENERATION
+from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader
-from kvtwist.node.replication.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.storage.external import ExternalEngine
 from kvtwist.wire.commands import ChangeMap, ReadTopology
 from kvtwist.wire.connection.connection import Responder

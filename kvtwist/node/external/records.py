@@ -53,7 +53,7 @@ from kvtwist.core.state.records import KEEP_TTL, NEVER, FoundRecord, StateRecord
 from kvtwist.core.state.scan import FoundPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import ANSWERS_MAX, IDLE_MS_MAX, SESSIONS_MAX
 from kvtwist.errors import ConfigurationError, NodeFault, Overloaded
-from kvtwist.node.partitions.interface import GENERATION
+from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.storage.external import (
     ABSENT,
     NO_LEASE,

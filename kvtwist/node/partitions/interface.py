@@ -1,51 +1,32 @@
-"""The interface to the data of a node, and the data of a cluster in memory.
+"""The interface to the data of a node.
 
-`Partitions` is the interface. `MemoryPartitions` keeps data in memory.
-`kvtwist.node.replication.raft_partitions` keeps it on disk, on several nodes.
+`kvtwist.node.replication.raft_partitions` implements it on disk, `kvtwist.node.partitions.memory`
+in memory, and `kvtwist.node.external.partitions` over another database.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
-from twisted.internet.defer import Deferred, succeed
-from twisted.internet.task import LoopingCall
+from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
-from kvtwist.core.state.commands import Advance, Command, SinglePut, Write
-from kvtwist.core.state.logtime import LogClock
-from kvtwist.core.state.machine import StateMachine
-from kvtwist.core.state.operations import Increment, Put
-from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.state.records import FoundRecord, RecordTuple, with_time_left
 from kvtwist.core.state.scan import FoundPage, ScanRange
 from kvtwist.errors import (
     DiskFull,
     KvtwistError,
-    NotLeader,
-    Refused,
     StorageError,
-    TooLarge,
     Unavailable,
 )
-from kvtwist.node.partitions.callbacks import SubmittedRequest, WriteCallback
-from kvtwist.node.partitions.expiry import Expiry
-from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
+from kvtwist.node.partitions.callbacks import SubmittedRequest
+from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader
-from kvtwist.node.replication.status import EMPTY, NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.wire.connection.connection import Responder
-
-GENERATION: Final = 1
-"""The membership of a partition in memory never changes."""
-TICK_SECONDS: Final = 0.05
-"""How often a node with data in memory looks at its partitions (`Expiry.tick`)."""
-RECORD_BYTES: Final = 256
-"""The memory that a record takes, without its key and value."""
 
 
 class Partitions(Protocol):
@@ -136,225 +117,6 @@ class Partitions(Protocol):
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
         """For commands between nodes that carry data."""
-
-
-class MemoryPartition:
-    """The state machine of one partition, without a log.
-
-    :param first_index: the first index and revision. It is random, so that sessions and versions
-        from before a restart match nothing.
-    :param seconds: a monotonic clock.
-    """
-
-    leads = True
-
-    def __init__(self, first_index: int, seconds: Callable[[], float]) -> None:
-        contents = PartitionState(GENERATION, first_index)
-        contents.applied_index = first_index
-        self.machine = StateMachine(contents)
-        self._clock = LogClock(0, seconds())
-        self._seconds = seconds
-        self.expiry = Expiry(self)
-        self.parked_reads = ParkedReads()
-
-    def stamp_ms(self) -> int:
-        return self._clock.stamp_ms(self._seconds())
-
-    @property
-    def applied_ms(self) -> int:
-        """The log time of the last applied entry."""
-        return self.machine.log_time_ms
-
-    def next_expiry_ms(self) -> int | None:
-        """The log time at which the next session or record expires."""
-        return self.machine.next_expiry_ms()
-
-    def apply_command(self, command: Command | SinglePut) -> Answer:
-        machine, parked = self.machine, self.parked_reads
-        if not parked.by_key:
-            return machine.apply_command(machine.applied_index + 1, command)
-        keys = parked.keys_of(command, machine)
-        answer = machine.apply_command(machine.applied_index + 1, command)
-        parked.wake(keys, machine, self.stamp_ms)
-        return answer
-
-    def get(self, key: bytes) -> FoundRecord | None:
-        record = self.machine.get(key)
-        return self.check_expiry(record) if record is not None and record[2] else record
-
-    def check_expiry(self, record: RecordTuple) -> FoundRecord | None:
-        """The result of a read that has found *record*, which expires.
-
-        If it has expired since the last write, log time must follow first. Otherwise a later read
-        could find it again.
-        """
-        stamp_ms = self.stamp_ms()
-        if record[2] > stamp_ms:
-            return with_time_left(record, stamp_ms)
-        self.apply_command(Advance(stamp_ms))
-        return None
-
-    def submit_write(self, command: Command, callback: WriteCallback) -> None:
-        callback.applied(self.apply_command(command))
-
-
-def _needs_memory(command: Command | SinglePut) -> bool:
-    """Whether *command* may store a value."""
-    if isinstance(command, Write):
-        return any(isinstance(each, (Put, Increment)) for each in command.operations)
-    return isinstance(command, SinglePut)
-
-
-class MemoryPartitions:
-    """`Partitions` in memory. Each partition is created when it is first used.
-
-    :param name: of this node.
-    :param draw_first_index: draws the `MemoryPartition.first_index` of a new partition.
-    :param seconds: a monotonic clock.
-    :param data_bytes_max: over it, writes that need memory are refused.
-    :param history: gets the changes of all partitions.
-    """
-
-    def __init__(
-        self,
-        reactor: Any,
-        name: str,
-        draw_first_index: Callable[[], int],
-        seconds: Callable[[], float],
-        data_bytes_max: int,
-        history: NodeHistory,
-    ) -> None:
-        self.history = history
-        self._name = name
-        self._draw_first_index = draw_first_index
-        self._seconds = seconds
-        self._owners: tuple[str, ...] = ()
-        self._partitions: dict[int, MemoryPartition] = {}
-        self._data_bytes_max = data_bytes_max
-        self._is_full = False
-        self._ticks = 0
-        self._ticking = LoopingCall(self._tick)
-        self._ticking.clock = reactor
-
-    @property
-    def key_count(self) -> int:
-        return sum(each.machine.key_count for each in self._partitions.values())
-
-    def start(self, topology: Topology) -> None:
-        """The owner of a partition in memory is its leader."""
-        self._owners = tuple(row[0] for row in topology.placement.replicas)
-        self._ticking.start(TICK_SECONDS, now=False)
-
-    def _tick(self) -> None:
-        self._ticks += 1
-        data_bytes = 0
-        for partition in self._partitions.values():
-            partition.expiry.tick(self._ticks)
-            machine = partition.machine
-            data_bytes += machine.data_bytes + RECORD_BYTES * machine.key_count
-        self._is_full = data_bytes > self._data_bytes_max
-
-    def check_room(self) -> None:
-        """:raises TooLarge: when the memory for data is full."""
-        if self._is_full:
-            limit = self._data_bytes_max
-            raise TooLarge(
-                f"the data in the memory of {self._name} is over data_bytes_max={limit:,}: delete "
-                "keys, let them expire, or start the nodes with a higher --data-bytes-max",
-                setting="data_bytes_max",
-                limit=limit,
-            )
-
-    def submit(self, number: int, request: SubmittedRequest) -> None:
-        if self._owners[number] != self._name:
-            raise NotLeader(f"{self._name} does not own partition {number}")
-        partition = self._partitions.get(number) or self.partition(number)
-        if request.is_read:
-            record = partition.machine.get(request.key)
-            if record is not None and record[2]:
-                record = partition.check_expiry(record)
-            request.found(record)
-        else:
-            entry = request.entry(partition.stamp_ms(), GENERATION)
-            if self._is_full and _needs_memory(entry):
-                self.check_room()
-            request.applied(partition.apply_command(entry))
-
-    def partition(self, number: int) -> MemoryPartition:
-        partition = self._partitions.get(number)
-        if partition is None:
-            partition = self._partitions[number] = MemoryPartition(
-                self._draw_first_index(), self._seconds
-            )
-            machine = partition.machine
-            machine.history = self.history.begin(number, machine.revision)
-        return partition
-
-    def leads(self, number: int) -> bool:
-        return self._owners[number] == self._name
-
-    def leader(self, number: int) -> str:
-        return self._owners[number]
-
-    async def hand_over(self) -> None:
-        """Nothing to do: no other node has the data."""
-
-    def stop(self, why: KvtwistError) -> Deferred[None]:
-        if self._ticking.running:
-            self._ticking.stop()
-        return succeed(None)
-
-    def open_reader(self, number: int) -> Deferred[PartitionReader]:
-        """Not possible: without a log a copy has no position to go on from."""
-        raise Refused("a cluster in memory cannot be backed up: only clusters on disk can")
-
-    def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        partition = self._owned(number)
-        return succeed(partition.machine.scan(wanted).found_at(partition.stamp_ms()))
-
-    def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
-        return self._owned(number).machine.history
-
-    def catch_up(self, number: int) -> Deferred[None]:
-        self._owned(number)
-        return succeed(None)
-
-    def _owned(self, number: int) -> MemoryPartition:
-        if not self.leads(number):
-            raise NotLeader(
-                f"{self._name} does not have partition {number}", leader=self.leader(number)
-            )
-        return self.partition(number)
-
-    def wait(self, number: int, key: bytes, version: int) -> WaitingRead:
-        partition = self._owned(number)
-        read = WaitingRead(key, version, partition.parked_reads)
-        read.found(partition.get(key))
-        return read
-
-    def on_full(self, notify: Callable[[], None]) -> None:
-        """Never: there is no disk."""
-
-    def describe(self, first: int, count: int) -> StatusPage:
-        return EMPTY
-
-    def node_status(self) -> None: ...
-
-    def figures(self) -> PartitionFigures:
-        """Each partition has its only copy."""
-        return PartitionFigures(self._owners.count(self._name), 0, self.key_count)
-
-    def trouble(self) -> str:
-        """None: this node does not need the others."""
-        return ""
-
-    def responders(self) -> Mapping[type[amp.Command], Responder]:
-        return {}
-
-    def is_alive(self, name: str) -> bool:
-        """Always: members in memory exchange no pulses. A failed request shows that a member is
-        gone."""
-        return True
 
 
 def readable(result: Any) -> Any:

@@ -37,20 +37,14 @@ from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
+from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
 from kvtwist.node.replication.multiraft import TICK_SECONDS, MultiRaft
 from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.stalls import Stalls
-from kvtwist.node.replication.status import (
-    NodeStatus,
-    PartitionFigures,
-    StatusPage,
-    node_status,
-    partition_figures,
-    status_page,
-)
+from kvtwist.node.replication.status import node_status, partition_figures, status_page
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender

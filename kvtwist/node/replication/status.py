@@ -6,67 +6,18 @@ Nothing else depends on it. It is computed only on request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 from kvtwist.core.cluster.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
+from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.stalls import COMMIT, Stalls
 from kvtwist.storage.store import Store, StoreCondition
 
 IsAlive = Callable[[str], bool]
 """Whether this node hears the member with that name, and has a connection to it."""
-
-
-class StatusPage(NamedTuple):
-    """The states of some replicas.
-
-    :ivar following: the group where the next page begins; 0 on the last page.
-    """
-
-    descriptions: list[ReplicaStatus]
-    following: int
-
-
-class NodeStatus(NamedTuple):
-    """The state of a node as a whole.
-
-    :ivar leads: the number of partitions that it leads.
-    :ivar held: the number of partitions of which it has a replica.
-    :ivar condition: ``open`` if its disk works, otherwise what is wrong.
-    :ivar trouble: the problem in more words, or empty.
-    """
-
-    leads: int
-    held: int
-    condition: str
-    trouble: str
-
-
-class PartitionFigures(NamedTuple):
-    """Numbers for the metrics of a node. "Led" means: led by this node, and able to commit.
-
-    :ivar complete: the number of led partitions with all their replicas.
-    :ivar missing: the number of led partitions that miss a replica, or have one that is behind.
-    :ivar key_count: in led partitions.
-    :ivar waiting_entries: of led partitions, that have no majority yet.
-    :ivar applied_entries: the sum of the applied indexes of all replicas here.
-    :ivar synced_entries: the sum of the last indexes of their logs.
-    :ivar lags: how many entries each member lacks, in the led partition where it lacks the most.
-    """
-
-    complete: int = 0
-    missing: int = 0
-    key_count: int = 0
-    waiting_entries: int = 0
-    applied_entries: int = 0
-    synced_entries: int = 0
-    lags: Mapping[str, int] = {}
-
-
-EMPTY = StatusPage([], 0)
 
 
 def status_page(

@@ -36,7 +36,8 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.limits import Limits
-from kvtwist.node.partitions.interface import GENERATION, MemoryPartitions, Partitions
+from kvtwist.node.partitions.interface import Partitions
+from kvtwist.node.partitions.memory import GENERATION, MemoryPartitions
 from kvtwist.node.requests.router import Router, rights_for
 from kvtwist.wire.codecs.error_codec import pack_error, unpack_error
 from kvtwist.wire.commands import (

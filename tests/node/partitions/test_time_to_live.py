@@ -16,7 +16,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.errors import DiskFull, ManyFailed, TooLarge
 from kvtwist.node.limits import Limits
-from kvtwist.node.partitions.interface import RECORD_BYTES
+from kvtwist.node.partitions.memory import RECORD_BYTES
 from kvtwist.node.replication.proposals import LogTimestamps
 from tests.cluster import SimulatedCluster
 from tests.durable import DurableCase

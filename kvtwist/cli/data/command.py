@@ -1,0 +1,71 @@
+"""Makes a ``kvcli`` command of a coroutine function.
+
+The client is made only when the command runs, so that ``kvcli --version`` and shell completion do
+not import Twisted.
+"""
+
+from __future__ import annotations
+
+import errno
+import sys
+from collections.abc import Callable, Coroutine
+from functools import update_wrapper
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+
+import click
+
+from kvtwist.cli.exit_codes import EXIT_NOT_FOUND
+from kvtwist.cli.group import DataCommand, Invocation, cli
+
+if TYPE_CHECKING:
+    pass
+
+_Command = TypeVar("_Command", bound=Callable[..., Coroutine[Any, Any, int]])
+
+
+def data_command(
+    *,
+    is_write: bool = False,
+    name: str | None = None,
+    in_shell: bool = True,
+    question: Callable[..., str | None] | None = None,
+) -> Callable[[_Command], _Command]:
+    """Make a command of the coroutine function. It gets a client, a printer, and its own
+    arguments.
+
+    :param name: by default that of the function.
+    :param in_shell: whether `kvcli shell` can carry it out itself, on a second thread.
+    :param question: returns what to ask a person before the command begins, from its arguments.
+    """
+
+    def add(command: _Command) -> _Command:
+        def invoke(invocation: Invocation, **arguments: Any) -> None:
+            if arguments.get("value") == b"-":
+                arguments["value"] = read_stdin()
+            if question is not None and sys.stdin is not None and sys.stdin.isatty():
+                text = question(**arguments)
+                if text is not None and not click.confirm(text, err=True):
+                    sys.exit(EXIT_NOT_FOUND)
+            invocation.run(
+                lambda client, printer: command(client, printer, **arguments), is_write=is_write
+            )
+
+        kind = DataCommand if in_shell else click.Command
+        cli.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
+        return command
+
+    return add
+
+
+def binary_stdin() -> BinaryIO:
+    """:raises OSError: when the command has no standard input."""
+    if sys.stdin is None:
+        raise OSError(errno.EBADF, "standard input is closed")
+    return sys.stdin.buffer
+
+
+def read_stdin() -> bytes:
+    try:
+        return binary_stdin().read()
+    except OSError as error:
+        raise click.ClickException(f"the value cannot be read: {error.strerror}") from error

@@ -1,0 +1,26 @@
+"""Explains a wrong command line."""
+
+from __future__ import annotations
+
+import click
+
+
+def report_usage(error: click.ClickException) -> None:
+    """Print one line about a wrong command line, or the help if that is missing."""
+    if isinstance(error, click.exceptions.NoArgsIsHelpError):
+        click.echo(error.format_message(), err=True)
+    elif isinstance(error, click.UsageError):
+        where = error.ctx.command_path if error.ctx else "kvcli"
+        click.echo(f"kvcli: {_explain(error)} (see {where} --help)", err=True)
+    else:
+        click.echo(f"kvcli: {error.format_message()}", err=True)
+
+
+def _explain(error: click.UsageError) -> str:
+    message = " ".join(error.format_message().split())
+    takes_text = error.ctx is not None and any(
+        isinstance(each, click.Argument) for each in error.ctx.command.params
+    )
+    if isinstance(error, click.NoSuchOption) and takes_text and not error.possibilities:
+        return f"{message} If it is not an option, write -- before it."
+    return message
