@@ -7,6 +7,7 @@ not import Twisted.
 from __future__ import annotations
 
 import errno
+import os
 import sys
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
@@ -18,7 +19,7 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND
 from kvtwist.cli.group import DataCommand, Invocation, cli
 
 if TYPE_CHECKING:
-    pass
+    from kvtwist.client import Item, Record
 
 _Command = TypeVar("_Command", bound=Callable[..., Coroutine[Any, Any, int]])
 
@@ -69,3 +70,21 @@ def read_stdin() -> bytes:
         return binary_stdin().read()
     except OSError as error:
         raise click.ClickException(f"the value cannot be read: {error.strerror}") from error
+
+
+def key_unless_prefix(
+    context: click.Context, parameter: click.Parameter, given: str | None
+) -> bytes | None:
+    """The KEY of a command that can have a ``--prefix`` instead."""
+    has_prefix = context.params.get("prefix") is not None
+    if given is None and not has_prefix:
+        raise click.MissingParameter(ctx=context, param=parameter)
+    if given is not None and has_prefix:
+        raise click.UsageError("KEY and --prefix exclude each other.", context)
+    return None if given is None else os.fsencode(given)
+
+
+def version_fields(record: Record | Item) -> dict[str, float]:
+    """The JSON members with the version and the time to live, if the key expires."""
+    version: dict[str, float] = {"version": record.version}
+    return version if record.ttl_seconds is None else {**version, "ttl_seconds": record.ttl_seconds}

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from kvtwist.cli.data.command import binary_stdin, data_command
-from kvtwist.cli.data.one_key import key_unless_prefix, version_fields
+from kvtwist.cli.data.command import binary_stdin, data_command, key_unless_prefix, version_fields
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.progress import ProgressLine

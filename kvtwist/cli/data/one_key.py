@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kvtwist.cli.data.command import data_command
+from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.data.many_keys import delete_all
 from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
@@ -15,7 +15,7 @@ from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.show import Printer, json_of, text_of
 
 if TYPE_CHECKING:
-    from kvtwist.client import Client, Item, Record
+    from kvtwist.client import Client
 
 _VERSION_MAX = (1 << 63) - 1
 
@@ -97,24 +97,6 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     else:
         printer.text(text_of(record.value))
     return EXIT_OK
-
-
-def key_unless_prefix(
-    context: click.Context, parameter: click.Parameter, given: str | None
-) -> bytes | None:
-    """The KEY of a command that can have a ``--prefix`` instead."""
-    has_prefix = context.params.get("prefix") is not None
-    if given is None and not has_prefix:
-        raise click.MissingParameter(ctx=context, param=parameter)
-    if given is not None and has_prefix:
-        raise click.UsageError("KEY and --prefix exclude each other.", context)
-    return None if given is None else os.fsencode(given)
-
-
-def version_fields(record: Record | Item) -> dict[str, float]:
-    """The JSON members with the version and the time to live, if the key expires."""
-    version: dict[str, float] = {"version": record.version}
-    return version if record.ttl_seconds is None else {**version, "ttl_seconds": record.ttl_seconds}
 
 
 def deletion_question(prefix: str | None, **_: object) -> str | None:
