@@ -15,61 +15,57 @@ import hashlib
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable
-from dataclasses import asdict, dataclass, field
-from functools import partial, wraps
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
-from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvtwist import __version__
 from kvtwist.core import deprecated
-from kvtwist.core.address import LOOPBACK, Address, parse_address, parse_addresses
+from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules
 from kvtwist.core.cluster.topology import (
-    PARTITIONS_DEFAULT,
-    REPLICAS_DEFAULT,
-    ClusterSettings,
     Member,
     Topology,
-    check_name,
 )
-from kvtwist.core.controller.members import FIXED_IN_MEMORY
-from kvtwist.core.rights import ANY_CALLER, Principal
-from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT
+from kvtwist.core.rights import Principal
 from kvtwist.core.state.changes import NodeHistory
 from kvtwist.core.status.status import status_object
-from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
+from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.node.config import NodeConfig
+from kvtwist.node.controller.controller import Controller
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.external.partitions import ExternalPartitions
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.start import GatewayStart
-from kvtwist.node.limits import Limits
 from kvtwist.node.membership.bootstrap import Bootstrap, OnFatalError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.join import Join, Rejoin
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.reachability import Reachability
+from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.process import open_files_max
 from kvtwist.node.monitoring.story_log import StoryLog
 from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.partitions.memory import MemoryPartitions
-from kvtwist.node.port.secure_port import Accept, SecurePort
+from kvtwist.node.port.plain_port import PlainPort
+from kvtwist.node.port.secure_port import SecurePort
+from kvtwist.node.port.security_notice import security_notice
 from kvtwist.node.port.server import Server
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests.router import Router
 from kvtwist.storage.directory import DataDirectory, RolledBack
-from kvtwist.storage.external import OpenEngine, check_url, open_engine
+from kvtwist.storage.external import OpenEngine, open_engine
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.storage.opening import OpenStorage, Storage, open_storage
 from kvtwist.wire.clock import elapsed_clock
@@ -84,215 +80,13 @@ from kvtwist.wire.tls import Tls, check_node_certificate
 if TYPE_CHECKING:
     from kvtwist.web.server import HttpPort
 
+__all__ = ["Node", "NodeConfig"]
+
 FIRST_REVISION_BITS = 52
 """The first version in a partition in memory is a random number of so many bits. So versions from
 before a restart match nothing. They stay exact in JSON, whose numbers have 53 bits."""
 
-WARNING_DAYS = 30
-"""So many days before its certificate ends, a node says so."""
-
 _log = Logger(namespace="kvtwist.node")
-
-
-def _accepting_settings(config_class: type[NodeConfig]) -> type[NodeConfig]:
-    """Keep the form from before 0.1.0: ``NodeConfig(name, listen, advertise, founders, settings,
-    limits, data_dir)``. No call of today's form has a `ClusterSettings` among its arguments."""
-    initialize: Callable[..., None] = config_class.__init__
-
-    @wraps(initialize)
-    def accept(self: NodeConfig, *arguments: Any, **keywords: Any) -> None:
-        if 4 < len(arguments) <= 7 and isinstance(arguments[4], ClusterSettings):
-            keywords.update(zip(("settings", "limits", "data_dir"), arguments[4:], strict=False))
-            arguments = arguments[:4]
-        meant: dict[str, Any] = {}
-        if (settings := keywords.pop("settings", None)) is not None:
-            deprecated.warn("NodeConfig(settings=)", "partitions=, replicas= and memory=")
-            if not settings.durable:
-                keywords.pop("data_dir", None)  # that form ignored it
-            meant = asdict(settings)
-            meant["memory"] = not meant.pop("durable")
-        initialize(self, *arguments, **keywords, **meant)
-
-    config_class.__init__ = accept  # type: ignore[method-assign]
-    return config_class
-
-
-@_accepting_settings
-@dataclass(frozen=True, slots=True)
-class NodeConfig:
-    """The settings of a node.
-
-    :ivar name: its ``--id``.
-    :ivar listen: the address on which it listens.
-    :ivar advertise: the address that other nodes and clients connect to. Default: *listen*.
-    :ivar founders: the addresses of all nodes that found the cluster, including this one. Default:
-        only this one.
-    :ivar join: addresses of members of a cluster. The node joins that cluster at its first start.
-    :ivar replace: whether it then takes the place of a member that has the same name, and whose
-        disk is lost.
-    :ivar zone: nodes in the same zone can fail together. Default: the node keeps the zone that it
-        has, or is alone in its own.
-    :ivar partitions: the number of partitions of the ring, a power of two.
-    :ivar replicas: the number of replicas of each partition.
-    :ivar memory: whether to keep data in memory only. *memory*, *partitions* and *replicas* cannot
-        change after the founding. They must be the same on every node.
-    :ivar data_dir: the directory for the data. Default: ``NAME.kvtwist`` in the current directory.
-        ``None`` with *memory*.
-    :ivar engine: the URL of an external engine. It has the data, and the node is a gateway.
-    :ivar cert: the file with the certificate of this node. Then each caller needs one, too.
-    :ivar insecure: whether to serve other machines without a certificate. Then every program that
-        reaches the node can read, change and delete all data.
-    :ivar http: the address of the HTTP port. Default: the node opens none.
-    :ivar limits: of this node only.
-    :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
-        can be downgraded. 0 sets no limit.
-    :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
-    :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
-    :raises ConfigurationError: when a value is invalid, or two values contradict each other.
-
-    Addresses can also be given as text, such as ``listen=":8001"`` and ``founders=":8001,:8002"``.
-    """
-
-    name: str
-    listen: Address
-    advertise: Address | None = None
-    founders: tuple[Address, ...] = ()
-    join: tuple[Address, ...] = ()
-    replace: bool = False
-    zone: str = ""
-    partitions: int = PARTITIONS_DEFAULT
-    replicas: int = REPLICAS_DEFAULT
-    memory: bool = False
-    data_dir: Path | None = None
-    engine: str = ""
-    cert: Path | None = None
-    insecure: bool = False
-    http: Address | None = None
-    limits: Limits = field(default_factory=Limits)
-    settings: ClusterSettings = field(init=False)
-    cluster_version_max: int = 0
-    tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
-
-    def __post_init__(self) -> None:
-        check_name(self.name)
-        self._read_texts()
-        if self.http == self.listen:
-            raise ConfigurationError(f"--http={self.http} is --addr, too: choose another port")
-        self._check_join()
-        self._check_security()
-        if self.zone and self.memory:
-            raise ConfigurationError(
-                "a cluster in memory keeps one copy of each key: leave out --zone or --memory"
-            )
-        if self.engine:
-            self._check_gateway()
-            object.__setattr__(self, "settings", ClusterSettings(1, 1, durable=True))
-            return
-        settings = ClusterSettings(
-            self.partitions, self.replicas, self.tokens_per_member, durable=not self.memory
-        )
-        object.__setattr__(self, "settings", settings)
-        if not self.memory:
-            directory = Path(self.data_dir or f"{self.name}.kvtwist").absolute()
-            object.__setattr__(self, "data_dir", directory)
-        elif self.data_dir is not None:
-            raise ConfigurationError(
-                "a node in memory has no data directory: leave out --data-dir or --memory"
-            )
-
-    def _check_security(self) -> None:
-        if self.cert is not None and self.insecure:
-            raise ConfigurationError("--cert and --insecure contradict each other: use one of them")
-        if self.cert is not None or self.insecure:
-            return
-        if not self.listen.is_loopback:
-            raise ConfigurationError(
-                f"other machines can reach {self.listen}: give this node a certificate (kvcli cert "
-                f"init, kvcli cert node {self.name}, then --cert={self.name}.pem). With --insecure "
-                "every program that reaches it can read, change and delete all data"
-            )
-        if elsewhere := [each for each in (*self.founders, *self.join) if not each.is_loopback]:
-            raise ConfigurationError(
-                f"{elsewhere[0]} is on another machine: this node needs a certificate to connect "
-                f"to it (kvcli cert init, kvcli cert node {self.name}, then --cert={self.name}.pem)"
-            )
-
-    def _read_texts(self) -> None:
-        for name in ("listen", "advertise", "http"):
-            address: object = getattr(self, name)
-            if isinstance(address, str):
-                object.__setattr__(self, name, parse_address(address))
-        if self.cert is not None:
-            object.__setattr__(self, "cert", Path(self.cert))
-        for name in ("founders", "join"):
-            addresses: Iterable[object] = getattr(self, name)
-            if addresses:
-                text = addresses if isinstance(addresses, str) else map(str, addresses)
-                object.__setattr__(self, name, parse_addresses(text))
-
-    def _check_gateway(self) -> None:
-        """A gateway has no members and no data of its own."""
-        check_url(self.engine)
-        wrong = {
-            "--peers": self.founders,
-            "--join": self.join,
-            "--zone": self.zone,
-            "--memory": self.memory,
-            "--data-dir": self.data_dir,
-            "--partitions": self.partitions != PARTITIONS_DEFAULT,
-            "--replicas": self.replicas != REPLICAS_DEFAULT,
-        }
-        for option, is_given in wrong.items():
-            if is_given:
-                raise ConfigurationError(
-                    "with --engine, another database has the data and its copies: leave out "
-                    f"{option}"
-                )
-
-    def _check_join(self) -> None:
-        if self.replace and not self.join:
-            raise ConfigurationError("--replace needs --join with a member of the cluster")
-        if not self.join:
-            return
-        if self.founders:
-            raise ConfigurationError(
-                "--peers founds a cluster, and --join adds a node to one that exists: use one of "
-                "them"
-            )
-        if self.memory:
-            raise ConfigurationError(FIXED_IN_MEMORY)
-        me, others = self.advertised_address, {*self.join} - {self.advertised_address}
-        if not others:
-            raise ConfigurationError(
-                f"--join={me} is this node itself: give the address of a member, and choose "
-                "another --addr"
-            )
-        if me.is_loopback and not all(each.is_loopback for each in others):
-            raise ConfigurationError(
-                f"{self.name} is at {me}, where only programs on its own machine reach it: use "
-                "--addr=HOST:PORT or --advertise=HOST:PORT"
-            )
-
-    @property
-    def advertised_address(self) -> Address:
-        """The address that other nodes and clients connect to.
-
-        If the node listens on a wildcard address and *advertise* is missing, this is the loopback
-        address. Then only programs on this machine can connect.
-        """
-        if self.advertise is not None:
-            return self.advertise
-        return Address(LOOPBACK, self.listen.port) if self.listen.is_wildcard else self.listen
-
-    @property
-    def dialled(self) -> Address:
-        deprecated.warn("NodeConfig.dialled", "advertised_address")
-        return self.advertised_address
-
-    @property
-    def kept_in(self) -> Path:
-        deprecated.warn("NodeConfig.kept_in", "data_dir")
-        return self.data_dir or Path(f"{self.name}.kvtwist")
 
 
 class Node(Service):
@@ -392,7 +186,7 @@ class Node(Service):
         try:
             self.cluster.start()
         except KvtwistError as error:
-            self._partitions.stop(error)
+            self._stop_data(error)
             raise
         self.server.start()
         self.peers.start()
@@ -461,7 +255,7 @@ class Node(Service):
         if self._engine is not None:
             grouped = GroupedEngine(self._engine)
             self._records = ExternalRecords(reactor, grouped, self._wall_seconds, random)
-        self._partitions = self._make_partitions(
+        self._partitions, self._controller = self._make_data(
             storage, transport, liveness, witness, write_batch, elapsed_seconds
         )
         self._router = Router(
@@ -480,6 +274,7 @@ class Node(Service):
             reactor,
             self.cluster,
             self._partitions,
+            self._controller,
             self.peers,
             self._router,
             timeouts,
@@ -508,6 +303,8 @@ class Node(Service):
         self.cluster.when_founded(partial(self._add_started, bool(self.cluster.rolled_back)))
         self.cluster.when_founded(self._reach_members)
         self.cluster.when_founded(self._partitions.start)
+        if self._controller is not None:
+            self.cluster.when_founded(self._controller.start)
         self.cluster.when_founded(lambda _: self.server.members_changed())
         self.cluster.when_founded(self._reachability.start)
         self.cluster.when_founded(self._story_log.start)
@@ -565,7 +362,7 @@ class Node(Service):
             config.cluster_version_max,
         )
 
-    def _make_partitions(
+    def _make_data(
         self,
         storage: Storage | None,
         transport: RaftTransport,
@@ -573,36 +370,54 @@ class Node(Service):
         witness: Witness,
         write_batch: WriteBatch,
         elapsed_seconds: Callable[[], float],
-    ) -> Partitions:
+    ) -> tuple[Partitions, Controller | None]:
+        """Only a node with a disk has a control plane."""
+        reactor, name, fail = self._reactor, self._config.name, self._report_fatal_error
         if self._engine is not None and self._records is not None:
-            return ExternalPartitions(self._reactor, self._config.name, self._engine, self._records)
+            return ExternalPartitions(reactor, name, self._engine, self._records), None
         history = NodeHistory(self._config.limits.watch_bytes_max)
         if storage is None:
-            return MemoryPartitions(
-                self._reactor,
-                self._config.name,
-                lambda: secrets.randbits(FIRST_REVISION_BITS),
-                elapsed_seconds,
-                self._config.limits.data_bytes_max,
-                history,
+            first_revision = partial(secrets.randbits, FIRST_REVISION_BITS)
+            bytes_max = self._config.limits.data_bytes_max
+            return (
+                MemoryPartitions(
+                    reactor, name, first_revision, elapsed_seconds, bytes_max, history
+                ),
+                None,
             )
-        return RaftPartitions(
-            self._reactor,
-            self._config.name,
-            storage.directory,
-            storage.store,
+        versions = MemberVersions(self.cluster, self.peers)
+        partitions = RaftPartitions(
+            reactor,
+            name,
+            storage,
             transport,
             liveness,
             witness,
             write_batch,
-            self._report_fatal_error,
+            fail,
             elapsed_seconds,
             self._random,
             self.events,
-            self.cluster,
-            self.peers,
+            versions,
             history,
         )
+        return partitions, Controller(
+            reactor,
+            self.cluster,
+            self.peers,
+            storage,
+            partitions,
+            liveness,
+            versions,
+            self.events,
+            fail,
+            elapsed_seconds,
+        )
+
+    def _stop_data(self, why: KvtwistError) -> Deferred[None]:
+        if self._controller is not None:
+            self._controller.stop()
+        return self._partitions.stop(why)
 
     def _add_started(self, was_rolled_back: bool, _: Topology) -> None:
         more = {"rolled_back": True} if was_rolled_back else {}
@@ -627,7 +442,7 @@ class Node(Service):
             await _wait_for(port.stopListening())
         if self._has_parts:
             await self.server.drain()
-            await self._partitions.stop(Unavailable(f"{self._config.name} is stopping"))
+            await self._stop_data(Unavailable(f"{self._config.name} is stopping"))
             await self._stop_rest()
         if self._http is not None:
             await self._http.stop()
@@ -659,7 +474,7 @@ class Node(Service):
         self._bootstrap.stop()
         self._reachability.stop()
         self._router.stop()
-        await self._partitions.stop(Unavailable(f"{self._config.name} has an old copy of its data"))
+        await self._stop_data(Unavailable(f"{self._config.name} has an old copy of its data"))
         await self.server.drain()
         await self._stop_rest()
         try:
@@ -697,31 +512,19 @@ class Node(Service):
 
     def _http_port(self, address: Address) -> HttpPort:
         # Only here, because twisted.web makes the start slower, and most nodes have no HTTP port.
-        from kvtwist.web.metrics import metrics_reply
-        from kvtwist.web.page import page
-        from kvtwist.web.server import GetResource, HttpPort, Reply, as_json, html, readiness
-        from kvtwist.web.source import ClusterSource
-        from kvtwist.web.watcher import Watcher
+        from kvtwist.web.node import node_port
 
-        name = self._config.name
-        source = ClusterSource(
-            self._reactor, lambda *command: self.server.ask(*command), self._all_addresses
+        return node_port(
+            self._reactor,
+            self._config.name,
+            address,
+            lambda *command: self.server.ask(*command),
+            self._all_addresses,
+            self._wall_seconds,
+            self.trouble,
+            self.status,
+            lambda: self._metrics.all() if self._metrics else (),
         )
-        facts = {"title": f"Seen by {name}", "from": name}
-        watcher = Watcher(self._reactor, source, self._wall_seconds, facts)
-        for_all = {
-            "/health/live": GetResource(lambda: Reply("this node works\n")),
-            "/health/ready": GetResource(lambda: readiness(self.trouble())),
-            "/metrics": GetResource(
-                lambda: metrics_reply(self._metrics.all() if self._metrics else ())
-            ),
-        }
-        for_this_machine = {
-            "/": GetResource(lambda: html(page())),
-            "/events": watcher.viewers,
-            "/status.json": GetResource(lambda: self.status().addCallback(as_json)),
-        }
-        return HttpPort(self._reactor, address, for_all, for_this_machine, watcher.stop)
 
     def _listen(self) -> None:
         if self._http is not None:
@@ -730,9 +533,7 @@ class Node(Service):
             return
         accept = self._accept
         factory = (
-            _PlainPort(accept)
-            if self._tls is None
-            else SecurePort(self._reactor, self._tls, accept)
+            PlainPort(accept) if self._tls is None else SecurePort(self._reactor, self._tls, accept)
         )
         self._port = listen(self._reactor, self._config.listen, factory, "--addr")
 
@@ -760,23 +561,7 @@ class Node(Service):
         self.peers.check()
 
     def _security_notice(self) -> str:
-        """What people should know about the security of this node; empty if there is nothing."""
-        name, listen = self._config.name, self._config.listen
-        if self._tls is None:
-            if listen.is_loopback:
-                return ""
-            return (
-                f"INSECURE: every program that reaches {name} at {listen} can read, change and "
-                "delete all data"
-            )
-        days = (self._tls.credentials().own.end_seconds - self._wall_seconds()) / 86_400
-        if days > WARNING_DAYS:
-            return ""
-        ends = f"ends in {days:.0f} days" if days > 0 else "has ended"
-        return (
-            f"the certificate of {name} {ends}: make a new one with 'kvcli cert node {name} "
-            "--force', and replace the file"
-        )
+        return security_notice(self._config, self._tls, self._wall_seconds())
 
     def _reach_members(self, _: Topology) -> None:
         """Connect to the members where they are now. If all members have moved while this node was
@@ -796,18 +581,6 @@ class Node(Service):
             self.disownServiceParent()
         else:
             self.stopService()
-
-
-class _PlainPort(Factory):
-    """The port of a node without a certificate: each caller has all rights."""
-
-    noisy = False
-
-    def __init__(self, accept: Accept) -> None:
-        self._accept = accept
-
-    def buildProtocol(self, addr: object) -> Protocol | None:
-        return self._accept(addr, ANY_CALLER)
 
 
 def _saved_arguments(

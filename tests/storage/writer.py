@@ -31,16 +31,19 @@ from kvtwist.core.state.commands import NO_SESSION, Command, Write
 from kvtwist.core.state.operations import Operation, Put
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.errors import KvtwistError, OutcomeUnknown
+from kvtwist.node.controller.controller import Controller
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication import compaction
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
+from kvtwist.storage.opening import Storage
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.store import Store
 from kvtwist.storage.worker import Thread
@@ -98,11 +101,11 @@ class Writer:
         )
         nonce = random.getrandbits(64)
         witness = Witness(self._cluster, directory, nonce, say, peers.check)
+        storage, versions = Storage(directory, store), MemberVersions(self._cluster, peers)
         self._partitions = RaftPartitions(
             self._clock,
             NAME,
-            directory,
-            store,
+            storage,
             RaftTransport(NAME, peers, events, liveness, witness, time.monotonic),
             liveness,
             witness,
@@ -111,11 +114,13 @@ class Writer:
             time.monotonic,
             random.random,
             events,
-            self._cluster,
-            peers,
+            versions,
             NodeHistory(0),
         )
+        parts = (self._cluster, peers, storage, self._partitions, liveness, versions, events)
+        controller = Controller(self._clock, *parts, self._failed, time.monotonic)
         self._cluster.when_founded(self._partitions.start)
+        self._cluster.when_founded(controller.start)
         self._following = first
 
     def start(self) -> None:

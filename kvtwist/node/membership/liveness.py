@@ -21,7 +21,7 @@ from typing import NamedTuple
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.swim import Liveness, Message, State, Swim
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.multiraft import TICK_SECONDS
+from kvtwist.node.ticks import TICK_SECONDS
 
 
 @dataclass(slots=True, eq=False)
@@ -64,6 +64,8 @@ class NodeLiveness:
     :param start_count: how often its data directory was used.
     :param seconds: a monotonic clock.
     :param random: returns a number from 0 to 1.
+
+    :ivar send: sends SWIM messages to a member, or drops them.
     """
 
     def __init__(
@@ -83,19 +85,14 @@ class NodeLiveness:
         self._members: dict[str, _Member] = {}
         self._names: dict[str, str] = {}
         self._on_silent: Callable[[str], None] = lambda name: None
-        self._send: Callable[[str, Sequence[Message]], None] = lambda name, messages: None
+        self.send: Callable[[str, Sequence[Message]], None] = lambda name, messages: None
 
-    def start(
-        self,
-        on_silent: Callable[[str], None],
-        send: Callable[[str, Sequence[Message]], None],
-    ) -> None:
+    def start(self, on_silent: Callable[[str], None]) -> None:
         """The cluster is founded.
 
         :param on_silent: called with the name of a member that has become silent.
-        :param send: sends messages to a member, or drops them.
         """
-        self._on_silent, self._send = on_silent, send
+        self._on_silent = on_silent
         self._tick_seconds = self._seconds()
 
     def follow(self, topology: Topology) -> None:
@@ -133,7 +130,7 @@ class NodeLiveness:
             if name in self._members:  # the map may have changed since then
                 by_name.setdefault(name, []).append(message)
         for name, messages in by_name.items():
-            self._send(name, messages)
+            self.send(name, messages)
 
     def _names_of(self, identities: Iterable[str]) -> list[str]:
         return [self._names[each] for each in identities if each in self._names]

@@ -20,6 +20,7 @@ from kvtwist import __version__
 from kvtwist.core.address import Address
 from kvtwist.core.rights import ANY_CALLER, Kind, Principal
 from kvtwist.errors import HelloRefused, NotSent, Overloaded
+from kvtwist.node.controller.controller import Controller
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.limits import Limits
 from kvtwist.node.membership.cluster import Cluster
@@ -81,6 +82,7 @@ class Server(Factory):
         reactor: Any,
         cluster: Cluster,
         partitions: Partitions,
+        controller: Controller | None,
         peers: Peers,
         router: Router,
         timeouts: Timeouts,
@@ -123,6 +125,7 @@ class Server(Factory):
                 commands.Ping: lambda _, __: {},
                 commands.RaftMessages: transport.receive,
                 **partitions.responders(),
+                **(controller.responders() if controller else {}),
                 commands.GetBootstrapState: lambda _, __: write_view(cluster.view()),
                 commands.DescribeTopology: lambda _, __: self._topology(),
                 commands.Status: lambda _, __: self._status(),

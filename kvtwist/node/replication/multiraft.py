@@ -71,14 +71,13 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.storage.watermarks import Watermark
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
-TICK_SECONDS: Final = 0.05
-"""A heartbeat is sent every two ticks. The election timeout is ten ticks."""
 WATERMARK_TICKS: Final = 20
 COMMIT_WAIT_TICKS: Final = 2
 UNSYNCED_BYTES_MAX: Final = 1 << 18

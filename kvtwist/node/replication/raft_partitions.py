@@ -4,43 +4,35 @@ to it.
 Each partition is a Raft group (`kvtwist.core.cluster.groups`). The leader proposes a write. When a
 majority has it on disk, the leader applies and answers it. A read is answered when a majority has
 confirmed the leader, so it sees all earlier writes.
+
+This is the data path. `kvtwist.node.controller` decides which replicas it has.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.protocols import amp
-from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.groups import META, Group, group_of, partition_of_group, replicas_at
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.core.controller.seen import Seen
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
-from kvtwist.core.swim import State
 from kvtwist.errors import DiskFull, KvtwistError, NotLeader, Unavailable
-from kvtwist.node.controller.gossip import MapGossip, Report
-from kvtwist.node.controller.map_requests import MapRequests
-from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.liveness import NodeLiveness
-from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
-from kvtwist.node.replication.leader_balancer import BALANCE_TICKS, LeaderBalancer
-from kvtwist.node.replication.multiraft import TICK_SECONDS, MultiRaft
-from kvtwist.node.replication.reconfiguration import Reconfiguration
+from kvtwist.node.replication.leader_balancer import LeaderBalancer
+from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.stalls import Stalls
@@ -48,19 +40,16 @@ from kvtwist.node.replication.status import node_status, partition_figures, stat
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
-from kvtwist.storage.directory import NODE_MARK, DataDirectory, put_map, read_map
 from kvtwist.storage.engine import Batch, Engine
+from kvtwist.storage.opening import Storage
 from kvtwist.storage.states import remove_group, scan_end, scan_group
-from kvtwist.storage.store import Store, StoreCondition
+from kvtwist.storage.store import StoreCondition
 from kvtwist.wire.connection.connection import Connection, Responder
-from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.write_batch import WriteBatch
 
 HAND_OVER_SECONDS_MAX: Final = 1.0
 """How long a node that stops waits until other nodes lead its groups."""
 _POLL_SECONDS: Final = 0.02
-
-_log = Logger(namespace="kvtwist.node")
 
 
 class RaftPartitions:
@@ -71,14 +60,15 @@ class RaftPartitions:
     :param on_fatal_error: called once, when the node cannot go on.
     :param random: numbers from 0 to 1, for election timeouts.
     :param history: gets the changes of all partitions.
+
+    :ivar on_tick: called with the number of each tick of the replicas.
     """
 
     def __init__(
         self,
         reactor: Any,
         name: str,
-        directory: DataDirectory,
-        store: Store,
+        storage: Storage,
         transport: RaftTransport,
         liveness: NodeLiveness,
         witness: Witness,
@@ -87,27 +77,21 @@ class RaftPartitions:
         seconds: Callable[[], float],
         random: Callable[[], float],
         events: NodeEvents,
-        cluster: Cluster,
-        peers: Peers,
+        versions: MemberVersions,
         history: NodeHistory,
     ) -> None:
         self.history = history
+        self.on_tick: Callable[[int], None] = lambda number: None
         self._name = name
-        self._cluster = cluster
-        self._peers = peers
-        self._on_fatal_error = on_fatal_error
-        self._is_saving_map = False
-        self._leading_ticks = 0  # for how long this node has been the controller
         self._events = events
-        self._directory = directory
-        self._store = store
+        self._store = store = storage.store
         self._seconds = seconds
-        self._recovery = ReplicaRecovery(name, directory, random)
+        self._recovery = ReplicaRecovery(name, storage.directory, random)
         self._reactor = reactor
         self._transport = transport
         self._liveness = liveness
         self._witness = witness
-        self._versions = MemberVersions(cluster, peers)
+        self._versions = versions
         self._leader_balancer = LeaderBalancer(name, liveness, events)
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
@@ -120,26 +104,17 @@ class RaftPartitions:
             write_batch,
             self._make_replica,
             on_fatal_error,
-            self._tick,
+            lambda number: self.on_tick(number),
             events,
         )
-        self._reconfiguration = Reconfiguration(liveness, events)
         self._stalls = Stalls()
-        self._gossip = MapGossip(cluster, peers, self.follow, liveness.receive)
-        self._meta_group = MetaGroup(
-            cluster,
-            lambda: self._multiraft.all().get(META),
-            self.follow,
-            on_fatal_error,
-            self._seen,
-        )
-        self._map_requests = MapRequests(
-            reactor, cluster, peers, self._meta_group.change, self.is_alive, seconds
-        )
         self._is_running = False
         self._groups: Mapping[int, Group] = {}
         store.on_full(self._store_full)
-        store.on_reopened(self._store_reopened)
+
+    @property
+    def replicas(self) -> MultiRaft:
+        return self._multiraft
 
     @property
     def key_count(self) -> int:
@@ -156,17 +131,14 @@ class RaftPartitions:
         self._multiraft.start(self._recovery.load(topology))
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
         self._snapshot_sender.start()
-        self._liveness.start(self._node_silent, self._gossip.send)
+        self._liveness.start(self._node_silent)
         self._transport.start(topology, self._multiraft.step, self._node_returned, self._node_stops)
-        self._gossip.start()
-        self._peers.on_change(self._link_changed)
         self._is_running = True
 
     def stop(self, why: KvtwistError) -> Deferred[None]:
         """Stop all replicas and close the store."""
         if self._is_running:
             self._is_running = False
-            self._gossip.stop()
             self._snapshot_sender.stop()
             self._snapshot_receiver.stop()
             self._multiraft.stop(why)
@@ -284,9 +256,7 @@ class RaftPartitions:
 
     def _is_linked(self, name: str) -> bool:
         """Whether messages travel to the member and back."""
-        if not self._liveness.is_alive(name):
-            return False
-        return leads_to(self._peers.control_to(self._cluster.founded().member(name).address), name)
+        return self._liveness.is_alive(name) and self._transport.has_link_to(name)
 
     def _can_store(self, name: str) -> bool:
         return self._is_linked(name) and self._liveness.alive_ticks(name) > 0
@@ -314,12 +284,8 @@ class RaftPartitions:
         return ""
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
-        """For the commands that carry snapshots and maps."""
-        return {
-            **self._snapshot_receiver.responders(),
-            **self._gossip.responders(),
-            **self._map_requests.responders(),
-        }
+        """For the commands that carry snapshots."""
+        return self._snapshot_receiver.responders()
 
     def _snapshot_target(self, connection: Connection, group: int, sender: int, to: int) -> Replica:
         """The replica here that the other end wants to send a snapshot to."""
@@ -331,30 +297,19 @@ class RaftPartitions:
 
     # -- leaders --------------------------------------------------------------------------------
 
-    def _led_groups(self) -> Iterator[tuple[Group, Replica]]:
+    def led_groups(self) -> Iterator[tuple[Group, Replica]]:
         for id, replica in self._multiraft.all().items():
             if replica.leads:
                 yield self._groups[id], replica
 
-    def _tick(self, number: int) -> None:
-        controller = self._multiraft.all().get(META)
-        is_controller = controller is not None and controller.leads
-        self._leading_ticks = self._leading_ticks + 1 if is_controller else 0
-        if number % BALANCE_TICKS == 0:
-            self._check_leaders()
-            self._stalls.look(number, self._led_groups())
-            self._gossip.report(self._report())
-        self._reconfiguration.tick()
-
-    def _check_leaders(self) -> None:
-        if self._store.condition is StoreCondition.OPEN:
-            self._meta_group.check()
-        self._reconfiguration.look(self._led_groups())
+    def balance_leaders(self, changing: Container[int]) -> None:
+        """Hand leaderships to their owners, except in groups whose replicas are *changing*."""
         if self._transport.is_willing:
-            # Nobody else hands over a group while its replicas change.
-            changing = self._reconfiguration.changing
-            settled = (each for each in self._led_groups() if each[0].id not in changing)
+            settled = (each for each in self.led_groups() if each[0].id not in changing)
             self._leader_balancer.balance(settled)
+
+    def note_stalls(self, tick: int) -> None:
+        self._stalls.look(tick, self.led_groups())
 
     def _node_silent(self, name: str) -> None:
         """Node *name* has become silent.
@@ -365,7 +320,7 @@ class RaftPartitions:
         for id, replica in self._multiraft.all().items():
             if replica.raft.leader == self._groups[id].replica_of(name):
                 replica.suspect()
-        for group, replica in self._led_groups():
+        for group, replica in self.led_groups():
             voters = replica.raft.configuration.voters
             alive = sum(self.is_alive(group.member_of(voter) or "") for voter in voters)
             if alive < majority(len(voters)):
@@ -374,13 +329,13 @@ class RaftPartitions:
     def _node_returned(self, name: str) -> None:
         """Node *name* may have missed entries: wake the groups that this node leads, so that they
         send them."""
-        for group, replica in self._led_groups():
+        for group, replica in self.led_groups():
             if group.replica_of(name):
                 replica.wake()
 
     def _node_stops(self, name: str) -> None:
         """Node *name* is stopping, or its disk is full. Its groups may soon have no majority."""
-        for group, replica in self._led_groups():
+        for group, replica in self.led_groups():
             if group.replica_of(name):
                 replica.save_time()
 
@@ -388,18 +343,14 @@ class RaftPartitions:
         """This node cannot write, or is stopping: have other nodes lead (S2)."""
         self._transport.is_willing = False
         self._transport.send_pulses()
-        self._leader_balancer.hand_over_all(self._led_groups(), cause)
+        self._leader_balancer.hand_over_all(self.led_groups(), cause)
 
     def _store_full(self) -> None:
         self._events.add("disk", condition="full", reason=self._store.trouble)
         self._hand_over_all("disk")
 
-    def _store_reopened(self) -> None:
-        """The disk has room again. It may have a later map than this node, because the outcome of
-        the last writes was unknown."""
-        saved = read_map(self._directory.engine)
-        if saved is not None and self._is_later(saved):
-            self._work_with(saved)
+    def reload(self) -> None:
+        """The disk has room again: load all replicas from it."""
         self._multiraft.restart(self._recovery.held())
         self._events.add("disk", condition="open")
         self._transport.is_willing = True
@@ -425,23 +376,9 @@ class RaftPartitions:
 
     # -- the map --------------------------------------------------------------------------------
 
-    def follow(self, topology: Topology) -> None:
-        """Save a map if it is later than that of this node, and then work with it.
-
-        One synced batch has the map, deletes the replicas that have ended, and begins the new ones.
-        So the map on a disk always says which replicas the disk has (M3). If the disk is full, the
-        node stays with its map, and gets the later one again.
-        """
-        if self._is_saving_map or not self._is_later(topology):
-            return
-        try:
-            self._cluster.check_membership(topology)
-        except KvtwistError as error:
-            self._on_fatal_error(error)
-            return
-        if self._store.condition is not StoreCondition.OPEN:
-            return
-        self._is_saving_map = True
+    def change_replicas(self, topology: Topology, batch: Batch) -> list[int]:
+        """End the replicas that *topology* no longer has here. *batch* deletes their data, and
+        creates that of the new replicas. Returns the groups of the new ones."""
         before = replicas_at(self._name, self._groups).items()
         after = replicas_at(self._name, topology.groups).items()
         ended = [group for group, _ in sorted(before - after)]
@@ -451,80 +388,16 @@ class RaftPartitions:
         for partition in map(partition_of_group, ended):
             if partition is not None:
                 self.history.end(partition)
-        batch = Batch()
-        put_map(batch, topology)
         for group in ended:
             remove_group(batch, group)
         self._recovery.create(batch, topology, added)
-        mark = self._directory.map_watermark(topology.epoch)
-        saving = self._store.write(batch, sync=True, watermarks={NODE_MARK: mark})
-        saving.addCallbacks(self._map_saved, _ignore_errors, (topology, added))
-        saving.addErrback(lambda failure: _log.failure("a bug: a map is not followed", failure))
-        saving.addBoth(self._follow_ended)
+        return added
 
-    def _link_changed(self, link: Link) -> None:
-        """If another disk has the place of this one, no member accepts a connection from here. So
-        this node gets no later map, and learns that only from the refusal."""
-        if link.refused is not None:
-            try:
-                self._cluster.check_replaced(link.refused)
-            except KvtwistError as error:
-                self._on_fatal_error(error)
-
-    def _is_later(self, topology: Topology) -> bool:
-        saved = self._cluster.saved
-        return saved is not None and topology.epoch > saved.epoch
-
-    def _map_saved(self, _: None, topology: Topology, added: list[int]) -> None:
-        self._work_with(topology, added)
-        self._multiraft.add(added)
-
-    def _work_with(self, topology: Topology, added: Iterable[int] = ()) -> None:
+    def work_with(self, topology: Topology, added: Iterable[int] = ()) -> None:
+        """The disk has this map, and the data of the replicas *added*."""
         self._groups = self._events.groups = topology.groups
         self._recovery.follow(topology, added)
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
-        self._cluster.follow(topology)
-
-    def _follow_ended(self, _: object) -> None:
-        self._is_saving_map = False
-
-    def _report(self) -> Report:
-        stopped = [(id, each.raft.replica) for id, each in self._multiraft.stopped().items()]
-        known = self._reconfiguration
-        return Report(known.reached, known.voters, tuple(stopped))
-
-    def _seen(self) -> Seen:
-        """What this node sees, as the controller."""
-        members = {member.name for member in self._cluster.founded().members}
-        reports = {name: each for name, each in self._gossip.reports.items() if name in members}
-        reports[self._name] = self._report()
-        leading_ticks, liveness = self._leading_ticks, self._liveness
-        alive, silent, full = {self._name: leading_ticks * TICK_SECONDS}, {}, {}
-        for name in sorted(members - {self._name}):
-            if liveness.is_alive(name):
-                ticks = min(leading_ticks, liveness.alive_ticks(name))
-                alive[name] = ticks * TICK_SECONDS
-                full[name] = liveness.unwilling_ticks(name) * TICK_SECONDS
-            else:
-                ticks = min(leading_ticks, liveness.silent_ticks(name))
-                silent[name] = ticks * TICK_SECONDS
-        voters: dict[int, set[int]] = {}
-        for name, report in reports.items():
-            if name not in silent:
-                reported: dict[int, set[int]] = {}
-                for group, voter in report.voters:
-                    reported.setdefault(group, set()).add(voter)
-                voters |= reported  # two members may report a group: do not mix their voters
-        return Seen(
-            reached={pair for each in reports.values() for pair in each.reached},
-            stopped={pair for each in reports.values() for pair in each.stopped},
-            alive_seconds=alive,
-            silent_seconds=silent,
-            dead={name for name, view in liveness.views().items() if view.state is State.DEAD},
-            voters=voters,
-            full_seconds=full,
-            supports=self._versions.supports(),
-        )
 
     def _make_replica(self, id: int, on_change: Callable[[Replica], None]) -> Replica:
         raft, state = self._recovery.replica(self._groups[id])
@@ -545,7 +418,3 @@ class RaftPartitions:
         )
         on_change(replica)
         return replica
-
-
-def _ignore_errors(failure: Failure) -> None:
-    failure.trap(KvtwistError)

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.raft import Raft
 from kvtwist.core.raft.progress import SendMode
-from kvtwist.node.replication.multiraft import TICK_SECONDS
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.ticks import TICK_SECONDS
 
 COMMIT = 0
 """Stands for the commit index in the place of a follower's id."""

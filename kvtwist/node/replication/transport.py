@@ -172,6 +172,11 @@ class RaftTransport:
         for peer in self._peers.values():
             self._allow_large_boxes(peer)
 
+    def has_link_to(self, name: str) -> bool:
+        """Whether the control link to that member is up."""
+        peer = self._peers.get(name)
+        return peer is not None and leads_to(peer.control, name)
+
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
         del self._peers[peer.member.name]

@@ -11,7 +11,7 @@ from kvtwist.core.controller.members import MISSING_MAX
 from kvtwist.errors import Refused
 from kvtwist.node.controller import gossip
 from kvtwist.node.controller.gossip import Report
-from kvtwist.node.replication.multiraft import TICK_SECONDS
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.wire.commands import ReadTopology
 from tests.node.controller.test_membership import SETTLING_SECONDS, MembershipCase
 
@@ -93,19 +93,19 @@ class WrongReportTests(MembershipCase):
             reached=tuple((id, generation) for id in groups for generation in range(1, 20)),
             stopped=tuple((id, 1) for id in groups),
         )
-        partitions: Any = self.cluster.nodes[4]._partitions
-        partitions._report = lambda: report
+        controller: Any = self.cluster.nodes[4]._controller
+        controller._report = lambda: report
         self.cluster.run(5.0)
-        self.assertEqual(partitions._gossip._own_report, report)
+        self.assertEqual(controller._gossip._own_report, report)
         self.assertEqual(self.map.groups, groups)
-        others: Any = self.cluster.nodes[1]._partitions
+        others: Any = self.cluster.nodes[1]._controller
         self.assertEqual(others._gossip.reports["node-4"], Report())
 
     def test_a_right_report(self) -> None:
         """A member's report on its own replica arrives at once."""
         id, row = next(iter(self.map.groups.items()))
-        sender: Any = self.cluster.nodes[1]._partitions
-        receiver: Any = self.cluster.nodes[2]._partitions
+        sender: Any = self.cluster.nodes[1]._controller
+        receiver: Any = self.cluster.nodes[2]._controller
         self.cluster.run(0.22)  # no regular gossip is due now
         report = Report(stopped=((id, row.replica_of("node-1") or 0),))
         sender._gossip.report(report)

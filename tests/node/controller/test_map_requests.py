@@ -54,9 +54,9 @@ class MapRequestTests(DurableCase):
         def faulty(topology: Topology, _: Seen) -> Topology:
             raise ConfigurationError(f"epoch {topology.epoch}")
 
-        partitions: Any = self.cluster.nodes[self.controller]._partitions
+        controller: Any = self.cluster.nodes[self.controller]._controller
         with self.assertRaises(ConfigurationError):
-            self.result(partitions._meta_group.change(faulty))
+            self.result(controller._meta_group.change(faulty))
         self.pause(self.controller)
         self.assertEqual(self.cluster.fatal_errors, {})
 

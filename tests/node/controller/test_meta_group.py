@@ -15,8 +15,8 @@ from kvtwist.core.raft import Configuration, SnapshotMetadata
 from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import DiskFull, StoreDamaged
+from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.replication import recovery
-from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.engine import Batch
 from kvtwist.wire.handshake import Handshake
@@ -116,11 +116,11 @@ class TopologyRecordTests(MetaCase):
         counts."""
         cluster = self.cluster(1)
         cluster.run(2.0)
-        partitions: Any = cluster.nodes[1]._partitions
+        controller: Any = cluster.nodes[1]._controller
         replica, first = self.replica(cluster, 1), cluster.nodes[1].cluster.founded()
         for groups in (77, 88):
             changed = replace(first, next_group=groups)
-            replica.propose(partitions._meta_group._write_command(replica, changed, first.epoch))
+            replica.propose(controller._meta_group._write_command(replica, changed, first.epoch))
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
         self.assertEqual((topology.epoch, topology.next_group), (2, 77))

@@ -17,8 +17,8 @@ from kvtwist.core.state.answers import GenerationSet, Written
 from kvtwist.core.state.commands import NO_SESSION, SetGeneration, Write
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import KvtwistError, Refused
+from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
-from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.replica import Replica
 from kvtwist.wire import commands
 from tests.cluster import CLIENT_IP

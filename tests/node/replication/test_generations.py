@@ -10,8 +10,8 @@ from kvtwist.core.cluster.groups import first_group
 from kvtwist.core.raft import Entry, EntryKind, Remove
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import SetGeneration, encode
+from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.reconfiguration import Reconfiguration
 from tests.node.replication.groups import Group
 
 ROW = first_group(2, ["node-1", "node-2", "node-3", "node-4"])

@@ -68,7 +68,7 @@ class LaggingCase(DurableCase):
         """The digests of all nodes' states."""
         found = set()
         for node in self.cluster.nodes.values():
-            engine = node._partitions._directory.engine  # type: ignore[attr-defined]
+            engine = node._partitions._store._engine  # type: ignore[attr-defined]
             with engine.view() as view:
                 snapshot = read_snapshot(view, group_of(partition))
                 assert snapshot is not None
@@ -84,7 +84,7 @@ class LaggingCase(DurableCase):
             partitions: Any = node._partitions
             self.assertEqual(partitions._snapshot_sender.running_count, 0)
             self.assertEqual(partitions._snapshot_receiver.open_count, 0)
-            self.assertEqual(partitions._directory.engine.views, 0)
+            self.assertEqual(partitions._store._engine.views, 0)
         self.assertEqual(self.cluster.fatal_errors, {})
 
     def assert_has(self, wanted: dict[str, str]) -> None:

@@ -23,7 +23,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.node.replication.compaction import LOG_BYTES_MAX, LOG_ENTRIES_MAX
-from kvtwist.node.replication.multiraft import TICK_SECONDS
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import (
     ENTRY,
@@ -378,7 +378,7 @@ class DiskTests(DurableCase):
         self.cluster.go_cold(1)
         disk.trouble = DiskFull("the disk is full")
         self.outcome(self.client.put("other", "2"))
-        engine: Any = self.cluster.nodes[1]._partitions._directory.engine  # type: ignore[attr-defined]
+        engine: Any = self.cluster.nodes[1]._partitions._store._engine  # type: ignore[attr-defined]
         broken = self.patch(engine, "get", mock.Mock(side_effect=RuntimeError("closed")))
         self.outcome(self.client.get("k"))
         self.assertEqual(self.cluster.fatal_errors, {})

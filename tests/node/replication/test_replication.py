@@ -759,7 +759,7 @@ class StoppedTests(ReplicationCase):
         self.client.put_many(dict.fromkeys(self.wanted, "new"))
         self.cluster.run(2.0)
         self.assert_stopped(here, replica)
-        self.assertIsNone(self.partitions_of(here)._directory.engine.get(b"half"))
+        self.assertIsNone(self.partitions_of(here)._store._engine.get(b"half"))
         self.assert_has(dict.fromkeys(self.wanted, b"new"))
 
     def test_an_unreadable_entry_that_is_on_the_disk_already(self) -> None:
@@ -788,7 +788,7 @@ class StoppedTests(ReplicationCase):
         """S3: a damaged record is never returned. The other replicas have it too, and serve it."""
         leader = self.leader_of("key-1")
         self.cluster.go_cold(leader)
-        engine = self.partitions_of(leader)._directory.engine
+        engine = self.partitions_of(leader)._store._engine
         self.patch(engine, "get_many", self.damaged)
         self.assertEqual(self.get("key-1"), self.wanted["key-1"])
         self.assertEqual(len(self.replicas(leader).stopped()), 1)

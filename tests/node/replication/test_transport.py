@@ -113,7 +113,7 @@ class TransportCase(SynchronousTestCase):
         )
         self.came: list[tuple[int, Message]] = []
         self.silent: list[str] = []
-        self.liveness.start(self.silent.append, lambda name, messages: None)
+        self.liveness.start(self.silent.append)
         self.transport.start(
             TOPOLOGY,
             lambda group, message: self.came.append((group, message)),

@@ -38,16 +38,18 @@ from kvtwist.core.state.outcomes import Changed, Found
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.errors import KvtwistError, SessionRefused, Unavailable
+from kvtwist.node.controller import reconfiguration
+from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.meta_group import MetaGroup
+from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.replication import raft_partitions, reconfiguration
+from kvtwist.node.replication import raft_partitions
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import Proposals
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.reads import ExpiredReads, Reads
-from kvtwist.node.replication.reconfiguration import Reconfiguration
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests import router
@@ -510,15 +512,15 @@ def map_used_before_saved(patch: Patch) -> None:
     """A node works with a later map before its disk has the map."""
 
     def made(before: Any) -> Any:
-        def follow(self: RaftPartitions, topology: Any) -> None:
-            was_saving = self._is_saving_map
+        def follow(self: MapFollower, topology: Any) -> None:
+            was_saving = self._is_saving
             before(self, topology)
-            if self._is_saving_map and not was_saving:
+            if self._is_saving and not was_saving:
                 self._cluster.follow(topology)
 
         return follow
 
-    patch.replace(RaftPartitions, "follow", made)
+    patch.replace(MapFollower, "follow", made)
 
 
 @mutant

@@ -21,7 +21,7 @@ def replicas_of(machine: SupervisedMachine) -> MultiRaft:
 
 
 def meta_group_of(machine: SupervisedMachine) -> MetaGroup:
-    meta_group = machine.node._partitions._meta_group  # type: ignore[attr-defined]
+    meta_group = machine.node._controller._meta_group  # type: ignore[union-attr]
     assert isinstance(meta_group, MetaGroup)
     return meta_group
 
@@ -91,6 +91,6 @@ def strange_data(machines: Sequence[SupervisedMachine]) -> Iterator[str]:
         topology = machine.node.cluster.saved
         assert topology is not None
         held = {id for id, row in topology.groups.items() if row.replica_of(machine.name)}
-        engine = machine.node._partitions._directory.engine  # type: ignore[attr-defined]
+        engine = machine.node._partitions._store._engine  # type: ignore[attr-defined]
         if strange := groups_in(engine) - held:
             yield f"{machine.name} has data of groups {strange}"

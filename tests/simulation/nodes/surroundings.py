@@ -13,8 +13,9 @@ from kvtwist.client import locks, sessions, watch
 from kvtwist.core.cluster.topology import FoundingRecord, Topology
 from kvtwist.core.controller import planner, rows
 from kvtwist.core.state import changes
+from kvtwist.node.controller import controller, reconfiguration
 from kvtwist.node.partitions import reader
-from kvtwist.node.replication import compaction, raft_partitions, reconfiguration, recovery
+from kvtwist.node.replication import compaction, recovery
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
 from kvtwist.storage import record_cache
@@ -48,7 +49,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
         patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))
-        patch.replace(raft_partitions, "BALANCE_TICKS", instead(plan.look_ticks))
+        patch.replace(controller, "BALANCE_TICKS", instead(plan.look_ticks))
         patch.replace(reconfiguration, "STABLE_TICKS", instead(4 * plan.look_ticks))
         patch.replace(compaction, "LOG_ENTRIES_MAX", instead(plan.log_entries_max))
         patch.replace(compaction, "HELD_LOG_FACTOR", instead(plan.log_held_times))

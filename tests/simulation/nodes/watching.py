@@ -13,10 +13,11 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Entry, Message
 from kvtwist.core.raft.configuration import AddLearner, Change, Promote
 from kvtwist.core.state.machine import StateMachine
+from kvtwist.node.controller import reconfiguration
+from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.partitions.callbacks import ReadCallback
-from kvtwist.node.replication import reconfiguration
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
@@ -49,10 +50,11 @@ def _watch_replicas(patch: Patch, inspector: Inspector) -> None:
         def start(self: RaftPartitions, topology: Any) -> None:
             inspector.ledger.founded(topology)
             inspector.members.started(self._name)
-            assert self._cluster.saved is not None
-            inspector.following(self._name, self._cluster.saved)
+            saved = self._versions._cluster.saved
+            assert saved is not None
+            inspector.following(self._name, saved)
             before(self, topology)
-            inspector.holds(self._name, self._cluster.saved)
+            inspector.holds(self._name, saved)
 
         return start
 
@@ -86,15 +88,16 @@ def _watch_ends(patch: Patch, inspector: Inspector) -> None:
         return _stop_replica
 
     def made_end(before: Any) -> Any:
-        def follow(self: RaftPartitions, topology: Topology) -> None:
-            held = set(self._multiraft.all())
+        def follow(self: MapFollower, topology: Topology) -> None:
+            replicas = self._partitions.replicas
+            held = set(replicas.all())
             before(self, topology)
-            inspector.ended(self._name, held - self._multiraft.all().keys())
+            inspector.ended(self._cluster.me.name, held - replicas.all().keys())
 
         return follow
 
     patch.replace(MultiRaft, "_stop_replica", made_stop)
-    patch.replace(RaftPartitions, "follow", made_end)
+    patch.replace(MapFollower, "follow", made_end)
 
 
 def _watch_maps(patch: Patch, inspector: Inspector) -> None:
@@ -130,7 +133,7 @@ STEPS = (
     "drop",
     "delete",
 )
-"""The steps of a move, in their order: `kvtwist.node.replication.reconfiguration`."""
+"""The steps of a move, in their order: `kvtwist.node.controller.reconfiguration`."""
 
 
 def _watch_controller(patch: Patch, inspector: Inspector) -> None:
@@ -151,18 +154,19 @@ def _watch_controller(patch: Patch, inspector: Inspector) -> None:
         return _write
 
     def made_follow(before: Any) -> Any:
-        def follow(self: RaftPartitions, topology: Topology) -> None:
-            was_saving, now = self._is_saving_map, replicas_at(self._name, self._groups).items()
+        def follow(self: MapFollower, topology: Topology) -> None:
+            name, was_saving = self._cluster.me.name, self._is_saving
+            now = replicas_at(name, self._partitions._groups).items()
             before(self, topology)
-            if self._is_saving_map and not was_saving:
-                later = replicas_at(self._name, topology.groups).items()
+            if self._is_saving and not was_saving:
+                later = replicas_at(name, topology.groups).items()
                 step = "delete" if now - later else "create" if later - now else "follow"
-                inspector.on_step(self._name, step)
+                inspector.on_step(name, step)
 
         return follow
 
     patch.replace(MetaGroup, "_write", made_write)
-    patch.replace(RaftPartitions, "follow", made_follow)
+    patch.replace(MapFollower, "follow", made_follow)
 
 
 def _watch_leader(patch: Patch, inspector: Inspector) -> None:

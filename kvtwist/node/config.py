@@ -1,0 +1,224 @@
+"""The settings of a node, and the checks that they fit together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import asdict, dataclass, field
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+from kvtwist.core import deprecated
+from kvtwist.core.address import LOOPBACK, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.topology import (
+    PARTITIONS_DEFAULT,
+    REPLICAS_DEFAULT,
+    ClusterSettings,
+    check_name,
+)
+from kvtwist.core.controller.members import FIXED_IN_MEMORY
+from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT
+from kvtwist.errors import ConfigurationError
+from kvtwist.node.limits import Limits
+from kvtwist.storage.external import check_url
+
+
+def _accepting_settings(config_class: type[NodeConfig]) -> type[NodeConfig]:
+    """Keep the form from before 0.1.0: ``NodeConfig(name, listen, advertise, founders, settings,
+    limits, data_dir)``. No call of today's form has a `ClusterSettings` among its arguments."""
+    initialize: Callable[..., None] = config_class.__init__
+
+    @wraps(initialize)
+    def accept(self: NodeConfig, *arguments: Any, **keywords: Any) -> None:
+        if 4 < len(arguments) <= 7 and isinstance(arguments[4], ClusterSettings):
+            keywords.update(zip(("settings", "limits", "data_dir"), arguments[4:], strict=False))
+            arguments = arguments[:4]
+        meant: dict[str, Any] = {}
+        if (settings := keywords.pop("settings", None)) is not None:
+            deprecated.warn("NodeConfig(settings=)", "partitions=, replicas= and memory=")
+            if not settings.durable:
+                keywords.pop("data_dir", None)  # that form ignored it
+            meant = asdict(settings)
+            meant["memory"] = not meant.pop("durable")
+        initialize(self, *arguments, **keywords, **meant)
+
+    config_class.__init__ = accept  # type: ignore[method-assign]
+    return config_class
+
+
+@_accepting_settings
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """The settings of a node.
+
+    :ivar name: its ``--id``.
+    :ivar listen: the address on which it listens.
+    :ivar advertise: the address that other nodes and clients connect to. Default: *listen*.
+    :ivar founders: the addresses of all nodes that found the cluster, including this one. Default:
+        only this one.
+    :ivar join: addresses of members of a cluster. The node joins that cluster at its first start.
+    :ivar replace: whether it then takes the place of a member that has the same name, and whose
+        disk is lost.
+    :ivar zone: nodes in the same zone can fail together. Default: the node keeps the zone that it
+        has, or is alone in its own.
+    :ivar partitions: the number of partitions of the ring, a power of two.
+    :ivar replicas: the number of replicas of each partition.
+    :ivar memory: whether to keep data in memory only. *memory*, *partitions* and *replicas* cannot
+        change after the founding. They must be the same on every node.
+    :ivar data_dir: the directory for the data. Default: ``NAME.kvtwist`` in the current directory.
+        ``None`` with *memory*.
+    :ivar engine: the URL of an external engine. It has the data, and the node is a gateway.
+    :ivar cert: the file with the certificate of this node. Then each caller needs one, too.
+    :ivar insecure: whether to serve other machines without a certificate. Then every program that
+        reaches the node can read, change and delete all data.
+    :ivar http: the address of the HTTP port. Default: the node opens none.
+    :ivar limits: of this node only.
+    :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
+        can be downgraded. 0 sets no limit.
+    :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
+    :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
+    :raises ConfigurationError: when a value is invalid, or two values contradict each other.
+
+    Addresses can also be given as text, such as ``listen=":8001"`` and ``founders=":8001,:8002"``.
+    """
+
+    name: str
+    listen: Address
+    advertise: Address | None = None
+    founders: tuple[Address, ...] = ()
+    join: tuple[Address, ...] = ()
+    replace: bool = False
+    zone: str = ""
+    partitions: int = PARTITIONS_DEFAULT
+    replicas: int = REPLICAS_DEFAULT
+    memory: bool = False
+    data_dir: Path | None = None
+    engine: str = ""
+    cert: Path | None = None
+    insecure: bool = False
+    http: Address | None = None
+    limits: Limits = field(default_factory=Limits)
+    settings: ClusterSettings = field(init=False)
+    cluster_version_max: int = 0
+    tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
+
+    def __post_init__(self) -> None:
+        check_name(self.name)
+        self._read_texts()
+        if self.http == self.listen:
+            raise ConfigurationError(f"--http={self.http} is --addr, too: choose another port")
+        self._check_join()
+        self._check_security()
+        if self.zone and self.memory:
+            raise ConfigurationError(
+                "a cluster in memory keeps one copy of each key: leave out --zone or --memory"
+            )
+        if self.engine:
+            self._check_gateway()
+            object.__setattr__(self, "settings", ClusterSettings(1, 1, durable=True))
+            return
+        settings = ClusterSettings(
+            self.partitions, self.replicas, self.tokens_per_member, durable=not self.memory
+        )
+        object.__setattr__(self, "settings", settings)
+        if not self.memory:
+            directory = Path(self.data_dir or f"{self.name}.kvtwist").absolute()
+            object.__setattr__(self, "data_dir", directory)
+        elif self.data_dir is not None:
+            raise ConfigurationError(
+                "a node in memory has no data directory: leave out --data-dir or --memory"
+            )
+
+    def _check_security(self) -> None:
+        if self.cert is not None and self.insecure:
+            raise ConfigurationError("--cert and --insecure contradict each other: use one of them")
+        if self.cert is not None or self.insecure:
+            return
+        if not self.listen.is_loopback:
+            raise ConfigurationError(
+                f"other machines can reach {self.listen}: give this node a certificate (kvcli cert "
+                f"init, kvcli cert node {self.name}, then --cert={self.name}.pem). With --insecure "
+                "every program that reaches it can read, change and delete all data"
+            )
+        if elsewhere := [each for each in (*self.founders, *self.join) if not each.is_loopback]:
+            raise ConfigurationError(
+                f"{elsewhere[0]} is on another machine: this node needs a certificate to connect "
+                f"to it (kvcli cert init, kvcli cert node {self.name}, then --cert={self.name}.pem)"
+            )
+
+    def _read_texts(self) -> None:
+        for name in ("listen", "advertise", "http"):
+            address: object = getattr(self, name)
+            if isinstance(address, str):
+                object.__setattr__(self, name, parse_address(address))
+        if self.cert is not None:
+            object.__setattr__(self, "cert", Path(self.cert))
+        for name in ("founders", "join"):
+            addresses: Iterable[object] = getattr(self, name)
+            if addresses:
+                text = addresses if isinstance(addresses, str) else map(str, addresses)
+                object.__setattr__(self, name, parse_addresses(text))
+
+    def _check_gateway(self) -> None:
+        """A gateway has no members and no data of its own."""
+        check_url(self.engine)
+        wrong = {
+            "--peers": self.founders,
+            "--join": self.join,
+            "--zone": self.zone,
+            "--memory": self.memory,
+            "--data-dir": self.data_dir,
+            "--partitions": self.partitions != PARTITIONS_DEFAULT,
+            "--replicas": self.replicas != REPLICAS_DEFAULT,
+        }
+        for option, is_given in wrong.items():
+            if is_given:
+                raise ConfigurationError(
+                    "with --engine, another database has the data and its copies: leave out "
+                    f"{option}"
+                )
+
+    def _check_join(self) -> None:
+        if self.replace and not self.join:
+            raise ConfigurationError("--replace needs --join with a member of the cluster")
+        if not self.join:
+            return
+        if self.founders:
+            raise ConfigurationError(
+                "--peers founds a cluster, and --join adds a node to one that exists: use one of "
+                "them"
+            )
+        if self.memory:
+            raise ConfigurationError(FIXED_IN_MEMORY)
+        me, others = self.advertised_address, {*self.join} - {self.advertised_address}
+        if not others:
+            raise ConfigurationError(
+                f"--join={me} is this node itself: give the address of a member, and choose "
+                "another --addr"
+            )
+        if me.is_loopback and not all(each.is_loopback for each in others):
+            raise ConfigurationError(
+                f"{self.name} is at {me}, where only programs on its own machine reach it: use "
+                "--addr=HOST:PORT or --advertise=HOST:PORT"
+            )
+
+    @property
+    def advertised_address(self) -> Address:
+        """The address that other nodes and clients connect to.
+
+        If the node listens on a wildcard address and *advertise* is missing, this is the loopback
+        address. Then only programs on this machine can connect.
+        """
+        if self.advertise is not None:
+            return self.advertise
+        return Address(LOOPBACK, self.listen.port) if self.listen.is_wildcard else self.listen
+
+    @property
+    def dialled(self) -> Address:
+        deprecated.warn("NodeConfig.dialled", "advertised_address")
+        return self.advertised_address
+
+    @property
+    def kept_in(self) -> Path:
+        deprecated.warn("NodeConfig.kept_in", "data_dir")
+        return self.data_dir or Path(f"{self.name}.kvtwist")

@@ -1,0 +1,142 @@
+"""The control plane of a node with a disk: it brings the replicas to what the cluster map says.
+
+On every node it follows the map, reconfigures the groups that the node leads, and reports on them.
+On the leader of the meta group it also changes the map. Requests never wait for any of this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from twisted.protocols import amp
+
+from kvtwist.core.cluster.groups import META
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.seen import Seen
+from kvtwist.core.swim import State
+from kvtwist.errors import KvtwistError
+from kvtwist.node.controller.gossip import MapGossip, Report
+from kvtwist.node.controller.map_follower import MapFollower
+from kvtwist.node.controller.map_requests import MapRequests
+from kvtwist.node.controller.meta_group import MetaGroup
+from kvtwist.node.controller.reconfiguration import Reconfiguration
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.liveness import NodeLiveness
+from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.versions import MemberVersions
+from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
+from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.ticks import TICK_SECONDS
+from kvtwist.storage.opening import Storage
+from kvtwist.storage.store import StoreCondition
+from kvtwist.wire.connection.connection import Responder
+
+
+class Controller:
+    """Runs at the ticks of *partitions*.
+
+    :param on_fatal_error: called when the node cannot go on.
+    :param seconds: a monotonic clock.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        cluster: Cluster,
+        peers: Peers,
+        storage: Storage,
+        partitions: RaftPartitions,
+        liveness: NodeLiveness,
+        versions: MemberVersions,
+        events: NodeEvents,
+        on_fatal_error: Callable[[KvtwistError], None],
+        seconds: Callable[[], float],
+    ) -> None:
+        self._cluster = cluster
+        self._store = storage.store
+        self._partitions = partitions
+        self._replicas = partitions.replicas
+        self._liveness = liveness
+        self._versions = versions
+        self._leading_ticks = 0  # for how long this node has led the meta group
+        self._is_running = False
+        self._follower = MapFollower(cluster, peers, storage, partitions, on_fatal_error)
+        follow = self._follower.follow
+        self._reconfiguration = Reconfiguration(liveness, events)
+        self._gossip = MapGossip(cluster, peers, follow, liveness.receive)
+        self._meta_group = MetaGroup(
+            cluster, lambda: self._replicas.all().get(META), follow, on_fatal_error, self._seen
+        )
+        self._map_requests = MapRequests(
+            reactor, cluster, peers, self._meta_group.change, partitions.is_alive, seconds
+        )
+        liveness.send = self._gossip.send
+        partitions.on_tick = self._tick
+
+    def start(self, _: Topology) -> None:
+        """The cluster is founded, and the partitions have started."""
+        self._gossip.start()
+        self._follower.start()
+        self._is_running = True
+
+    def stop(self) -> None:
+        if self._is_running:
+            self._is_running = False
+            self._gossip.stop()
+
+    def responders(self) -> Mapping[type[amp.Command], Responder]:
+        """For the commands that carry maps, and that ask for another one."""
+        return {**self._gossip.responders(), **self._map_requests.responders()}
+
+    def _tick(self, number: int) -> None:
+        meta = self._replicas.all().get(META)
+        self._leading_ticks = self._leading_ticks + 1 if meta is not None and meta.leads else 0
+        if number % BALANCE_TICKS == 0:
+            if self._store.condition is StoreCondition.OPEN:
+                self._meta_group.check()
+            self._reconfiguration.look(self._partitions.led_groups())
+            self._partitions.balance_leaders(self._reconfiguration.changing)
+            self._partitions.note_stalls(number)
+            self._gossip.report(self._report())
+        self._reconfiguration.tick()
+
+    def _report(self) -> Report:
+        stopped = [(id, each.raft.replica) for id, each in self._replicas.stopped().items()]
+        known = self._reconfiguration
+        return Report(known.reached, known.voters, tuple(stopped))
+
+    def _seen(self) -> Seen:
+        """What this node sees, as the leader of the meta group."""
+        me = self._cluster.me.name
+        members = {member.name for member in self._cluster.founded().members}
+        reports = {name: each for name, each in self._gossip.reports.items() if name in members}
+        reports[me] = self._report()
+        leading_ticks, liveness = self._leading_ticks, self._liveness
+        alive, silent, full = {me: leading_ticks * TICK_SECONDS}, {}, {}
+        for name in sorted(members - {me}):
+            if liveness.is_alive(name):
+                ticks = min(leading_ticks, liveness.alive_ticks(name))
+                alive[name] = ticks * TICK_SECONDS
+                full[name] = liveness.unwilling_ticks(name) * TICK_SECONDS
+            else:
+                ticks = min(leading_ticks, liveness.silent_ticks(name))
+                silent[name] = ticks * TICK_SECONDS
+        voters: dict[int, set[int]] = {}
+        for name, report in reports.items():
+            if name not in silent:
+                reported: dict[int, set[int]] = {}
+                for group, voter in report.voters:
+                    reported.setdefault(group, set()).add(voter)
+                voters |= reported  # two members may report a group: do not mix their voters
+        return Seen(
+            reached={pair for each in reports.values() for pair in each.reached},
+            stopped={pair for each in reports.values() for pair in each.stopped},
+            alive_seconds=alive,
+            silent_seconds=silent,
+            dead={name for name, view in liveness.views().items() if view.state is State.DEAD},
+            voters=voters,
+            full_seconds=full,
+            supports=self._versions.supports(),
+        )

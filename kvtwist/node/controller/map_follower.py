@@ -1,0 +1,105 @@
+"""Takes a node from its cluster map to a later one: first on its disk, then in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.errors import KvtwistError
+from kvtwist.node.membership.cluster import Cluster
+from kvtwist.node.membership.peers import Peers
+from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.storage.directory import NODE_MARK, put_map, read_map
+from kvtwist.storage.engine import Batch
+from kvtwist.storage.opening import Storage
+from kvtwist.storage.store import StoreCondition
+from kvtwist.wire.connection.link import Link
+
+_log = Logger(namespace="kvtwist.node")
+
+
+class MapFollower:
+    """:param on_fatal_error: called when this node is no longer a member."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        peers: Peers,
+        storage: Storage,
+        partitions: RaftPartitions,
+        on_fatal_error: Callable[[KvtwistError], None],
+    ) -> None:
+        self._cluster = cluster
+        self._peers = peers
+        self._directory = storage.directory
+        self._store = storage.store
+        self._partitions = partitions
+        self._on_fatal_error = on_fatal_error
+        self._is_saving = False
+        self._store.on_reopened(self._store_reopened)
+
+    def start(self) -> None:
+        self._peers.on_change(self._link_changed)
+
+    def follow(self, topology: Topology) -> None:
+        """Save a map if it is later than that of this node, and then work with it.
+
+        One synced batch has the map, deletes the replicas that have ended, and begins the new ones.
+        So the map on a disk always says which replicas the disk has (M3). If the disk is full, the
+        node stays with its map, and gets the later one again.
+        """
+        if self._is_saving or not self._is_later(topology):
+            return
+        try:
+            self._cluster.check_membership(topology)
+        except KvtwistError as error:
+            self._on_fatal_error(error)
+            return
+        if self._store.condition is not StoreCondition.OPEN:
+            return
+        self._is_saving = True
+        batch = Batch()
+        put_map(batch, topology)
+        added = self._partitions.change_replicas(topology, batch)
+        mark = self._directory.map_watermark(topology.epoch)
+        saving = self._store.write(batch, sync=True, watermarks={NODE_MARK: mark})
+        saving.addCallbacks(self._saved, _ignore_errors, (topology, added))
+        saving.addErrback(lambda failure: _log.failure("a bug: a map is not followed", failure))
+        saving.addBoth(self._saving_ended)
+
+    def _is_later(self, topology: Topology) -> bool:
+        saved = self._cluster.saved
+        return saved is not None and topology.epoch > saved.epoch
+
+    def _saved(self, _: None, topology: Topology, added: list[int]) -> None:
+        self._partitions.work_with(topology, added)
+        self._cluster.follow(topology)
+        self._partitions.replicas.add(added)
+
+    def _saving_ended(self, _: object) -> None:
+        self._is_saving = False
+
+    def _store_reopened(self) -> None:
+        """The disk has room again. It may have a later map than this node, because the outcome of
+        the last writes was unknown."""
+        saved = read_map(self._directory.engine)
+        if saved is not None and self._is_later(saved):
+            self._partitions.work_with(saved)
+            self._cluster.follow(saved)
+        self._partitions.reload()
+
+    def _link_changed(self, link: Link) -> None:
+        """If another disk has the place of this one, no member accepts a connection from here. So
+        this node gets no later map, and learns that only from the refusal."""
+        if link.refused is not None:
+            try:
+                self._cluster.check_replaced(link.refused)
+            except KvtwistError as error:
+                self._on_fatal_error(error)
+
+
+def _ignore_errors(failure: Failure) -> None:
+    failure.trap(KvtwistError)

@@ -1,0 +1,6 @@
+"""The unit of time of Raft and of failure detection in a node."""
+
+from typing import Final
+
+TICK_SECONDS: Final = 0.05
+"""A heartbeat is sent every two ticks. The election timeout is ten ticks."""
