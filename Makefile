@@ -24,7 +24,7 @@ FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
 UNIX_ONLY := storage/(lock|migrate|rocks)|cli/data/(job|job_guard)
 
-.PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos clean
+.PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -80,6 +80,9 @@ SECONDS ?= 180
 chaos: $(INSTALLED) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES
 	$(BIN)/python -m tests.chaos --seconds $(SECONDS) $(if $(SEED),--seed $(SEED)) \
 		$(if $(CHANGES),--changes $(CHANGES))
+
+lessons: $(INSTALLED) ## record the lessons as web pages in build/lessons
+	$(BIN)/python docs/lessons/record.py build/lessons
 
 # The data of nodes started here (*.kvtwist/) stays: it is not ours to delete.
 clean: ## remove what the other targets made, the virtual environment too

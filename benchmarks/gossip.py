@@ -1,4 +1,4 @@
-"""Simulates the gossip of up to 1,000 members, and draws the pictures of ``docs/gossip.md``:
+"""Simulates the gossip of up to 1,000 members, and draws the pictures in ``docs/internals``:
 ``python benchmarks/gossip.py``.
 
 It runs in virtual time, so the results are always the same. Only the lines with
@@ -22,7 +22,7 @@ from kvtwist.core.swim import State
 from tests.simulation.swim.mutants import planted, without_lifeguard
 from tests.simulation.swim.world import TICKS_PER_SECOND, World
 
-DOCS = Path(__file__).resolve().parents[1] / "docs"
+DOCS = Path(__file__).resolve().parents[1] / "docs" / "internals"
 COMMAND = "Simulated in virtual time, with 256 partitions: python benchmarks/gossip.py"
 MEMBERS = (2, 3, 5, 10, 30, 100, 300, 1000)
 MEMBERS_WITH_SLOW = (10, 30, 100)
@@ -221,7 +221,7 @@ def save(
 
 
 def print_figures() -> None:
-    """Print what `docs/gossip.md` promises."""
+    """Print what `docs/internals/failure-detection.md` promises."""
     print("A member fails, worst of three runs, seconds    silent  suspect  dead everywhere")
     for members in (2, 3, 5, 10):
         for is_frozen in (False, True):

@@ -166,7 +166,7 @@ class Options(usage.Options):
             None,
             "",
             "Another database that keeps the data: etcd://HOST:PORT,... or "
-            "postgresql://USER@HOST:PORT/DATABASE. See docs/when-not-enough.md.",
+            "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
         ],
         [
             "cert",

@@ -151,7 +151,9 @@ class DocumentTests(SynchronousTestCase):
 
     def test_pitfalls_are_explained(self) -> None:
         """A comment that names a trap, such as R13, helps only if the reader can look it up."""
-        explained = re.findall(r"^### (\S+)$", (CHECKOUT / "docs/pitfalls.md").read_text(), re.M)
+        explained = re.findall(
+            r"^### (\S+)$", (CHECKOUT / "docs/internals/pitfalls.md").read_text(), re.M
+        )
         self.assertTrue(explained)
         unknown = {
             f"{path} names {code}"
@@ -159,7 +161,7 @@ class DocumentTests(SynchronousTestCase):
             for code in re.findall(r"\b[CRSTWX][1-9]\d?\b", text)
             if code not in explained
         }
-        self.assertEqual(unknown, set(), "explain it in docs/pitfalls.md")
+        self.assertEqual(unknown, set(), "explain it in docs/internals/pitfalls.md")
 
     def test_links_lead_somewhere(self) -> None:
         """A document that was renamed leaves readers in front of an error page."""
@@ -178,7 +180,6 @@ class DocumentTests(SynchronousTestCase):
             for path, text in texts("docs").items()
             for module in re.findall(r"(?<!\.)\b\w[\w/]*/\w+\.py\b", text)
             if path.endswith(".md")
-            and not path.startswith("docs/decisions/")
             and not any((folder / module).exists() for folder in (CHECKOUT, PACKAGE))
         }
         self.assertEqual(missing, set())

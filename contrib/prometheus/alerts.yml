@@ -1,4 +1,4 @@
-# Alerts for kvtwist. Scrape the nodes every 5 s, as the job "kvtwist": see docs/operations.md.
+# Alerts for kvtwist. Scrape the nodes every 5 s, as the job "kvtwist": see docs/monitoring.md.
 # `promtool test rules alerts.test.yml` shows when each alert fires.
 groups:
   - name: kvtwist

@@ -1,10 +1,11 @@
-"""Records the lessons in this directory: python docs/lessons/record.py
+"""Records the lessons: python docs/lessons/record.py FOLDER, or `make lessons`.
 
 Each lesson is a run of a simulated cluster. The same seed is the same run, until kvtwist changes.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -48,7 +49,7 @@ WHY_RUMOUR = (
     "node-1 told node-5 that it was dead. node-5 contradicted, with a higher number than the "
     "accusation had. node-1 passed this on to three nodes, and each of them does the same. So the "
     "others know that node-5 is alive, although they get no message from it. They do not need to "
-    "trust their own ears alone. docs/gossip.md explains it."
+    "trust their own ears alone. docs/internals/failure-detection.md explains it."
 )
 
 
@@ -259,8 +260,9 @@ NODES = {"rumour": 5}
 """Lessons with more than three nodes."""
 
 
-def main(folder: Path = HERE) -> None:
+def main(folder: Path) -> None:
     """Write one page for each lesson into *folder*."""
+    folder.mkdir(parents=True, exist_ok=True)
     for name, lesson in LESSONS.items():
         with SimulatedCluster(nodes=NODES.get(name, 3), seed=42) as cluster:
             cluster.advance(1)
@@ -269,4 +271,4 @@ def main(folder: Path = HERE) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(Path(sys.argv[1]))

@@ -3,7 +3,7 @@
 A run founds a cluster of ``twistd kvnode`` processes with RocksDB on disk. Real clients use it,
 while a schedule of faults hits the processes and the network. All operations go into one history.
 At the end all faults are over, every key is read again, and `tests.linearizability` checks the
-history. ``docs/chaos.md`` explains the runs and their reports.
+history. ``docs/internals/verification.md`` explains the runs and their reports.
 
 The modules:
 

@@ -48,7 +48,8 @@ def status(
     """Say how the cluster is, and show its members.
 
     LIVENESS is what the other members say: alive, silent, suspect or dead, since when, and
-    according to whom (docs/gossip.md). ANSWERS says whether the member has answered kvcli.
+    according to whom (docs/internals/failure-detection.md). ANSWERS says whether the member has
+    answered kvcli.
 
     A member OWNS the partitions that it should lead, and LEADS those that it leads now. It has
     REPLICAS of these and other partitions. LAG is the number of log entries that it lacks, in the

@@ -57,7 +57,8 @@ def list_members(invocation: Invocation) -> None:
     """List all members.
 
     STATE is joining, active, leaving, or lost: silent for so long that others get its replicas.
-    LIVENESS is alive, silent, suspect or dead, since when, and according to whom: docs/gossip.md.
+    LIVENESS is alive, silent, suspect or dead, since when, and according to whom:
+    docs/internals/failure-detection.md.
     NOT HEARD BY names the members that hear nothing from this one. TO COME is the number of
     replicas that it still gets, and their size. TO GO is the number of those that it gives away.
     """

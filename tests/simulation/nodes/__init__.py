@@ -26,5 +26,5 @@ clients' histories are checked.
 * `campaign`: many runs
 * `mutants`: bugs that the simulator must find; `hunting` looks for them
 
-docs/simulation.md says how to run it, and explains its output.
+docs/internals/verification.md says how to run it, and explains its output.
 """

@@ -16,5 +16,5 @@ the whole group invariants what must always hold simulation one run campaign   m
 bugs that the simulator must find ==========
 =====================================================================================
 
-docs/simulation.md says how to run it, and explains its output.
+docs/internals/verification.md says how to run it, and explains its output.
 """

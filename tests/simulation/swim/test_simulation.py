@@ -1,4 +1,5 @@
-"""Many members in virtual time: what `docs/gossip.md` promises, and the traps of other systems."""
+"""Many members in virtual time: what `docs/internals/failure-detection.md` promises, and the
+traps of other systems."""
 
 from __future__ import annotations
 
