@@ -24,7 +24,7 @@ FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
 UNIX_ONLY := storage/(lock|migrate|rocks)|cli/data/(job|job_guard)
 
-.PHONY: help run test test-all check bench compiled test-compiled fuzz simulate chaos lessons clean
+.PHONY: help run test test-all check references bench compiled test-compiled fuzz simulate chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -46,6 +46,9 @@ check: $(INSTALLED) ## lint, format, types (also for macOS and Windows) and the 
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 kvtwist \
 		--follow-imports silent --exclude '^kvtwist/($(UNIX_ONLY))\.py$$'
 	$(BIN)/lint-imports --no-logo
+
+references: $(INSTALLED) ## regenerate the tables of the reference pages in docs/ from the code
+	$(BIN)/python -m tests.references --rewrite
 
 bench: $(INSTALLED) ## run every benchmark
 	@set -e; for script in $(BENCHMARKS); do \

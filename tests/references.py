@@ -1,0 +1,359 @@
+"""Generates the tables of the reference pages: ``python -m tests.references --rewrite``.
+
+A page has blocks between ``<!-- generated: FUNCTION ARGUMENT... -->`` and ``<!-- end -->``, and the
+function of that name in `BLOCKS` writes the block. Where the code has a help text, that is the
+meaning. Elsewhere the last column is written in the page, and a rewrite keeps it.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import pkgutil
+import re
+import sys
+from dataclasses import fields
+from pathlib import Path
+
+import click
+
+from kvtwist import aio, blocking, client, errors, tap
+from kvtwist.cli import exit_codes
+from kvtwist.cli.program import cli
+from kvtwist.core import events
+from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
+from kvtwist.core.controller.members import SETTINGS
+from kvtwist.node.limits import Limits
+from tests.cluster import ip_of
+from tests.durable import DurableCluster
+from tests.web.test_contrib import ALERTS, dashboard
+from tests.web.test_node import HTTP_PORT, get
+
+CHECKOUT = Path(__file__).resolve().parents[1]
+PAGES = ("configuration", "cli", "api", "monitoring")
+UNDESCRIBED = "(describe this)"
+BLOCK = re.compile(r"(<!-- generated: (.*?) -->\n)(.*?)(<!-- end -->)", re.S)
+BY_HAND = object()
+"""A last cell that is written in the page."""
+
+
+def rewritten(page):
+    """The text *page*, with its blocks as the code has them now."""
+
+    def block(found):
+        name, *arguments = found[2].split()
+        made = BLOCKS[name](*arguments)
+        text = made if isinstance(made, str) else table(*made, before=found[3])
+        return f"{found[1]}\n{text}\n\n{found[4]}"
+
+    return BLOCK.sub(block, page)
+
+
+def table(head, rows, before=""):
+    def subject(line):
+        return re.match(r"\| `?([^`(:|]*)", line)[1]
+
+    written = {
+        subject(line): re.split(r"(?<!\\)\|", line)[-2].strip()
+        for line in before.splitlines()
+        if line.startswith("| ")
+    }
+    lines = [f"| {' | '.join(head)} |", "|" + " --- |" * len(head)]
+    for *cells, last in rows:
+        line = "".join(f"| {escaped(cell)} " for cell in cells)
+        meaning = written.get(subject(line)) if last is BY_HAND else escaped(last)
+        lines.append(f"{line}| {meaning or UNDESCRIBED} |")
+    return "\n".join(lines)
+
+
+def escaped(cell):
+    return " ".join(cell.split()).replace("|", r"\|")
+
+
+def code(*names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def marked_up(text):
+    """A help text in Markdown: flags are code, and pages are links."""
+    text = re.sub(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*(?:=\w+)?)", r"\1`\2`", text)
+    text = re.sub(r"\bdocs/([\w/-]+\.md)", r"[\1](\1)", text.replace("```", "`"))
+    return text.replace("**", r"\*\*")
+
+
+def in_sources(pattern, *globs):
+    """All that *pattern* finds in these files of the checkout."""
+    paths = [path for glob in globs for path in CHECKOUT.glob(glob)]
+    return sorted({each for path in paths for each in re.findall(pattern, path.read_text("utf-8"))})
+
+
+# -- twistd kvnode and kvcli --------------------------------------------------------------------
+
+
+def option_row(flag, default, meaning):
+    """A default in the help text takes the place of *default*."""
+    meaning, _, stated = meaning.partition("[default: ")
+    plain = "" if default in (None, "") else code(default)
+    return code(flag), marked_up(stated.removesuffix("]")) or plain, marked_up(meaning)
+
+
+def node_options(which):
+    limits = {each.name.replace("_", "-") for each in fields(Limits)}
+    rows = [
+        option_row(f"--{name}=", default, meaning)
+        for name, _, default, meaning, *_ in tap.Options.optParameters
+        if (name in limits) == (which == "limits")
+    ]
+    if which != "limits":
+        flags = [(name, meaning) for name, _, meaning in tap.Options.optFlags]
+        flags.append(("version", tap.Options.opt_version.__doc__))
+        rows += [option_row(f"--{name}", None, meaning) for name, meaning in flags]
+    return ("option", "default", "meaning"), rows
+
+
+def cluster_settings():
+    defaults = {each.name: each.default for each in fields(Topology)}
+    defaults["replicas_wanted"] = REPLICAS_DEFAULT
+    rows = [
+        (code(name), code(defaults[field]), f"{least:,} to {most:,}", BY_HAND)
+        for name, (field, least, most) in SETTINGS.items()
+    ]
+    return ("name", "default", "range", "meaning"), rows
+
+
+def environment():
+    names = in_sources(r"KVTWIST_[A-Z_]+", "kvtwist/**/*.py", "setup.py")
+    return ("variable", "meaning"), [(code(name), BY_HAND) for name in names]
+
+
+def commands(group=cli, path="kvcli"):
+    for name, command in sorted(group.commands.items()):
+        yield f"{path} {name}", command
+        if isinstance(command, click.Group):
+            yield from commands(command, f"{path} {name}")
+
+
+def cli_options(command=cli):
+    rows = []
+    for option in command.params:
+        if not isinstance(option, click.Option) or (option.name == "json" and command is not cli):
+            continue
+        flag, default = option.opts[0], option.to_info_dict()["default"]
+        if option.is_flag:
+            default = None
+        else:
+            flag += "=" + option.make_metavar(click.Context(command)).replace(" RANGE", "")
+        notes = " Required." * option.required + " Repeatable." * option.multiple
+        flag, default, meaning = option_row(flag, default, option.help)
+        rows.append((flag, default, meaning + notes))
+    return ("option", "default", "meaning"), rows
+
+
+def cli_index():
+    rows = [
+        (f"[`{path.removeprefix('kvcli ')}`](#{path.replace(' ', '-')})", marked_up(summary))
+        for path, command in commands()
+        if not isinstance(command, click.Group)
+        for summary in [command.help.split("\n\n")[0]]
+    ]
+    return ("command", "purpose"), rows
+
+
+def cli_commands():
+    parts = []
+    for path, command in commands():
+        arguments = command.collect_usage_pieces(click.Context(command))[1:]
+        has_json = any(option.name == "json" for option in command.params)
+        head, rows = cli_options(command)
+        usage = [path, *["[OPTIONS]"] * bool(rows), *["[--json]"] * has_json, *arguments]
+        parts += [f"### {path}", code(" ".join(usage))]
+        for text in inspect.cleandoc(command.help).split("\n\n"):
+            parts.append(f"```text{text[1:]}\n```" if text[0] == "\b" else marked_up(text))
+        if rows:
+            parts.append(table(head, rows))
+    return "\n\n".join(parts)
+
+
+def cli_exit_codes():
+    numbers = sorted(value for value in vars(exit_codes).values() if isinstance(value, int))
+    return ("code", "meaning"), [(code(number), BY_HAND) for number in numbers]
+
+
+# -- Python -------------------------------------------------------------------------------------
+
+
+def annotation(value):
+    return getattr(value, "__forward_arg__", value)
+
+
+def default_of(parameter):
+    if parameter.default is parameter.empty:
+        return ""
+    is_plain = isinstance(parameter.default, int | float | str | bytes | tuple | None)
+    return repr(parameter.default) if is_plain else "..."
+
+
+def signature(name, member):
+    if isinstance(member, property):
+        return f"{name}: {inspect.signature(member.fget).return_annotation}"
+    found, parts = inspect.signature(member), []
+    for each in found.parameters.values():
+        if each.kind == each.KEYWORD_ONLY and not any(part[0] == "*" for part in parts):
+            parts.append("*")
+        stars = {each.VAR_POSITIONAL: "*", each.VAR_KEYWORD: "**"}.get(each.kind, "")
+        default = default_of(each) and f" = {default_of(each)}"
+        if each.name != "self":
+            parts.append(f"{stars}{each.name}: {annotation(each.annotation)}{default}")
+    result = "" if inspect.isclass(member) else f" -> {found.return_annotation}"
+    return f"{name}({', '.join(parts)}){result}"
+
+
+def members(cls):
+    return {
+        name: signature(name, member)
+        for name, member in vars(cls).items()
+        if name[0] != "_" and (inspect.isroutine(member) or isinstance(member, property))
+    }
+
+
+def signatures(texts):
+    return ("signature", "meaning"), [(code(text), BY_HAND) for text in texts]
+
+
+def methods(path):
+    return signatures(members(pkgutil.resolve_name(path)).values())
+
+
+def constructors(module, *names):
+    return signatures(signature(name, pkgutil.resolve_name(f"{module}.{name}")) for name in names)
+
+
+def parameters(path):
+    rows = [
+        (
+            code(each.name),
+            code(annotation(each.annotation)) + ", keyword" * (each.kind == each.KEYWORD_ONLY),
+            code(default_of(each)) if default_of(each) else "required",
+            BY_HAND,
+        )
+        for each in inspect.signature(pkgutil.resolve_name(path)).parameters.values()
+    ]
+    return ("parameter", "type", "default", "meaning"), rows
+
+
+def exports(*modules):
+    rows = [(code(name), code(*pkgutil.resolve_name(name).__all__)) for name in modules]
+    return ("module", "names"), rows
+
+
+def differences():
+    """Where the other forms of the client are not Twisted's, apart from its Deferreds."""
+    texts = []
+    for form in (blocking, aio):
+        short = form.__name__.removeprefix("kvtwist.")
+        texts.append(signature(f"{short}.Client", form.Client))
+        for name in ("Client", "Scan", "Watch"):
+            twisted = members(getattr(client, name)).values()
+            same = [re.sub(r"-> Deferred\[(.*)\]$", r"-> \1", text) for text in twisted]
+            own = members(getattr(form, name)).values()
+            texts += [f"{short}.{name}.{text}" for text in own if text not in same]
+    return signatures(texts)
+
+
+def twisted_only():
+    shared = members(blocking.Client).keys() & members(aio.Client).keys()
+    names = [name for name in members(client.Client) if name not in shared]
+    return f"Only the Twisted client has {code(*names)}."
+
+
+def exceptions():
+    def rows(cls, depth):
+        outcome = "not done" if issubclass(cls, errors.NotDone) else ""
+        outcome = "unknown" if issubclass(cls, errors.OutcomeUnknown) else outcome
+        attributes = [*inspect.signature(cls).parameters][1:]
+        yield code("· " * depth + cls.__name__), outcome, code(*attributes), BY_HAND
+        for each in vars(errors).values():
+            if inspect.isclass(each) and each.__bases__[0] is cls:
+                yield from rows(each, depth + 1)
+
+    return ("exception", "outcome", "attributes", "meaning"), [*rows(errors.KvtwistError, 0)]
+
+
+# -- monitoring ---------------------------------------------------------------------------------
+
+
+def http_paths():
+    paths = in_sources(r'"(/[a-z./]*)": ', "kvtwist/**/*.py")
+    return ("path", "access and answer"), [(code(path), BY_HAND) for path in paths]
+
+
+def metrics():
+    """As a node with a disk, another member and a client serves them."""
+    cluster = DurableCluster(2, 4)
+    for number in (1, 2):
+        cluster.start_node(number, http=Address(ip_of(number), HTTP_PORT))
+    cluster.run(8.0)
+    _, text = get(cluster, 1, "/metrics")
+    rows = []
+    for section in text.split("# HELP ")[1:]:
+        help_line, type_line, sample, *_ = section.splitlines()
+        name, meaning = help_line.split(" ", 1)
+        labels = [label for label in re.findall(r'(\w+)="', sample) if label != "le"]
+        rows.append((code(name), type_line.split()[-1], code(*labels), meaning))
+    return ("metric", "type", "labels", "meaning"), rows
+
+
+def node_events():
+    added = in_sources(r'events\.add\(\s*"(\w+)"', "kvtwist/**/*.py")
+    added += in_sources(r'self\.add\(\s*"(\w+)"', "kvtwist/node/events.py")
+    kinds = {kind: events._FIELDS.get(kind, ()) for kind in [*events._FIELDS, *added]}
+    rows = [(code(kind), code(*names), BY_HAND) for kind, names in kinds.items()]
+    return ("kind", "fields", "meaning"), rows
+
+
+def timeline_kinds():
+    kinds = {"suspect", "dead", "disk full", "disk failed"}  # made of a field of the event
+    for source in in_sources(r"(?m)^ +(?:self\.)?kind = (.*)", "kvtwist/core/story/*.py"):
+        value = ast.parse(source, mode="eval").body
+        choices = (value.body, value.orelse) if isinstance(value, ast.IfExp) else (value,)
+        kinds |= {each.value for each in choices if isinstance(each, ast.Constant) and each.value}
+    return ("kind", "meaning"), [(code(kind), BY_HAND) for kind in sorted(kinds)]
+
+
+def alerts():
+    rows = []
+    for rule in ALERTS.read_text().split("- alert: ")[1:]:
+        facts = dict(re.findall(r"(?m)^ +(\w+): (.*)", rule))
+        rows.append((code(rule.split()[0]), facts["severity"], facts.get("for", ""), BY_HAND))
+    return ("alert", "severity", "for", "fires when"), rows
+
+
+def panels():
+    rows = [(each["title"], each.get("description", "")) for each in dashboard()["panels"]]
+    return ("panel", "notes"), rows
+
+
+BLOCKS = {
+    function.__name__: function
+    for function in (
+        *(node_options, cluster_settings, environment),
+        *(cli_options, cli_index, cli_commands, cli_exit_codes),
+        *(exports, parameters, methods, constructors, differences, twisted_only, exceptions),
+        *(http_paths, metrics, node_events, timeline_kinds, alerts, panels),
+    )
+}
+
+
+def path_of(page):
+    return CHECKOUT / "docs" / f"{page}.md"
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] != ["--rewrite"]:
+        sys.exit("usage: python -m tests.references --rewrite")
+    for path in map(path_of, PAGES):
+        text = rewritten(path.read_text("utf-8"))
+        path.write_text(text, "utf-8")
+        if UNDESCRIBED in text:
+            print(f"{path}: replace each {UNDESCRIBED!r}")

@@ -1,0 +1,40 @@
+"""The reference pages agree with the code. After a change, run ``make references``."""
+
+from __future__ import annotations
+
+import difflib
+import sys
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from tests.references import BLOCK, BLOCKS, PAGES, UNDESCRIBED, path_of, rewritten
+
+
+class ReferenceTests(SynchronousTestCase):
+    """Each page is as a rewrite would leave it."""
+
+    def assert_current(self, name):
+        page = path_of(name).read_text("utf-8")
+        changes = difflib.unified_diff(page.splitlines(), rewritten(page).splitlines(), n=0)
+        if text := "\n".join(changes):
+            self.fail(f"docs/{name}.md is out of date: run `make references`\n{text}")
+        self.assertEqual([line for line in page.splitlines() if UNDESCRIBED in line], [])
+
+    def test_configuration(self):
+        self.assert_current("configuration")
+
+    def test_cli(self):
+        self.assert_current("cli")
+
+    def test_api(self):
+        self.assert_current("api")
+
+    def test_monitoring(self):
+        if sys.platform != "linux":
+            raise SkipTest("two metrics of the process exist only on Linux")
+        self.assert_current("monitoring")
+
+    def test_no_block_is_lost(self):
+        """A page that has lost its markers would agree with any code."""
+        pages = "".join(path_of(name).read_text("utf-8") for name in PAGES)
+        self.assertEqual({found[2].split()[0] for found in BLOCK.finditer(pages)}, {*BLOCKS})
