@@ -13,18 +13,12 @@ of its own in each process, also after a fork.
 
 from __future__ import annotations
 
-import _thread
-import asyncio
 import os
-import selectors
-import sys
-import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from twisted.internet.defer import Deferred, maybeDeferred, succeed
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import (
     Change,
@@ -43,7 +37,8 @@ from kvtwist.client import Lock as CoreLock
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.loop_client import Batches, LoopClient, described
-from kvtwist.errors import LockLost, OutcomeUnknown, Unavailable
+from kvtwist.client.loop_thread import LoopThread
+from kvtwist.errors import LockLost
 
 __all__ = [
     "Change",
@@ -65,115 +60,8 @@ _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
 _Wrapped = TypeVar("_Wrapped")
 
-_START_SECONDS = 2.0
-_WAKE_SECONDS = 1.0
-
-
-class _LoopThread:
-    """The thread that runs the event loop of all clients in one process. It starts with the first
-    call.
-
-    gevent may patch the standard library at any time. So this class looks up ``threading`` and
-    ``_thread`` only when it uses them, and never waits while it holds a lock.
-
-    :ivar is_inherited: whether it belongs to the parent of this process.
-    """
-
-    def __init__(self) -> None:
-        self._starting = threading.Lock()
-        self._started: tuple[asyncio.AbstractEventLoop, threading.Event] | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._number = 0
-        self.is_inherited = False
-
-    def call(self, function: Callable[[], Deferred[_Result]]) -> _Result:
-        """Call *function* on the thread, and wait for its result."""
-        if self.is_inherited:
-            raise Unavailable("this began in the parent process: begin it again after the fork")
-        loop = self._loop or self._start()
-        if threading.get_ident() == self._number:
-            raise RuntimeError("a function that the client calls must not use a blocking client")
-        done = threading.Lock()
-        done.acquire()
-        running: list[Deferred[_Result]] = []
-        results: list[Any] = []
-
-        def ended(result: Any) -> None:
-            results.append(result)
-            done.release()
-
-        def begin() -> None:
-            running.append(maybeDeferred(function).addBoth(ended))
-
-        loop.call_soon_threadsafe(begin)
-        try:
-            # Python notices a Ctrl-C that arrives just before the wait only when this one ends.
-            while not done.acquire(timeout=_WAKE_SECONDS):
-                self._check(loop)
-        except BaseException:  # Ctrl-C
-            if not self.is_inherited:
-                loop.call_soon_threadsafe(lambda: running[0].cancel())
-            raise
-        result = results[0]
-        if isinstance(result, Failure):
-            result.raiseException()
-        return cast("_Result", result)
-
-    def end(self, function: Callable[[], Deferred[None]]) -> None:
-        """Like `call`, for cleaning up.
-
-        What the parent process has begun is left to it. When Python exits, the thread is gone.
-        """
-        if not (self.is_inherited or sys.is_finalizing()):
-            self.call(function)
-
-    def _check(self, loop: asyncio.AbstractEventLoop) -> None:
-        """:raises OutcomeUnknown: when a call would wait for ever."""
-        if self.is_inherited:  # a signal handler or another greenlet has forked
-            raise OutcomeUnknown(
-                "the process was forked during this call: the parent has its result"
-            )
-        if not loop.is_running():
-            raise OutcomeUnknown("the client's thread has ended with an error: see standard error")
-
-    def _start(self) -> asyncio.AbstractEventLoop:
-        with self._starting:
-            if self._started is None:
-                # The default event loop of Windows does not work with Twisted.
-                loop, is_running = asyncio.SelectorEventLoop(self._selector()), threading.Event()
-                loop.call_soon(is_running.set)
-                self._number = _thread.start_new_thread(loop.run_forever, ())
-                self._started = loop, is_running
-        started, is_running = self._started
-        if not is_running.wait(_START_SECONDS):
-            raise RuntimeError(
-                "this process does not run threads. With uWSGI, use --enable-threads"
-            )
-        self._loop = started
-        return started
-
-    def _selector(self) -> selectors.BaseSelector:
-        """A selector that never returns in a child process.
-
-        Under gevent the thread is a greenlet, which survives a fork. It would repeat the parent's
-        calls, and take its wake-ups.
-        """
-        thread = self
-
-        class Selector(selectors.DefaultSelector):
-            """Made only now, because gevent replaces its base class."""
-
-            def select(self, timeout: float | None = None) -> Any:
-                events = super().select(timeout)
-                if thread.is_inherited:
-                    threading.Event().wait()
-                return events
-
-        return Selector()
-
-
-_worker = _LoopThread()
-_inherited: list[_LoopThread] = []
+_worker = LoopThread()
+_inherited: list[LoopThread] = []
 """Never freed: closing the parent's event loop would change the selector that they share."""
 
 
@@ -181,7 +69,7 @@ def _forked() -> None:
     global _worker
     _worker.is_inherited = True
     _inherited.append(_worker)
-    _worker = _LoopThread()
+    _worker = LoopThread()
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no forks
@@ -268,7 +156,7 @@ def _held(lock: CoreLock) -> AbstractContextManager[HeldLock]:
 
 
 @contextmanager
-def _held_on(worker: _LoopThread, lock: CoreLock) -> Generator[HeldLock]:
+def _held_on(worker: LoopThread, lock: CoreLock) -> Generator[HeldLock]:
     try:
         yield worker.call(lock.take)
     except BaseException:

@@ -4,7 +4,7 @@
 
     main thread:   read a line --> wait for its command --> read the next line
                                        |          ^
-    second thread:                     +--reactor-+         it also keeps the connection alive
+    second thread:                     +--client--+         it also keeps the connection alive
 
 Ctrl-C interrupts the main thread, which then cancels the command. A command that is not about keys,
 such as ``status``, gets a process of its own.
@@ -22,9 +22,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
-from queue import Empty, SimpleQueue
-from threading import Thread
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, TypeVar, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
 import click
 from click.shell_completion import ShellComplete
@@ -44,10 +42,8 @@ PROMPT: Final = "kvcli> "
 PROMPT_IN_QUOTES: Final = "> "
 HISTORY: Final = "~/.kvcli_history"
 HISTORY_LINES_MAX: Final = 1000
-WAKE_SECONDS: Final = 0.2
 _KVCLI: Final = "from kvtwist.cli.main import main; main()"
 
-_Result = TypeVar("_Result")
 Wait = Callable[[Coroutine[Any, Any, int]], int]
 ReadLine = Callable[[str], str]
 """Shows a prompt, and returns the next line. At the end it raises `EOFError`."""
@@ -74,13 +70,11 @@ def shell(context: click.Context) -> None:
     from kvtwist.cli.run import report
 
     invocation: Invocation = context.obj
-    thread = ReactorThread()
     try:
-        client = invocation.client(thread.reactor)
+        client, wait = _connect(invocation)
     except KvtwistError as error:
         sys.exit(report(error, invocation.printer))
-    thread.start()
-    this_shell = Shell(invocation, _typed_options(context), client, thread.wait)
+    this_shell = Shell(invocation, _typed_options(context), client, wait)
     stdin = sys.stdin or io.StringIO()
     if isinstance(stdin, io.TextIOWrapper):
         stdin.reconfigure(errors="surrogateescape")  # as for arguments
@@ -226,59 +220,32 @@ class _NoInput:
         raise OSError(errno.EBUSY, "standard input has the commands")
 
 
-class ReactorThread:
-    """Runs Twisted's reactor on a thread of its own."""
+def _connect(invocation: Invocation) -> tuple[Client, Wait]:
+    """Make the client on a thread of its own. From then on, Ctrl-C raises `KeyboardInterrupt`."""
+    import asyncio
 
-    def __init__(self) -> None:
-        from twisted.internet import reactor
+    from twisted.internet.defer import Deferred, succeed
 
-        from kvtwist.wire.clock import make_monotonic
+    from kvtwist.client.loop_reactor import LoopReactor
+    from kvtwist.client.loop_thread import LoopThread
 
-        make_monotonic(reactor)
-        self.reactor: Any = reactor
+    thread = LoopThread()
 
-    def start(self) -> None:
-        """Start the thread. From now on, Ctrl-C raises `KeyboardInterrupt` in this one."""
-        hold_signals()  # the new thread never gets them
-        Thread(target=self.reactor.run, args=(False,), daemon=True).start()
-        raise_at_ctrl_c()
-
-    def wait(self, work: Coroutine[Any, Any, int]) -> int:
-        """Carry out *work* there, and return its result. After Ctrl-C it is cancelled.
-
-        :raises KeyboardInterrupt: when it was cancelled.
-        """
-        from twisted.internet.defer import Deferred
-        from twisted.python.failure import Failure
-
-        results: SimpleQueue[int | Failure] = SimpleQueue()
-        running: list[Deferred[Any]] = []
-
-        def begin() -> None:
-            running.append(Deferred.fromCoroutine(work))
-            running[0].addBoth(results.put)
-
-        hold_signals()
-        self.reactor.callFromThread(begin)
+    def wait(work: Coroutine[Any, Any, int]) -> int:
         try:
-            raise_at_ctrl_c()
-            result = _next(results)
+            return thread.call(lambda: Deferred.fromCoroutine(work))
         except KeyboardInterrupt:
-            self.reactor.callFromThread(lambda: running[0].cancel())
-            result = _next(results)
-            if isinstance(result, Failure):
-                raise
-        if isinstance(result, Failure):
-            result.raiseException()
-        return result
+            thread.call(lambda: succeed(None))  # so that it prints nothing after the next prompt
+            raise
 
-
-def _next(results: SimpleQueue[_Result]) -> _Result:
-    """The next result. Python notices a Ctrl-C that arrives just before the thread begins to wait
-    only when the thread wakes up. So it does that now and then."""
-    while True:
-        with suppress(Empty):
-            return results.get(timeout=WAKE_SECONDS)
+    hold_signals()  # the new thread never gets them
+    try:
+        client = thread.call(
+            lambda: succeed(invocation.client(LoopReactor(asyncio.get_running_loop())))
+        )
+    finally:
+        raise_at_ctrl_c()
+    return client, wait
 
 
 def read_command(read_line: ReadLine) -> list[str]:
