@@ -75,8 +75,8 @@ fuzz: $(INSTALLED) ## feed the wire with damaged bytes for ten minutes
 SEEDS ?= 1000
 NODE_SEEDS ?= 500
 simulate: $(INSTALLED) ## run SEEDS simulations of a Raft group, NODE_SEEDS of whole clusters
-	$(BIN)/python -m tests.simulation.raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
-	$(BIN)/python -m tests.simulation.nodes --seeds 0:$(NODE_SEEDS)
+	$(BIN)/python -m tests.simulation raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
+	$(BIN)/python -m tests.simulation nodes --seeds 0:$(NODE_SEEDS)
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180

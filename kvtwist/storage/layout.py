@@ -6,15 +6,19 @@ bytes, big-endian::
     F                                    the format of the database
     N                                    the node: its name, identity and number of starts
     T                                    the map of the cluster: its epoch, then
-    `kvtwist.core.cluster.meta` h group                              hard state b group
-    base of the log: the last entry that was compacted l group index                        an entry
-    of the log s group                              the state machine, without what follows e group
-    data_version session         a session a group data_version session seq     an answer that the
-    session keeps d group data_version key             a record x group data_version time key
-    a record that expires at that time 0xFF L identity                      the lineage of a data
-    directory (`kvtwist.core.cluster.lineage`) 0xFF M identity                      that member has
-    diverged from this node, and why 0xFF R                               the directory is an old
-    copy, and waits to be replaced
+                                         `kvtwist.core.cluster.meta`
+    h group                              hard state
+    b group                              base of the log: the last entry that was compacted
+    l group index                        an entry of the log
+    s group                              the state machine, without what follows
+    e group data_version session         a session
+    a group data_version session seq     an answer that the session keeps
+    d group data_version key             a record
+    x group data_version time key        a record that expires at that time
+    0xFF L identity                      the lineage of a data directory
+                                         (`kvtwist.core.cluster.lineage`)
+    0xFF M identity                      that member has diverged from this node, and why
+    0xFF R                               the directory is an old copy, and waits to be replaced
 
 Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.
 

@@ -1,14 +1,12 @@
 """Bugs of whole nodes, from other systems or possible ones. The tests must find each of them (X4).
 
 `tests.simulation.raft.mutants` has the bugs of the Raft core. The bugs here are in the code around
-it, or need that code to show. ``python -m tests.simulation.nodes.hunting`` shows which seeds find
-which bug.
+it, or need that code to show.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -63,30 +61,10 @@ from kvtwist.storage.states import StoredState
 from kvtwist.storage.store import Store
 from kvtwist.wire.clock import lease_clock
 from kvtwist.wire.codecs.raft_codec import read_messages
-from tests.simulation.raft.mutants.planting import Mutant, Patch, instead
+from tests.simulation.planting import Mutants, Patch, instead
 
-MUTANTS: dict[str, Mutant] = {}
-"""All bugs, by name."""
-
-
-def mutant(plant: Callable[[Patch], None]) -> Callable[[Patch], None]:
-    """Register a function that plants a bug. Its docstring is the description."""
-    name = plant.__name__
-    assert plant.__doc__ and name not in MUTANTS
-    MUTANTS[name] = Mutant(name, " ".join(plant.__doc__.split()), plant)
-    return plant
-
-
-@contextmanager
-def planted(name: str | None) -> Iterator[None]:
-    """A context in which the code has this bug. ``None`` means no bug."""
-    patch = Patch()
-    try:
-        if name is not None:
-            MUTANTS[name].plant(patch)
-        yield
-    finally:
-        patch.undo()
+MUTANTS = Mutants()
+mutant = MUTANTS.add
 
 
 # -- operations ---------------------------------------------------------------------------------

@@ -13,11 +13,9 @@ a double fault has cost a group the majority of its disks, salvage takes the pla
 from __future__ import annotations
 
 import math
-import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
@@ -33,7 +31,6 @@ from kvtwist.errors import KvtwistError
 from kvtwist.node.replication.replica import Replica
 from kvtwist.testing.garbage import uncollected
 from kvtwist.testing.network import Network
-from kvtwist.testing.trace import Trace
 from tests.linearizability.history import ABSENT, Kind, Operation
 from tests.simulation.nodes.clients import EXPIRING, PAIR, ClientProcess
 from tests.simulation.nodes.faults import VISITOR_IP, Nemesis
@@ -53,6 +50,7 @@ from tests.simulation.nodes.supervised import PORT, SupervisedMachine
 from tests.simulation.nodes.surroundings import lowered
 from tests.simulation.nodes.watcher import Watcher
 from tests.simulation.nodes.watching import watched
+from tests.simulation.results import Failure, Report
 
 FOUNDING_SECONDS = 10.0
 RECOVERY_SECONDS = 8.0
@@ -64,43 +62,6 @@ SILENCE_SECONDS = 2.0
 AWAY_SECONDS = 2.0
 EXPIRY_SECONDS = 4.0
 """Enough for each key that expires, also after a time without a leader."""
-
-
-class Failure(Exception):
-    """A run has found an error.
-
-    :ivar seed: the seed that finds it again.
-    :ivar invariant: the invariant that does not hold.
-    """
-
-    def __init__(self, plan: Plan, invariant: str, wrong: str, trace: Trace) -> None:
-        super().__init__(f"seed {plan.seed}: {wrong}")
-        self.plan = plan
-        self.seed = plan.seed
-        self.invariant = invariant
-        self.wrong = wrong
-        self.trace = trace
-
-    def alone(self) -> Failure:
-        """A copy without references to the run."""
-        cause = self.__cause__
-        why = traceback.format_exception(cause) if cause is not None else []
-        alone = Failure(self.plan, self.invariant, self.wrong, self.trace)
-        alone.add_note("".join(why))
-        return alone
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The events of a run.
-
-    :ivar counts: the number of faults, requests and so on.
-    :ivar digest: equal for two runs with the same events.
-    """
-
-    seed: int
-    digest: str
-    counts: Counter[str] = field(default_factory=Counter)
 
 
 class Simulation:

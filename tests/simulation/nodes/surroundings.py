@@ -20,7 +20,7 @@ from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
 from kvtwist.storage import record_cache
 from tests.simulation.nodes.plan import Plan
-from tests.simulation.raft.mutants.planting import Patch, instead
+from tests.simulation.planting import Patch, instead
 
 REPLACE_AFTER_SECONDS = 3
 WATCHED_VALUE_BYTES_MAX = 200

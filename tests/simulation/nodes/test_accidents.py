@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes.plan import Plan
-from tests.simulation.nodes.simulation import Failure, Simulation
+from tests.simulation.nodes.simulation import Simulation
 from tests.simulation.nodes.test_simulation import RunCase
+from tests.simulation.results import Failure
 
 
 class AccidentTests(RunCase):

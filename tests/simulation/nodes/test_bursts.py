@@ -8,8 +8,9 @@ from kvtwist.client.window import Window
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes import bursts
 from tests.simulation.nodes.plan import Plan
-from tests.simulation.nodes.simulation import Failure, Simulation
+from tests.simulation.nodes.simulation import Simulation
 from tests.simulation.nodes.test_simulation import RunCase
+from tests.simulation.results import Failure
 
 
 class BurstTests(RunCase):

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
-from inspect import getfullargspec, isfunction, signature
-from typing import Any
 from unittest import TestResult, defaultTestLoader
 
 from twisted.internet.defer import DebugInfo
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.storage.store import Store
-from tests.simulation.nodes.hunting import hunt
-from tests.simulation.nodes.mutants import MUTANTS, planted
-from tests.simulation.raft.mutants.planting import Patch, instead
+from tests.simulation.campaign import hunt
+from tests.simulation.nodes.mutants import MUTANTS
+from tests.simulation.nodes.simulator import SIMULATOR
 
 QUICK = {
     "appends_acknowledged_before_sync": 2,
@@ -29,8 +25,7 @@ QUICK = {
     "sessions_left_behind": 2,
     "votes_released_before_sync": 2,
 }
-"""Some bugs, with the seeds that find them.
-``python -m tests.simulation.nodes.hunting`` tries all bugs."""
+"""Some bugs, with the seeds that find them."""
 
 
 class QuickTests(SynchronousTestCase):
@@ -39,7 +34,9 @@ class QuickTests(SynchronousTestCase):
     def test_found(self) -> None:
         """Each bug is found by one of a few seeds (X4)."""
         for name, seeds in QUICK.items():
-            self.assertTrue(hunt(name, range(seeds), enough=1).found, f"{name} was not found")
+            self.assertTrue(
+                hunt(SIMULATOR, name, range(seeds), enough=1).found, f"{name} was not found"
+            )
         self.flushLoggedErrors()  # they keep objects of the run alive
         # Otherwise a later test gets the errors of this run.
         self.patch(DebugInfo, "__del__", lambda _: None)
@@ -155,7 +152,7 @@ FOUND_BY = {
 def result_of(test: str, bug: str | None) -> TestResult:
     # Import first. Otherwise the module could import a planted function, and keep it.
     suite = defaultTestLoader.loadTestsFromName(f"tests.{test}")
-    with planted(bug):
+    with MUTANTS.planted(bug):
         return suite.run(TestResult())
 
 
@@ -178,53 +175,3 @@ class NamedTests(SynchronousTestCase):
     def test_none_is_left_out(self) -> None:
         """Each planted bug is in `QUICK` or in `FOUND_BY`."""
         self.assertEqual({*QUICK, *FOUND_BY}, {*MUTANTS})
-
-
-class CheckedPatch(Patch):
-    """Refuses a function that does not accept the arguments of the function that it replaces.
-
-    Each call would raise a `TypeError`. So the bug would seem to be found, although it never ran.
-    """
-
-    def replace(self, owner: Any, name: str, made: Callable[[Any], Any]) -> None:
-        before = vars(owner)[name]
-        super().replace(owner, name, made)
-        if isfunction(before):
-            wanted = getfullargspec(before)
-            try:
-                signature(vars(owner)[name]).bind(*wanted.args, **dict.fromkeys(wanted.kwonlyargs))
-            except TypeError as error:
-                raise AssertionError(f"the planted {before.__qualname__}: {error}") from None
-
-
-class PlantingTests(SynchronousTestCase):
-    """Planted bugs are removed again."""
-
-    def test_undone(self) -> None:
-        """A bug is removed even if the run raises an error."""
-        before, during = Store.write, []
-
-        def run() -> None:
-            with planted("never_synced"):
-                during.append(Store.write)
-                raise ZeroDivisionError
-
-        self.assertRaises(ZeroDivisionError, run)
-        self.assertIsNot(during[0], before)
-        self.assertIs(Store.write, before)
-
-    def test_every_one_can_be_planted(self) -> None:
-        """Each bug still fits the code."""
-        for mutant in MUTANTS.values():
-            patch = CheckedPatch()
-            try:
-                mutant.plant(patch)
-                self.assertTrue(patch.is_planted, mutant.name)
-            finally:
-                patch.undo()
-
-    def test_outdated(self) -> None:
-        """A planted function that lacks a parameter is refused."""
-        patch = CheckedPatch()
-        self.addCleanup(patch.undo)
-        self.assertRaises(AssertionError, patch.replace, Store, "write", instead(lambda self: None))

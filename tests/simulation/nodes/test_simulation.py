@@ -14,13 +14,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.testing.garbage import uncollected
 from tests.linearizability.history import Answer, Kind, Operation, Outcome
-from tests.simulation.nodes.campaign import MINIMUM_PER_RUN, replay_command, too_little
 from tests.simulation.nodes.invariants import Breakdown
 from tests.simulation.nodes.judging import miscounted
 from tests.simulation.nodes.plan import Plan, draw
-from tests.simulation.nodes.simulation import Failure, Simulation, run
+from tests.simulation.nodes.simulation import Simulation, run
+from tests.simulation.nodes.simulator import MINIMUM_PER_RUN, SIMULATOR
 from tests.simulation.nodes.surroundings import lowered
 from tests.simulation.nodes.watching import watched
+from tests.simulation.results import Failure
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 
@@ -51,7 +52,7 @@ class BatchTests(RunCase):
 
 def explain(failure: Failure) -> str:
     """An error message with the command that shows the run."""
-    last, again = failure.trace.last(80), replay_command(failure.seed)
+    last, again = failure.trace.last(80), SIMULATOR.replay_command(failure.seed)
     return f"{failure}\n{failure.plan}\n{last}\nagain: {again}"
 
 
@@ -179,13 +180,3 @@ class CountingTests(SynchronousTestCase):
             self.assertIsNone(miscounted(b"n", self.history(3, 4, unknown=5, last=last)))
         for last in (4, 14):
             self.assertIsNotNone(miscounted(b"n", self.history(3, 4, unknown=5, last=last)))
-
-
-class CampaignTests(SynchronousTestCase):
-    def test_too_little(self) -> None:
-        """A campaign fails if a kind of fault did not happen (X1)."""
-        enough = Counter({name: int(each * 100) + 1 for name, each in MINIMUM_PER_RUN.items()})
-        enough["runs"] = 100
-        self.assertEqual(too_little(enough), [])
-        for name in MINIMUM_PER_RUN:
-            self.assertEqual(len(too_little(enough - Counter({name: enough[name]}))), 1, name)

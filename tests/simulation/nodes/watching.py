@@ -23,7 +23,7 @@ from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from tests.simulation.nodes.invariants import Inspector
-from tests.simulation.raft.mutants.planting import Patch
+from tests.simulation.planting import Patch
 
 
 @contextmanager

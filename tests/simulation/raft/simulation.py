@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from random import Random
 
 from kvtwist.core.raft import Configuration, Entry, EntryKind, Message, Role
@@ -30,40 +30,13 @@ from tests.simulation.raft.operator import Operator
 from tests.simulation.raft.plan import SLOW_SYNC_MOMENTS, Disks, Links, Plan, draw
 from tests.simulation.raft.schedule import TICK, Schedule
 from tests.simulation.raft.trace import Trace
+from tests.simulation.results import Failure, Report
 
 RECOVERY_ELECTION_TIMEOUTS = 10
 STILL_TICKS = 60
 
 HEALTHY_LINKS = Links()
 HEALTHY_DISKS = Disks()
-
-
-class Failure(Exception):
-    """A run has found an error.
-
-    :ivar seed: the seed that finds it again.
-    :ivar invariant: the invariant that does not hold.
-    """
-
-    def __init__(self, seed: int, invariant: str, wrong: str, trace: Trace) -> None:
-        super().__init__(f"seed {seed}: {wrong}")
-        self.seed = seed
-        self.invariant = invariant
-        self.wrong = wrong
-        self.trace = trace
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The events of a run.
-
-    :ivar counts: the number of faults, elections, operations and so on.
-    :ivar digest: equal for two runs with the same events.
-    """
-
-    seed: int
-    digest: str
-    counts: Counter[str] = field(default_factory=Counter)
 
 
 class Simulation:
@@ -177,13 +150,13 @@ class Simulation:
             self._end()
         except Violation as violation:
             invariant, wrong = violation.invariant, str(violation)
-            raise Failure(self.plan.seed, invariant, wrong, self.trace) from violation
+            raise Failure(self.plan, invariant, wrong, self.trace) from violation
         except Failure:
             raise
         except Exception as error:
             wrong = f"{type(error).__name__}: {error}"
             raise Failure(
-                self.plan.seed, "no_exception", f"no_exception: {wrong}", self.trace
+                self.plan, "no_exception", f"no_exception: {wrong}", self.trace
             ) from error
         return Report(self.plan.seed, self.trace.digest(), self._counts())
 
@@ -324,7 +297,7 @@ class Simulation:
 
     def _expect(self, invariant: str, holds: bool, wrong: str) -> None:
         if not holds:
-            raise Failure(self.plan.seed, invariant, f"{invariant}: {wrong}", self.trace)
+            raise Failure(self.plan, invariant, f"{invariant}: {wrong}", self.trace)
 
     # -- afterwards ---------------------------------------------------------------------------
 

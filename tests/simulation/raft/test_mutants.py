@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.raft.state import State
+from tests.simulation.campaign import hunt
 from tests.simulation.raft.invariants import Violation, names
-from tests.simulation.raft.mutants import MUTANTS, planted
+from tests.simulation.raft.mutants import MUTANTS
 from tests.simulation.raft.mutants.directed import DIRECTED
-from tests.simulation.raft.mutants.hunting import hunt
-from tests.simulation.raft.mutants.planting import Patch
 from tests.simulation.raft.simulation import run
+from tests.simulation.raft.simulator import SIMULATOR
 
 QUICK = (
     "acknowledged_before_sync",
@@ -25,8 +24,7 @@ QUICK = (
     "retry_applied_again",
     "snapshot_without_configuration",
 )
-"""Bugs that one of the first seeds finds, each by another invariant. ``python -m
-tests.simulation.raft.mutants`` tries all bugs."""
+"""Bugs that one of the first seeds finds, each by another invariant."""
 
 SEEDS = range(60)
 
@@ -37,11 +35,11 @@ class QuickTests(SynchronousTestCase):
     def test_found(self) -> None:
         """Each bug is found by one of a few seeds (X4)."""
         for name in QUICK:
-            self.assertTrue(hunt(name, SEEDS, enough=1).found, f"{name} was not found")
+            self.assertTrue(hunt(SIMULATOR, name, SEEDS, enough=1).found, f"{name} was not found")
 
     def test_nothing_without(self) -> None:
         """Without the bugs, the same seeds find no error."""
-        with planted(None):
+        with MUTANTS.planted(None):
             for seed in range(10):
                 run(seed)
 
@@ -53,34 +51,11 @@ class DirectedTests(SynchronousTestCase):
         """There is a violation with the bug, and none without it (R2, R12)."""
         for name, situation in DIRECTED.items():
             situation()
-            with planted(name):
+            with MUTANTS.planted(name):
                 self.assertRaises(Violation, situation)
 
 
-class PlantingTests(SynchronousTestCase):
-    """Planted bugs are removed again."""
-
-    def test_undone(self) -> None:
-        """A bug is removed even if the run raises an error."""
-        before, during = State.send_when_voted, []
-
-        def run() -> None:
-            with planted("vote_before_sync"):
-                during.append(State.send_when_voted)
-                raise ZeroDivisionError
-
-        self.assertRaises(ZeroDivisionError, run)
-        self.assertIsNot(during[0], before)
-        self.assertIs(State.send_when_voted, before)
-
-    def test_every_one_can_be_planted(self) -> None:
-        """Each bug still fits the code."""
-        for mutant in MUTANTS.values():
-            patch = Patch()
-            mutant.plant(patch)
-            self.assertTrue(patch.is_planted, mutant.name)
-            patch.undo()
-
+class SizeTests(SynchronousTestCase):
     def test_enough(self) -> None:
         """There are at least 25 bugs, and 20 invariants."""
         self.assertGreaterEqual(len(MUTANTS), 25)

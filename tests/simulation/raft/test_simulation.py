@@ -11,9 +11,10 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.linearizability.history import Kind, Operation, Outcome
-from tests.simulation.raft.campaign import too_little
 from tests.simulation.raft.plan import draw
-from tests.simulation.raft.simulation import Failure, Simulation, run
+from tests.simulation.raft.simulation import Simulation, run
+from tests.simulation.raft.simulator import SIMULATOR
+from tests.simulation.results import Failure
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 
@@ -29,12 +30,12 @@ class BatchTests(SynchronousTestCase):
                 counts.update(run(seed).counts)
             except Failure as failure:
                 self.fail(explain(failure))
-        self.assertEqual(too_little(counts), [], "X1: the batch has shown nothing")
+        self.assertEqual(SIMULATOR.too_little(counts), [], "X1: the batch has shown nothing")
 
 
 def explain(failure: Failure) -> str:
     """An error message with the command that shows the run."""
-    again = f"python -m tests.simulation.raft --seed {failure.seed} --trace"
+    again = SIMULATOR.replay_command(failure.seed)
     return f"{failure}\n{failure.trace.last(60)}\nagain: {again}"
 
 

@@ -5,34 +5,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from kvtwist.core.swim import Message, Rumour, State, Swim, awareness, members
 from kvtwist.core.swim.members import Members
 from kvtwist.core.swim.suspicion import shortest_ticks
-from tests.simulation.raft.mutants.planting import Patch, instead
+from tests.simulation.planting import Mutants, Patch, instead
 
-MUTANTS: dict[str, Callable[[Patch], None]] = {}
-"""All bugs, by name."""
-
-
-def mutant(plant: Callable[[Patch], None]) -> Callable[[Patch], None]:
-    """Register a function that plants a bug."""
-    MUTANTS[plant.__name__] = plant
-    return plant
-
-
-@contextmanager
-def planted(plant: Callable[[Patch], None]) -> Iterator[None]:
-    """A context in which the code has this bug."""
-    patch = Patch()
-    try:
-        plant(patch)
-        yield
-    finally:
-        patch.undo()
+MUTANTS = Mutants()
+mutant = MUTANTS.add
 
 
 @mutant

@@ -11,7 +11,8 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.swim import Kind, Message, Rumour, State
-from tests.simulation.swim.mutants import MUTANTS, planted, without_lifeguard
+from tests.simulation.planting import planted
+from tests.simulation.swim.mutants import MUTANTS, without_lifeguard
 from tests.simulation.swim.simulation import CheckedWorld, Violation, run
 from tests.simulation.swim.world import TICKS_PER_SECOND, World
 

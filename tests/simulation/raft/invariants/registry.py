@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 Check = TypeVar("Check", bound=Callable[..., str | None])
 
 
-class Violation(Exception):
+class Violation(AssertionError):
     """An invariant does not hold.
 
     :ivar invariant: its name.

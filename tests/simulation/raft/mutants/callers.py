@@ -8,10 +8,11 @@ from kvtwist.core.raft import Ready
 from kvtwist.core.raft.raft import Raft
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.sessions import Session, Sessions
+from tests.simulation.planting import Patch, instead
 from tests.simulation.raft.disk import Image, Write
 from tests.simulation.raft.machine import Machine
 from tests.simulation.raft.member import Member
-from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+from tests.simulation.raft.mutants.registry import mutant
 from tests.simulation.raft.watch import Lost
 
 

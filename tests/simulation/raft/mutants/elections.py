@@ -16,7 +16,8 @@ from kvtwist.core.raft.messages import (
     VoteResponse,
 )
 from kvtwist.core.raft.state import NO_REPLICA, Cause, Leading, Role, State
-from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+from tests.simulation.planting import Patch, instead
+from tests.simulation.raft.mutants.registry import mutant
 
 
 @mutant

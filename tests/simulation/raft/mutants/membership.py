@@ -8,7 +8,8 @@ from kvtwist.core.raft import elections, leader, replication
 from kvtwist.core.raft.configuration import Promote, changed
 from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.state import NO_REPLICA, Dropped, Leading, Proposed, Reason, State
-from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+from tests.simulation.planting import Patch, instead
+from tests.simulation.raft.mutants.registry import mutant
 
 
 def _propose(

@@ -7,7 +7,8 @@ from typing import Any
 from kvtwist.core.raft import ReadState, reads, replication
 from kvtwist.core.raft.raft import Raft
 from kvtwist.core.raft.state import Leading, ReadRound, State
-from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+from tests.simulation.planting import Patch, instead
+from tests.simulation.raft.mutants.registry import mutant
 
 
 @mutant

@@ -12,7 +12,8 @@ from kvtwist.core.raft.messages import AppendRequest, Heartbeat, InstallSnapshot
 from kvtwist.core.raft.progress import Progress
 from kvtwist.core.raft.quorum import reached_by_majority
 from kvtwist.core.raft.state import Leading, Role, State
-from tests.simulation.raft.mutants.planting import Patch, instead, mutant
+from tests.simulation.planting import Patch, instead
+from tests.simulation.raft.mutants.registry import mutant
 
 
 @mutant

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
-
-_ABSENT = object()
 
 
 class Patch:
@@ -39,38 +36,25 @@ class Patch:
             self._undo.pop()()
 
 
-@dataclass(frozen=True, slots=True)
-class Mutant:
-    """A bug.
+class Mutants(dict[str, Callable[[Patch], None]]):
+    """The mutants of one simulator, by name. Each is a function that plants a bug."""
 
-    :ivar plant: puts the bug into the code.
-    :ivar what: a description in one line.
-    """
+    def add(self, plant: Callable[[Patch], None]) -> Callable[[Patch], None]:
+        """Register a mutant. Its docstring says what is wrong with it."""
+        assert plant.__doc__ and plant.__name__ not in self
+        self[plant.__name__] = plant
+        return plant
 
-    name: str
-    what: str
-    plant: Callable[[Patch], None]
-
-
-MUTANTS: dict[str, Mutant] = {}
-"""All bugs, by name."""
-
-
-def mutant(plant: Callable[[Patch], None]) -> Callable[[Patch], None]:
-    """Register a function that plants a bug. Its docstring is the description."""
-    name = plant.__name__
-    assert plant.__doc__ and name not in MUTANTS
-    MUTANTS[name] = Mutant(name, " ".join(plant.__doc__.split()), plant)
-    return plant
+    def planted(self, name: str | None) -> AbstractContextManager[None]:
+        """A context in which the code has this bug. ``None`` means no bug."""
+        return nullcontext() if name is None else planted(self[name])
 
 
 @contextmanager
-def planted(name: str | None) -> Iterator[None]:
-    """A context in which the code has this bug. ``None`` means no bug."""
+def planted(plant: Callable[[Patch], None]) -> Iterator[None]:
     patch = Patch()
     try:
-        if name is not None:
-            MUTANTS[name].plant(patch)
+        plant(patch)
         yield
     finally:
         patch.undo()
