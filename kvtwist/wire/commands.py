@@ -950,40 +950,6 @@ class SnapshotPiece(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, DiskFull)
 
 
-COMMANDS: tuple[type[amp.Command], ...] = (
-    Hello,
-    Ping,
-    Fragment,
-    GetBootstrapState,
-    DescribeTopology,
-    Gossip,
-    ReadTopology,
-    ChangeMap,
-    Status,
-    DescribeReplicas,
-    ReadEvents,
-    Get,
-    Put,
-    Delete,
-    CompareAndSet,
-    Increment,
-    Touch,
-    Batch,
-    OpenSession,
-    GetMany,
-    PutMany,
-    DeleteMany,
-    Scan,
-    Watch,
-    Wait,
-    OpenBackup,
-    ReadBackup,
-    CloseBackup,
-    RaftMessages,
-    OfferSnapshot,
-    SnapshotPiece,
-)
-
 NEEDS: Mapping[type[amp.Command], Kind] = {
     Hello: Kind.CLIENT,
     Ping: Kind.CLIENT,
@@ -1021,6 +987,8 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
 
 Clients also need the right for each key (`kvtwist.core.rights`). Only nodes may use ``forwarded``.
 """
+
+COMMANDS: tuple[type[amp.Command], ...] = tuple(NEEDS)
 
 DATA_COMMANDS: tuple[type[DataCommand], ...] = tuple(
     command for command in COMMANDS if issubclass(command, DataCommand)

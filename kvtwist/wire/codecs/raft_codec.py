@@ -92,16 +92,6 @@ _CONFIGURATION: Final = EntryKind.CONFIGURATION
 _TOO_LARGE: Final = "a number is too large"
 
 
-def payload_bytes_for(limits: BoxLimits) -> int:
-    """The maximum size of a payload for a peer with these limits.
-
-    `Settings.append_bytes_max` must keep the entries of one message within it, and
-    `entry_bytes_for` limits a single entry. Otherwise the peer would refuse the box each time that
-    Raft sends it.
-    """
-    return max(1, min(PAYLOAD_BYTES_MAX, entry_bytes_for(limits)))
-
-
 def entry_bytes_for(limits: BoxLimits) -> int:
     """The maximum data of one entry that fits into a box with these limits."""
     pieces_max = limits.box_pairs_max - _ENVELOPE_PAIRS_MAX

@@ -183,7 +183,6 @@ class TableTests(SynchronousTestCase):
         """A new command needs a line in each of the lists."""
         rows = [line.split()[0] for line in TABLE.splitlines()[2:]]
         self.assertEqual(rows, [command.__name__ for command in COMMANDS])
-        self.assertEqual([*NEEDS], [*COMMANDS])
         self.assertEqual([*ARGUMENTS], [*COMMANDS])
 
     def revoked(self) -> Path:

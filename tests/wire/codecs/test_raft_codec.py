@@ -42,7 +42,6 @@ from kvtwist.wire.codecs.raft_codec import (
     PAYLOAD_BYTES_MAX,
     Item,
     entry_bytes_for,
-    payload_bytes_for,
     read_messages,
     write_messages,
 )
@@ -294,14 +293,14 @@ class PayloadTests(SynchronousTestCase):
             entry = Entry(1, 1, data=b"d" * entry_bytes_for(limits))
             items: list[Item] = [(2, AppendRequest(1, 2, 5, 0, 0, (entry,), 0))]
             items += [(group, TimeoutNow(1, 2, 5)) for group in range(5_000)]
-            payloads = write_messages(items, payload_bytes_for(limits))
+            payloads = write_messages(items, min(PAYLOAD_BYTES_MAX, entry_bytes_for(limits)))
             read: list[Item] = []
             for box in self.boxes(payloads):
                 (each,) = BoxReader(limits).feed(box)
                 self.assertNotIsInstance(each, OversizedBox)
                 read += read_messages(codec_of(RaftMessages).read_arguments(each)["messages"])
             self.assertEqual(read, items)
-        self.assertEqual(payload_bytes_for(DEFAULT_LIMITS.boxes), PAYLOAD_BYTES_MAX)
+        self.assertGreaterEqual(entry_bytes_for(DEFAULT_LIMITS.boxes), PAYLOAD_BYTES_MAX)
 
     def test_invalid_messages(self) -> None:
         """An invalid message raises an exception at the sender."""
