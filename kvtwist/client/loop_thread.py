@@ -57,10 +57,6 @@ class LoopThread:
         def begin() -> None:
             running.append(maybeDeferred(function).addBoth(ended))
 
-        def cancel() -> None:
-            if running:
-                running[0].cancel()
-
         try:
             loop.call_soon_threadsafe(begin)
             # Python notices a Ctrl-C that arrives just before the wait only when this one ends.
@@ -68,7 +64,7 @@ class LoopThread:
                 self._check(loop)
         except BaseException:  # Ctrl-C
             if not self.is_inherited:
-                loop.call_soon_threadsafe(cancel)
+                loop.call_soon_threadsafe(lambda: running[0].cancel() if running else None)
             raise
         result = results[0]
         if isinstance(result, Failure):

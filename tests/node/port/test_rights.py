@@ -20,7 +20,7 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import ASK, ERROR_CODE, Box, BoxReader, write_box
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.fragments import cut
-from kvtwist.wire.commands import COMMANDS, NEEDS
+from kvtwist.wire.commands import COMMANDS
 from kvtwist.wire.connection.endpoint import endpoint
 from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
 from kvtwist.wire.handshake import Handshake
