@@ -82,8 +82,8 @@ def _option(setting: str) -> str:
 
 
 _EXPLANATION = f"""
-Starts one node of a kvtwist cluster. Alone, it is a cluster of one. To found a cluster of three,
-start three nodes, each with its own --id and --addr, all with the same --peers:
+Starts one node of a kvtwist cluster. Alone, it is a cluster of one. To bootstrap a cluster of
+three, start three nodes, each with its own --id and --addr, all with the same --peers:
 
     twistd -n kvnode --id=node-1 --addr=:8001 --peers=:8001,:8002,:8003
     twistd -n kvnode --id=node-2 --addr=:8002 --peers=:8001,:8002,:8003
@@ -149,9 +149,8 @@ class Options(usage.Options):
             "zone",
             None,
             "",
-            "What the node shares with others that can fail together with it, such as its machine. "
-            "The copies of a partition are in different zones. [default: the node keeps the zone "
-            "that it has, or is alone in its own]",
+            "The node's failure domain, such as its machine or rack. The replicas of a partition "
+            "are placed in different zones. [default: its previous zone, or one of its own]",
             check_zone,
         ],
         [
@@ -165,7 +164,7 @@ class Options(usage.Options):
             "engine",
             None,
             "",
-            "Another database that keeps the data: etcd://HOST:PORT,... or "
+            "Run as a gateway to this database: etcd://HOST:PORT,... or "
             "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
         ],
         [
@@ -180,7 +179,7 @@ class Options(usage.Options):
             "http",
             None,
             None,
-            "The address for HTTP: a page that shows the cluster, /health/live, /health/ready, "
+            "The address for HTTP: the dashboard, /health/live, /health/ready, "
             "/metrics, /status.json. "
             "[default: no HTTP]",
         ],
@@ -195,8 +194,8 @@ class Options(usage.Options):
             "replicas",
             None,
             REPLICAS_DEFAULT,
-            "The number of copies of each partition, the same for every node. A write waits for a "
-            "majority of them: 3 copies survive the loss of 1 node, 5 of 2.",
+            "The replication factor, the same for every node. A write waits for a majority: 3 "
+            "replicas survive the loss of 1 node, 5 of 2.",
             _whole_number("replicas", 1),
         ],
         [
@@ -211,7 +210,7 @@ class Options(usage.Options):
             "log",
             None,
             None,
-            "The form of the log: text, json, or journal, with levels for systemd's journal. "
+            "The log format: text, json, or journal, with levels for systemd's journal. "
             "[default: text, or journal if systemd has started the node]",
             _form,
         ],

@@ -14,6 +14,7 @@ import re
 import sys
 from dataclasses import fields
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -44,7 +45,7 @@ def rewritten(page):
     def block(found):
         name, *arguments = found[2].split()
         made = BLOCKS[name](*arguments)
-        text = made if isinstance(made, str) else table(*made, before=found[3])
+        text = made if isinstance(made, str) else table(made[0], made[1], before=found[3])
         return f"{found[1]}\n{text}\n\n{found[4]}"
 
     return BLOCK.sub(block, page)
@@ -52,7 +53,7 @@ def rewritten(page):
 
 def table(head, rows, before=""):
     def subject(line):
-        return re.match(r"\| `?([^`(:|]*)", line)[1]
+        return re.split(r"[`(:|]", line.lstrip("| `"))[0]
 
     written = {
         subject(line): re.split(r"(?<!\\)\|", line)[-2].strip()
@@ -100,9 +101,10 @@ def option_row(flag, default, meaning):
 
 def node_options(which):
     limits = {each.name.replace("_", "-") for each in fields(Limits)}
+    parameters: list[Any] = tap.Options.optParameters
     rows = [
         option_row(f"--{name}=", default, meaning)
-        for name, _, default, meaning, *_ in tap.Options.optParameters
+        for name, _, default, meaning, *_ in parameters
         if (name in limits) == (which == "limits")
     ]
     if which != "limits":
@@ -196,12 +198,13 @@ def default_of(parameter):
 
 def signature(name, member):
     if isinstance(member, property):
-        return f"{name}: {inspect.signature(member.fget).return_annotation}"
-    found, parts = inspect.signature(member), []
+        return f"{name}: {member.fget.__annotations__['return']}"
+    found = inspect.signature(member)
+    parts: list[str] = []
     for each in found.parameters.values():
         if each.kind == each.KEYWORD_ONLY and not any(part[0] == "*" for part in parts):
             parts.append("*")
-        stars = {each.VAR_POSITIONAL: "*", each.VAR_KEYWORD: "**"}.get(each.kind, "")
+        stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(each.kind.name, "")
         default = default_of(each) and f" = {default_of(each)}"
         if each.name != "self":
             parts.append(f"{stars}{each.name}: {annotation(each.annotation)}{default}")
@@ -317,7 +320,7 @@ def timeline_kinds():
     for source in in_sources(r"(?m)^ +(?:self\.)?kind = (.*)", "kvtwist/core/story/*.py"):
         value = ast.parse(source, mode="eval").body
         choices = (value.body, value.orelse) if isinstance(value, ast.IfExp) else (value,)
-        kinds |= {each.value for each in choices if isinstance(each, ast.Constant) and each.value}
+        kinds |= {str(each.value) for each in choices if isinstance(each, ast.Constant)} - {""}
     return ("kind", "meaning"), [(code(kind), BY_HAND) for kind in sorted(kinds)]
 
 

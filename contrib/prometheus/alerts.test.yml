@@ -78,8 +78,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: kvtwist, severity: warning}
             exp_annotations:
-              summary: "4 partitions miss a copy."
-              description: "They can be used, but fewer other nodes may fail. `kvcli status` says which copies are missing, and why."
+              summary: "4 partitions are under-replicated."
+              description: "They can be used, but fewer other nodes may fail. `kvcli status` says which replicas are missing, and why."
 
   - name: Many elections are an alert. Many hand-overs are none.
     interval: 1m
@@ -98,7 +98,7 @@ tests:
           - exp_labels: {job: kvtwist, severity: warning}
             exp_annotations:
               summary: "The partitions elect new leaders again and again."
-              description: "Nodes lose contact with each other, or have too much to do. `kvcli events` tells what happened."
+              description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
 
   - name: Failed requests are an alert after five minutes. Refused ones are none.
     interval: 15s
@@ -140,7 +140,7 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, severity: warning}
             exp_annotations:
               summary: "The disk of a is slow."
-              description: "1 in 100 syncs takes 950ms or longer. Each write waits for a sync on two nodes."
+              description: "p99 sync latency is 950ms. Each write waits for a sync on two nodes."
 
   - name: A disk that will be full in three hours is an alert. One that will be full in a day is none.
     interval: 1m

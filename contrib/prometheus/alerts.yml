@@ -45,8 +45,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} partitions miss a copy."
-          description: "They can be used, but fewer other nodes may fail. `kvcli status` says which copies are missing, and why."
+          summary: "{{ $value }} partitions are under-replicated."
+          description: "They can be used, but fewer other nodes may fail. `kvcli status` says which replicas are missing, and why."
 
       # Leaders do not see a broken link between two followers. NodeDown covers nodes that are down.
       - alert: MemberUnreachable
@@ -65,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: "The partitions elect new leaders again and again."
-          description: "Nodes lose contact with each other, or have too much to do. `kvcli events` tells what happened."
+          description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
 
       - alert: RequestsFail
         expr: sum by (job) (rate(kvtwist_requests_total{outcome=~"not_done|unknown"}[1m])) > 0.01 * sum by (job) (rate(kvtwist_requests_total[1m]))
@@ -83,7 +83,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow."
-          description: "1 in 100 syncs takes {{ $value | humanizeDuration }} or longer. Each write waits for a sync on two nodes."
+          description: "p99 sync latency is {{ $value | humanizeDuration }}. Each write waits for a sync on two nodes."
 
       - alert: DiskFillsUp
         expr: predict_linear(kvtwist_free_bytes[1h], 4 * 3600) < 0

@@ -71,7 +71,7 @@ PAUSE_SECONDS_MAX: Final = 0.04
 YIELD_SECONDS: Final = 0.1
 """While another waiter has claimed a free lock, a client looks at the claim this often."""
 
-_LEASE_OVER: Final = "its lease has ended before it could be renewed"
+_LEASE_OVER: Final = "its lease expired before it could be renewed"
 _DELETED: Final = "its key was deleted, or has expired"
 
 

@@ -63,7 +63,7 @@ class KeyRights:
     def check(self, key: bytes) -> None:
         """:raises Forbidden: when *key* is none of them."""
         if not key.startswith(self._prefixes):
-            raise self._forbidden(f"{_shown(key)} does not")
+            raise self._forbidden(f"{_shown(key)} lacks it")
 
     def check_range(self, start: bytes, end: bytes | None) -> None:
         """Check all keys from *start* to *end*, which is not in the range itself.
@@ -82,7 +82,7 @@ class KeyRights:
             return Forbidden(f"{self._name} may not {self._verb} keys")
         prefixes = " or ".join(map(_shown, self._prefixes))
         return Forbidden(
-            f"{self._name} may {self._verb} keys that begin with {prefixes}, and {but}"
+            f"{self._name} may {self._verb} keys with the prefix {prefixes}, and {but}"
         )
 
 

@@ -35,12 +35,12 @@ class Limits:
     )
     box_bytes_max: int = _setting(0, "The largest AMP box. 0: large enough for the longest value.")
     box_pairs_max: int = _setting(0, "Pairs in one box. 0: enough for the largest box.")
-    requests_in_flight_max: int = _setting(1024, "Unanswered requests of one connection.")
+    requests_in_flight_max: int = _setting(1024, "Requests in flight on one connection.")
     request_bytes_in_flight_max: int = _setting(
-        64 << 20, "Bytes of the unanswered requests of one connection."
+        64 << 20, "Bytes of the requests in flight on one connection."
     )
     parked_requests_max: int = _setting(
-        1024, "Requests of one connection that wait for a later event."
+        1024, "Long polls, such as watches and waits, on one connection."
     )
     answer_bytes_unread_max: int = _setting(
         32 << 20, "Bytes of answers that a peer has not read. Over it, the connection is closed."
@@ -60,7 +60,7 @@ class Limits:
     )
     watch_bytes_max: int = _setting(
         32 << 20,
-        "Memory for the latest changes, which programs that watch keys need. 0: refuse watches.",
+        "Memory for the change history that watches read. 0: refuse watches.",
     )
     backups_max: int = _setting(
         4, "Partitions that backups read at the same time. Each keeps disk space in use."
@@ -68,7 +68,7 @@ class Limits:
     idle_seconds_max: int = _setting(600, "How long a connection may be idle.")
     box_bytes_per_second_min: int = _setting(1024, "How fast a box must arrive once it has begun.")
     connections_max: int = _setting(
-        4096, "All connections; at most half of the files that the process may open."
+        4096, "All connections; at most half of the open-file limit (ulimit -n)."
     )
     connections_per_address_max: int = _setting(1024, "Connections from one IP address.")
 

@@ -220,7 +220,8 @@ class DataDirectory:
         if restored is not None and restored.partitions != partitions:
             raise ConfigurationError(
                 f"{self._path} was restored from a backup of {restored.partitions} partitions, "
-                f"not {partitions}: start every founder with --partitions={restored.partitions}"
+                f"not {partitions}: start every initial member with "
+                f"--partitions={restored.partitions}"
             )
 
     def check_watermarks(self, restored: Mapping[int, tuple[int, Restored]]) -> None:

@@ -354,8 +354,8 @@ class Salvage:
             else:
                 if not self._topology.groups[group_of(partition)].has_replica(survivor.id):
                     self._warn(
-                        f"partition {partition} can be very old: {disk.path} has the only copy, "
-                        "and the cluster had replaced that copy"
+                        f"partition {partition} can be very old: {disk.path} has the only replica, "
+                        "and the cluster had replaced that replica"
                     )
                 elif self._is_old_copy[survivor.disk]:
                     self._warn(

@@ -107,7 +107,7 @@ class Watcher:
             stop()
 
     def _failed(self, failure: Failure) -> None:
-        _log.failure("the page gets no more news: open it again", failure)
+        _log.failure("the dashboard gets no more updates: open it again", failure)
         self.viewers.close()
 
     # -- news -----------------------------------------------------------------------------------

@@ -66,6 +66,6 @@ def check_tags(keys: Iterable[bytes]) -> None:
     if len(by_tag) > 1:
         first, second, *_ = by_tag.values()
         raise DifferentTags(
-            f"the keys of a batch need the same text in braces, and {first!r} and {second!r} have "
-            "not: write {cart:7}:total and {cart:7}:items, for example"
+            f"the keys of a batch need the same hash tag, but {first!r} and {second!r} differ: "
+            "write {cart:7}:total and {cart:7}:items, for example"
         )

@@ -411,7 +411,7 @@ class WhereTests(CommandTestCase):
         """Keys with the same tag have the same partition, and the output shows the tag."""
         tagged, plain = self.table(b"{user:42}.mail"), self.table(b"user:42")
         self.assertEqual(
-            tagged["ring position"], f"{hash_bytes(b'user:42')} of 2^32, by its tag 'user:42'"
+            tagged["ring position"], f"{hash_bytes(b'user:42')} of 2^32, by its hash tag 'user:42'"
         )
         for label in ("partition", "owner", "replicas", "preference list"):
             self.assertEqual(tagged[label], plain[label])
@@ -459,7 +459,7 @@ class WhereTests(CommandTestCase):
         self.assertEqual(self.table(key)["available"], "yes")
         self.cluster.crash(3)
         self.cluster.run(2)
-        why = "node-3, which has the only copy, cannot be reached (connection refused)"
+        why = "node-3, which has the only replica, cannot be reached (connection refused)"
         self.assertEqual(self.table(key)["available"], f"no: {why}")
         said = self.said(cluster_commands.where, key, PEERS)
         self.assertEqual((said["available"], said["why"], said["leader"]), (False, why, None))

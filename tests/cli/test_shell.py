@@ -161,7 +161,7 @@ class ConversationTests(ShellCase):
         delete = "delete --prefix a:"
         console = self.type("put a:1 1", delete, delete, "get a:1", delete, "get a:1")
         self.assertTrue(console.out.endswith("\n1\n1 key deleted\n\n"), console.out)
-        confirm.assert_called_with("Delete all keys that begin with 'a:'?", err=True)
+        confirm.assert_called_with("Delete all keys with the prefix 'a:'?", err=True)
 
 
 class LineTests(CommandTestCase):

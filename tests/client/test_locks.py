@@ -427,7 +427,7 @@ class HeldTests(LockCase):
                 held.check()
                 self.cluster.run(0.01)
             self.assertEqual(waiting.ends, 0)
-            self.assertIn("lease has ended", str(lost.answer))
+            self.assertIn("lease expired", str(lost.answer))
             self.assertRaises(LockLost, held.check)
             self.cluster.run(3.0)
             self.assertEqual(waiting.ends, 1)

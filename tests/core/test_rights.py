@@ -111,7 +111,7 @@ class KeyTests(SynchronousTestCase):
         self.web.writing.check(b"app:")
         error = self.assertRaises(Forbidden, self.web.writing.check, b"user:42")
         self.assertEqual(
-            str(error), "web may write keys that begin with app:, and user:42 does not"
+            str(error), "web may write keys with the prefix app:, and user:42 lacks it"
         )
         for key in (b"shared:x", b"app", b"", b"xapp:", b"{app:}"):
             self.assertRaises(Forbidden, self.web.writing.check, key)

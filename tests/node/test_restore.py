@@ -303,7 +303,7 @@ class FounderTests(RestoreCase):
         self.result(self.begin_backup())
         said = self.refusal([self.file, None, None])
         self.assertEqual(said.count("it is empty, and this node was restored from backup"), 2)
-        self.assertIn("restore the same file at every founder", said)
+        self.assertIn("restore the same file at every initial member", said)
 
     def test_two_restored_and_one_empty(self) -> None:
         """Two restored nodes and an empty one do not found a cluster either."""
@@ -339,7 +339,7 @@ class FounderTests(RestoreCase):
         self.result(self.begin_backup())
         cluster = self.new_cluster([self.file], partitions=64)
         refused = self.assertRaises(ConfigurationError, cluster.start_node, 1)
-        self.assertIn("start every founder with --partitions=16", str(refused))
+        self.assertIn("start every initial member with --partitions=16", str(refused))
         cluster.network.crash(ip_of(1))
         cluster.start_node(1, partitions=16)
         cluster.run(2.0)

@@ -245,7 +245,7 @@ class RecordingTests(PageTests):
         steps = await self.text("#steps")
         self.assertIn(f"{hash_bytes(b'user:42'):,}", steps)
         self.assertIn(f"Partition {partition_of(b'user:42', 16)}", steps)
-        self.assertIn("When 2 of 3 copies have it on disk", steps)
+        self.assertIn("When 2 of 3 replicas have it on disk", steps)
 
     async def test_a_partition_that_moves(self) -> None:
         """It has one copy more for a while. The new copy is in the picture, but does not count."""
@@ -257,7 +257,7 @@ class RecordingTests(PageTests):
             self.assertEqual(await self.browser.evaluate(f"{found}.length"), copies)
         self.assertIn("new", await self.text("#partitions [data-partition='1']"))
         steps = "stepsOf({tag: 'a', hash: 1, partition: 1}, timeline.at(10)).at(-1)[1]"
-        self.assertIn("2 of 3 copies", await self.browser.evaluate(steps))
+        self.assertIn("2 of 3 replicas", await self.browser.evaluate(steps))
 
     async def test_save(self) -> None:
         """The saved file is a recording of the same page."""
@@ -385,7 +385,7 @@ class LivePageTests(PageTests):
         await self.show()
         await self.sees("#nodes li:nth-child(1)", "works, joins")
         await self.sees("#nodes li:nth-child(2)", "works, leaves")
-        await self.sees("#nodes li:nth-child(3)", "is down, its copies are made elsewhere")
+        await self.sees("#nodes li:nth-child(3)", "is down, its replicas are rebuilt elsewhere")
         self.assertTrue(await self.browser.evaluate(f"{_element('#add-node')}.hidden"))
         self.viewers.send([{"t": 11.0, "can": ["kill", "add"]}])
         await self.browser.until(f"!{_element('#add-node')}.hidden")

@@ -53,7 +53,7 @@ class RecorderTests(SynchronousTestCase):
         story = {item["id"]: item for each in messages for item in each.get("story", ())}
         texts = "\n".join(item["text"] for item in story.values())
         for sentence in (
-            "The cluster was founded.",
+            "The cluster was bootstrapped.",
             "node-2 is down.",
             "node-2 is silent.",
             "node-2 is back after",

@@ -76,7 +76,7 @@ class ReadinessTests(SynchronousTestCase):
         self.cluster.run(NOTICED_SECONDS)
         status, why = self.ready()
         self.assertEqual(status, 503)
-        self.assertIn("not founded yet: node-1 waits for 10.0.0.3:8001", why)
+        self.assertIn("not bootstrapped yet: node-1 waits for 10.0.0.3:8001", why)
         self.assertEqual(get(self.cluster, 1, "/health/live")[0], 200)
         self.start(3)
         self.cluster.run(NOTICED_SECONDS)

@@ -49,7 +49,7 @@ from kvtwist.cli.group import Invocation, cli, finite, json_too
     "--prefix",
     default="bench:",
     show_default=True,
-    help="The beginning of all keys; a number follows.",
+    help="The prefix of all keys; a number follows.",
 )
 @click.option(
     "--distribution",

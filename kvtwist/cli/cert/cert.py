@@ -123,7 +123,7 @@ def show_files(paths: Iterable[Path], printer: Printer) -> None:
                 }
             )
         end = end_of(found)
-        until = f"{end:%Y-%m-%d}" + (" (ended)" if end <= now() else "")
+        until = f"{end:%Y-%m-%d}" + (" (expired)" if end <= now() else "")
         rows.append((principal.name, _rights(principal), until, f"{found.serial:X}"))
     if not printer.as_json:
         for line in table(("NAME", "RIGHTS", "VALID UNTIL", "SERIAL"), rows, printer.columns_max):

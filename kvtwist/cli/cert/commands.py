@@ -20,7 +20,7 @@ trust_option = click.option(
     type=click.Path(path_type=Path, dir_okay=False),
     multiple=True,
     metavar="FILE",
-    help="Also trust the authority of this ca.pem. For a change of authorities.",
+    help="Also trust the CA in this ca.pem. For CA rotation.",
 )
 force_option = click.option("--force", is_flag=True, help="Overwrite the file if it exists.")
 
@@ -45,7 +45,7 @@ def cert() -> None:
 @cert.command()
 @click.option("--passphrase", is_flag=True, help="Ask for a passphrase that encrypts the file.")
 def init(passphrase: bool) -> None:
-    """Make a new authority, and a certificate for yourself.
+    """Make a new CA, and an admin certificate.
 
     Writes authority.pem, which signs all certificates; admin.pem for you; and ca.pem, which has no
     secret, for programs that use AMP without kvtwist.
@@ -57,7 +57,9 @@ def init(passphrase: bool) -> None:
 
 @cert.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@click.option("--host", "hosts", multiple=True, metavar="HOST", help="Another host name in it.")
+@click.option(
+    "--host", "hosts", multiple=True, metavar="HOST", help="An additional host name (SAN)."
+)
 @days_option
 @trust_option
 @force_option
@@ -99,8 +101,10 @@ def admin(
 
 @cert.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@click.option("--read", multiple=True, metavar="PREFIX", help="Read only keys that begin so.")
-@click.option("--write", multiple=True, metavar="PREFIX", help="Read and write keys that begin so.")
+@click.option("--read", multiple=True, metavar="PREFIX", help="Read keys with this prefix.")
+@click.option(
+    "--write", multiple=True, metavar="PREFIX", help="Read and write keys with this prefix."
+)
 @click.option("--no-keys", is_flag=True, help="Use no keys at all, only the status.")
 @days_option
 @trust_option
@@ -123,7 +127,7 @@ def client(
     from kvtwist.core.rights import ALL_KEYS, Kind
 
     if no_keys and (read or write):
-        raise click.UsageError("--no-keys contradicts --read and --write: use one of them")
+        raise click.UsageError("--no-keys excludes --read and --write: use one of them")
     reads, writes = tuple(map(os.fsencode, read)), tuple(map(os.fsencode, write))
     if not (no_keys or read or write):
         writes = ALL_KEYS
@@ -161,7 +165,7 @@ def revoke(invocation: Invocation, names: tuple[str, ...]) -> None:
 @json_too
 @click.pass_obj
 def show(invocation: Invocation, files: tuple[Path, ...]) -> None:
-    """Show whose certificate is in FILE, its rights, its end, and its serial number."""
+    """Show whose certificate is in FILE, its rights, its expiry, and its serial number."""
     from kvtwist.cli.cert.cert import show_files
 
     show_files(files, invocation.printer)

@@ -18,13 +18,13 @@ from kvtwist.core.address import DEFAULT_PORT
 def where(invocation: Invocation, key: bytes) -> None:
     """Show where KEY is stored: its partition, leader and replicas.
 
-    Keys with the same tag are in the same partition. The tag is the text between the first { and
-    the next }. Without a tag, the whole key counts.
+    Keys with the same hash tag are in the same partition. The hash tag is the text between the
+    first { and the next }. Without one, the whole key counts.
 
     The leader is the replica that answers requests; normally the owner's. MATCH is the last log
     entry that the replica has, as far as the leader knows. LAG is the number of entries that it
     lacks. The partition is available while a majority of its voters take part (quorum). If it is
-    not, the reason is shown. A cluster in memory has one copy of each key, at the owner.
+    not, the reason is shown. A cluster in memory has one replica of each key, at the owner.
 
     Exits with 3 if no node can be reached.
     """
@@ -45,7 +45,7 @@ def where(invocation: Invocation, key: bytes) -> None:
 def status(
     invocation: Invocation, with_partitions: bool, is_waiting: bool, wait_seconds: float | None
 ) -> None:
-    """Say how the cluster is, and show its members.
+    """Show the cluster's health and its members.
 
     LIVENESS is what the other members say: alive, silent, suspect or dead, since when, and
     according to whom (docs/internals/failure-detection.md). ANSWERS says whether the member has
@@ -79,10 +79,9 @@ def status(
 @json_too
 @click.pass_obj
 def events(invocation: Invocation, follow: bool, with_details: bool) -> None:
-    """Tell what has happened in the cluster.
+    """Print the cluster's event timeline.
 
-    The story begins with the oldest event that a node remembers. A node forgets its events when it
-    stops.
+    It begins with the oldest event that a node remembers. A node forgets its events when it stops.
 
     With --follow, warnings come at once, and elections when they are over. A line comes again if
     kvcli has learned more about it.
@@ -143,14 +142,14 @@ def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, .
 @click.option(
     "--http",
     type=click.IntRange(0, 65535),
-    help="The port of the page that shows the cluster; 0: no page.  [default: --port + 100]",
+    help="The port of the dashboard; 0: none.  [default: --port + 100]",
 )
 @click.option("--memory", is_flag=True, help="Keep data in memory only.")
 @click.option("--fresh", is_flag=True, help="DELETE the old data in this directory first.")
 @click.option(
     "--replicas",
     type=click.IntRange(1),
-    help="Copies of each partition.  [default: 3, or one on each node]",
+    help="Replicas of each partition.  [default: 3, or one on each node]",
 )
 @click.option(
     "--partitions", type=click.IntRange(1), help="The number of partitions, a power of two."
@@ -170,8 +169,8 @@ def local(
 ) -> None:
     """Start a cluster of N nodes on this machine, in the foreground.
 
-    N is 3 by default. When the cluster is ready, this prints the address of a page that shows it,
-    and opens the page if there is a screen. Ctrl-C stops the cluster.
+    N is 3 by default. When the cluster is ready, this prints the address of the dashboard,
+    and opens it if there is a screen. Ctrl-C stops the cluster.
 
     The data is in this directory, in node-1.kvtwist, node-2.kvtwist and so on. Start the cluster
     here again to use it again, also with other ports. If N is higher than before, new nodes join.
@@ -227,7 +226,7 @@ def change_setting(invocation: Invocation, setting: str, value: int) -> None:
     """Change a setting while the cluster works.
 
     \b
-    replicas       copies of each partition; each is on another member
+    replicas       replication factor; each replica is on another member
     replace-after  seconds after which others get the replicas of a silent member
     rate           bytes that a node copies to other members in a second
     """

@@ -172,7 +172,7 @@ async def remove(
     members, strangers = _known(topology, [name])
     if members:
         await client.change_map("remove", members[name])
-        text = "is removed, and other members get its copies now"
+        text = "is removed, and other members get its replicas now"
         if topology.member(name).state == LEAVING:
             text = "is leaving already: kvcli member list shows what is left to do"
         _say(printer, members, "leaving", text)

@@ -41,7 +41,7 @@ async def rebalance_status(client: Client, printer: Printer, peers: str) -> int:
         )
         return EXIT_OK
     if not changes:
-        printer.line("Every copy is where it should be.")
+        printer.line("Every replica is where it should be.")
     else:
         printer.line(f"{_copies(left)} to make, with {size(left_bytes)}: some {duration(seconds)}.")
     for reason in reasons:
@@ -65,7 +65,7 @@ async def rebalance_status(client: Client, printer: Printer, peers: str) -> int:
 
 
 def _copies(number: int) -> str:
-    return "1 copy is left" if number == 1 else f"{number:,} copies are left"
+    return "1 replica is left" if number == 1 else f"{number:,} replicas are left"
 
 
 def _bytes_to_copy(changes: Sequence[Remaining], sizes: dict[int, int]) -> int:
@@ -93,14 +93,14 @@ def _reasons_to_wait(topology: Topology, survey: Survey, is_moving: bool) -> Ite
 async def pause(client: Client, printer: Printer, peers: str) -> int:
     await changeable(client, peers)
     await client.change_map("pause")
-    _say(printer, True, "No copy is moved or repaired until kvcli rebalance resume.")
+    _say(printer, True, "No replica is moved or repaired until kvcli rebalance resume.")
     return EXIT_OK
 
 
 async def resume(client: Client, printer: Printer, peers: str) -> int:
     await changeable(client, peers)
     await client.change_map("resume")
-    _say(printer, False, "Copies are moved and repaired again.")
+    _say(printer, False, "Replicas are moved and repaired again.")
     return EXIT_OK
 
 

@@ -46,7 +46,7 @@ async def where(client: Client, printer: Printer, key: bytes, peers: str) -> int
             }
         )
         return EXIT_OK
-    tagged = "" if tag(key) == key else f", by its tag {text_of(tag(key))!r}"
+    tagged = "" if tag(key) == key else f", by its hash tag {text_of(tag(key))!r}"
     group = f", group {verdict.group}" if verdict.group else ""
     printer.line(f"key              {text_of(key)}")
     printer.line(f"ring position    {position} of 2^32{tagged}")
@@ -63,7 +63,7 @@ def no_cluster(survey: Survey) -> Unavailable:
     """The error if no node belongs to a cluster: the nodes wait for others, or cannot be
     reached."""
     for name, missing in survey.waiting().items():
-        message = f"the cluster is not founded yet: {name} waits for {', '.join(missing)}"
+        message = f"the cluster is not bootstrapped yet: {name} waits for {', '.join(missing)}"
         return Unavailable(message, waiting_for=missing)
     troubles = ", ".join(f"{address} ({why})" for address, why in survey.answers.items())
     return Unavailable(

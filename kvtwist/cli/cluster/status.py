@@ -85,7 +85,7 @@ def _missing(survey: ClusterStatus) -> str:
     staying = sum(each.state in (ACTIVE, JOINING) for each in known.members)
     copies = useful_voters(known.settings.replicas, staying)
     if known.settings.durable and known.replicas_in_force < copies:
-        return f"each partition gets {copies} copies when the new members are active"
+        return f"each partition gets {copies} replicas when the new members are active"
     return ""
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 @json_too
 @click.pass_obj
 def batch(invocation: Invocation) -> None:
-    """Carry out several operations, all of them or none.
+    """Run several operations atomically.
 
     They come from standard input, one on each line:
 
@@ -39,7 +39,7 @@ def batch(invocation: Invocation) -> None:
     touch {cart:7}:note 30s       set the time to live
     delete {cart:7}:old
 
-    All keys need the same text in braces. Use quotes around spaces, as in a shell. In a condition,
+    All keys need the same hash tag (the part in braces). Quote as in a shell. In a condition,
     version 0 means that KEY must not exist, and "any" that it must exist. If a condition fails,
     nothing is changed, and the exit code is 1.
     """

@@ -54,8 +54,8 @@ async def lock(
     """Run COMMAND while it has the lock KEY. Exits with the status of COMMAND.
 
     Only one COMMAND at a time has the lock, and `kvcli get KEY` says on which machine. Its
-    environment has KVTWIST_TOKEN, a number that is higher for each later holder. Signals are passed
-    on. The lock is held until the processes that COMMAND has started have ended, too.
+    environment has KVTWIST_TOKEN, a fencing token that is higher for each later holder. Signals are
+    forwarded. The lock is held until COMMAND's child processes have exited, too.
 
     If the lock is lost, for example because no node can be reached, all of them are ended, first
     with SIGTERM and soon with SIGKILL. Then the exit code is 5. They are also ended if kvcli is

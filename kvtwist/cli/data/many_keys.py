@@ -35,7 +35,7 @@ AT_ONCE: Final = 1000
 async def scan(
     client: Client, printer: Printer, prefix: bytes, keys_only: bool, limit: int | None
 ) -> int:
-    """Print all keys that begin with PREFIX, and their values.
+    """Print all keys with PREFIX, and their values.
 
     They come in the order of their bytes, with a tab between key and value. Keys that are written
     or deleted meanwhile may be missing.
@@ -55,7 +55,7 @@ async def scan(
 @bytes_argument("prefix", default="")
 @json_too
 async def export(client: Client, _: Printer, prefix: bytes) -> int:
-    """Write the keys that begin with PREFIX as lines of JSON.
+    """Write the keys with PREFIX as JSON lines.
 
     `kvcli import` reads them again, also into another cluster. Keys that are written meanwhile may
     be missing, so this is no backup: see `kvcli backup`.
@@ -65,7 +65,7 @@ async def export(client: Client, _: Printer, prefix: bytes) -> int:
 
 @data_command()
 @click.argument("key", required=False, callback=key_unless_prefix)
-@click.option("--prefix", is_eager=True, help="Watch all keys that begin with this text.")
+@click.option("--prefix", is_eager=True, help="Watch all keys with this prefix.")
 @json_too
 async def watch(
     client: Client, printer: Printer, key: bytes | None = None, prefix: str | None = None

@@ -101,7 +101,7 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
 
 def deletion_question(prefix: str | None, **_: object) -> str | None:
     """What to ask before many keys are deleted."""
-    return f"Delete all keys that begin with {prefix!r}?" if prefix else None
+    return f"Delete all keys with the prefix {prefix!r}?" if prefix else None
 
 
 @data_command(is_write=True, question=deletion_question)
@@ -109,7 +109,7 @@ def deletion_question(prefix: str | None, **_: object) -> str | None:
 @click.option(
     "--version", type=click.IntRange(1, _VERSION_MAX), help="Only if KEY is at this version."
 )
-@click.option("--prefix", is_eager=True, help="Delete all keys that begin with this text.")
+@click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
 @json_too
 async def delete(
     client: Client,

@@ -38,7 +38,7 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
 
     The copy of a partition shows one moment, and has all writes that were acknowledged before its
     copy began. The moments of different partitions differ, because nothing stops during a backup.
-    So only keys with the same tag are consistent with each other.
+    So only keys with the same hash tag are consistent with each other.
 
     FILE has checksums of everything. It appears only when it is complete and on the disk. Nodes may
     be down while every partition is available (see `kvcli status`). A cluster in memory (--memory)
@@ -88,10 +88,10 @@ def restore(
 ) -> None:
     """Make a new node's data directory from the backup FILE.
 
-    Do this once for each founder of a new cluster, with the same FILE. Then start them all with the
-    --partitions that this command prints. The new cluster has all keys with their values and
-    versions, and its own cluster id. If the founders were restored from different files, or some
-    are empty, they found no cluster, and say why. Clients of the old cluster notice that this is
+    Do this once for each initial member of a new cluster, with the same FILE. Then start them all
+    with the --partitions that this command prints. The new cluster has all keys with their values
+    and versions, and its own cluster id. If the members were restored from different files, or some
+    are empty, they refuse to bootstrap, and say why. Clients of the old cluster notice that this is
     another one. New versions and fencing tokens begin at this machine's time in microseconds, above
     all that the old cluster has issued. So stop the old cluster first, and check the clock.
 
@@ -99,8 +99,8 @@ def restore(
     kvcli restore monday.backup --id=node-1
     twistd -n kvnode --id=node-1 --addr=:8001 --peers=:8001,:8002,:8003
 
-    Each directory has all data until the cluster is founded; then each node keeps its part. The
-    whole FILE is verified before anything is written. Its checksums find damage. Only --digest
+    Each directory has all data until the cluster is bootstrapped; then each node keeps its part.
+    The whole FILE is verified before anything is written. Its checksums find damage. Only --digest
     finds a file that somebody changed on purpose.
 
     Exits with 1 if FILE is damaged or has another digest. Exits with 2 if FILE is not a readable

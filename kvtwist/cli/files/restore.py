@@ -63,7 +63,7 @@ def run_restore(
         what = f"{counted(header.partitions, 'partition')} of cluster {header.cluster_id[:8]}"
         printer.line(f"{directory}: {what}, from backup {digest}")
         printer.line(
-            "Restore the same file for each other founder, then start them all with "
+            "Restore the same file for each other initial member, then start them all with "
             f"--partitions={header.partitions}"
         )
     return EXIT_OK

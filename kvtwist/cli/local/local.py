@@ -359,7 +359,7 @@ def _open_page(
     try:
         page.open()
     except ConfigurationError as error:
-        printer.error(f"there is no page of this cluster: {error}")
+        printer.error(f"there is no dashboard: {error}")
         return None
     printer.line(f"See it, and kill a node: {page.url}")
     open_browser(page.url)

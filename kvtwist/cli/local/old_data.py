@@ -60,7 +60,7 @@ def nodes_to_start(count: int | None, settings: Mapping[str, int]) -> LocalNodes
         if (before := getattr(topology.settings, setting)) != number:
             remedy = " and use kvcli cluster set replicas" if setting == "replicas" else ""
             raise ConfigurationError(
-                f"{path} has the data of a cluster that was founded with --{setting}={before}: "
+                f"{path} has the data of a cluster bootstrapped with --{setting}={before}: "
                 f"leave out --{setting}{remedy}, {_OR_FRESH}"
             )
     for each in topology.members:

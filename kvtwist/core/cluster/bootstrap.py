@@ -238,7 +238,7 @@ class BootstrapRules:
             raise ConfigurationError(
                 f"{cluster} knows {self.me.name} with another data directory than "
                 f"{self._data_dir}: start it with that one (--data-dir). If that data is lost, the "
-                f"node gets a new copy: start it with --join={address} --replace"
+                f"node gets a new replica: start it with --join={address} --replace"
             )
         members = {each.address for each in record.members if each.name != self.me.name}
         members, founders = members | {self.me.address}, {*self.founders}
@@ -286,7 +286,7 @@ class BootstrapRules:
         if incompatibility is not None:
             return incompatibility
         if proposal is not None and self._views[address].cluster_id != proposal.cluster_id:
-            return self._unreachable.get(address, "it has not reached every founder yet")
+            return self._unreachable.get(address, "it has not reached every initial member yet")
         return None
 
     def _incompatibility(self, address: Address) -> str | None:
@@ -335,7 +335,7 @@ def _backup_difference(theirs: str, mine: str) -> str:
         difference = f"it was restored from backup {theirs[:8]}, and this node is empty"
     else:
         difference = f"it was restored from backup {theirs[:8]}, and this node from {mine[:8]}"
-    return f"{difference}: restore the same file at every founder"
+    return f"{difference}: restore the same file at every initial member"
 
 
 def _difference(theirs: ClusterSettings, mine: ClusterSettings) -> str:

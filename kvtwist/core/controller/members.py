@@ -36,7 +36,8 @@ from kvtwist.core.words import partitions as listed_partitions
 from kvtwist.errors import ConfigurationError, Refused
 
 FIXED_IN_MEMORY: Final = (
-    "a cluster in memory keeps one copy of each key, and its members are fixed: found a new one"
+    "a cluster in memory keeps one replica of each key, and its members are fixed: bootstrap a "
+    "new one"
 )
 MEMBERS_MAX: Final = 256
 MISSING_MAX: Final = 10
@@ -228,7 +229,7 @@ def revoke(topology: Topology, serials: Collection[str]) -> Topology:
     if len(revoked) > REVOKED_MAX:
         raise Refused(
             f"{REVOKED_MAX} certificates are revoked, and no more are possible: make a new "
-            "authority (docs/security.md)"
+            "CA (docs/security.md)"
         )
     return _with(topology, revoked=tuple(sorted(revoked)))
 

@@ -228,7 +228,7 @@ def judge_in_memory(
     return Verdict(
         partition,
         members,
-        trouble=f"{owner}, which has the only copy, cannot be reached ({why})" if why else "",
+        trouble=f"{owner}, which has the only replica, cannot be reached ({why})" if why else "",
         leader="" if why else owner,
         voters=1,
         replicas=(ReplicaHealth(owner, 0, is_voter=True, status=None, absent=why),),

@@ -34,14 +34,14 @@ def notes(
     if idle and len(active) == 2 < partition_map.settings.replicas:
         has = "has" if len(idle) == 1 else "have"
         yield (
-            f"{names(idle)} {has} no data until there are 3 members: 2 copies would survive no "
+            f"{names(idle)} {has} no data until there are 3 members: 2 replicas would survive no "
             "more failures than 1"
         )
     zones = {each.zone_on_ring for each in partition_map.members if each.state == ACTIVE}
     if len(zones) < partition_map.replicas_in_force <= len(active):
         yield (
-            "there are fewer zones than copies of a partition, so some copies share a zone: add a "
-            "node with another --zone"
+            "there are fewer zones than replicas of a partition, so some replicas share a zone: "
+            "add a node with another --zone"
         )
     away = {name for name in active if name in silent and name in holders} - {*old_copies}
     if about_salvage := [*salvage_notes(verdicts, silent, old_copies)]:
@@ -49,12 +49,12 @@ def notes(
     elif away and len(active) <= partition_map.replicas_in_force:
         its = "its disk is" if len(away) == 1 else "the disks are"
         yield (
-            f"no other member can take the copies of {names(away)}, because all members have "
-            f"copies already: start {names(away)} again or, if {its} lost, with --join and "
+            f"no other member can take the replicas of {names(away)}, because all members have "
+            f"replicas already: start {names(away)} again or, if {its} lost, with --join and "
             "--replace"
         )
     if partition_map.is_paused:
-        yield "copies are neither moved nor repaired: use kvcli rebalance resume"
+        yield "replicas are neither moved nor repaired: use kvcli rebalance resume"
 
 
 def salvage_notes(
@@ -100,12 +100,12 @@ def _of_member(member: Member, is_silent: bool) -> str:
             return f"{name} is joining: it gets its share of the data in a moment"
         case "leaving":
             return (
-                f"{name} is leaving, and other members get its copies: kvcli member recommission "
+                f"{name} is leaving, and other members get its replicas: kvcli member recommission "
                 f"{name} cancels this"
             )
         case "lost":
             return (
-                f"{name} was silent for so long that other members get its copies: start it again, "
-                f"or use kvcli member remove {name}"
+                f"{name} was silent for so long that other members get its replicas: start it "
+                f"again, or use kvcli member remove {name}"
             )
     return ""

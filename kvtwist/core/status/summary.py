@@ -25,7 +25,10 @@ STATES: Final = {
     "silent": ("does not answer", "do not answer"),
     "old": ("has an old copy of its data", "have old copies of their data"),
     "full": ("cannot write: its disk is full", "cannot write: their disks are full"),
-    "halted": ("has stopped its copy after an error", "have stopped their copies after errors"),
+    "halted": (
+        "has stopped its replica after an error",
+        "have stopped their replicas after errors",
+    ),
     "failed": ("cannot write: its disk has failed", "cannot write: their disks have failed"),
 }
 """What is said of one member and of several, by their state."""
@@ -82,7 +85,7 @@ def summarize(
         wanted = min(copies, len(members))
         return Summary(
             "warn",
-            "Everything can be read and written. Copies are catching up.",
+            "Everything can be read and written. Replicas are catching up.",
             f"{_of(incomplete, len(verdicts))} {does} not have {_copies(wanted)} yet.",
         )
     if is_slow:
@@ -106,7 +109,7 @@ def summarize_gateway(engine: str, trouble: str = "", slowest_seconds: float = 0
 
 
 def _slow(slowest_seconds: float) -> str:
-    return f"1 in 100 takes {duration(slowest_seconds)} or longer."
+    return f"p99 latency is {duration(slowest_seconds)} or more."
 
 
 def not_founded(waiting: Mapping[str, Iterable[str]]) -> Summary:
@@ -131,9 +134,9 @@ def _healthy(
 ) -> str:
     usable = "All partitions can be read and written."
     if not is_durable:
-        return f"{usable} The data is in memory only, in one copy."
+        return f"{usable} The data is in memory only, in one replica."
     if len(members) == 1:
-        return f"{usable} There is one copy of the data, because the cluster has one node."
+        return f"{usable} There is one replica of the data, because the cluster has one node."
     found = min(each.voters for each in verdicts)
     has = f"Each has {_copies(found)}"
     if found < copies <= len(members):
@@ -144,7 +147,7 @@ def _healthy(
 
 
 def _copies(number: int) -> str:
-    return "1 copy" if number == 1 else f"{number} copies"
+    return "1 replica" if number == 1 else f"{number} replicas"
 
 
 # -- everything can be used, but something is wrong -------------------------------------------
@@ -162,7 +165,7 @@ def _troubles(members: Mapping[str, str]) -> list[str]:
 def _stuck(problem: ReplicaProblem) -> str:
     """The node may have come back a moment ago, or some others do not reach it."""
     if problem.why == UNHEARD:
-        return f"some copies on {problem.member} may be out of date"
+        return f"some replicas on {problem.member} may be out of date"
     return f"{problem.member} {problem.why}"
 
 
@@ -218,9 +221,9 @@ def _bad(
         if len(lost) < total:
             what = f"{_of(len(lost), total)} cannot be read or written"
         need = (
-            "A majority of the copies is needed: start these nodes again, or repair the network."
+            "A majority of the replicas is needed: start these nodes again, or repair the network."
             if is_durable
-            else f"The only copy of this data was in the memory of {names(away)}."
+            else f"The only replica of this data was in the memory of {names(away)}."
         )
         return _unusable(f"{what}: {why}.", need, len(unavailable), total)
     if full:

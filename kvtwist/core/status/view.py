@@ -135,7 +135,7 @@ def _without_deaf_leader(verdict: Verdict, cuts: Collection[tuple[str, str]]) ->
     ]
     if verdict.trouble or len(reached) >= verdict.needed:
         return verdict
-    trouble = f"its leader {leader} does not reach a majority of the copies"
+    trouble = f"its leader {leader} does not reach a majority of the replicas"
     return replace(verdict, trouble=trouble, replica_problems=())
 
 

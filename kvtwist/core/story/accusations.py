@@ -51,9 +51,8 @@ class Contradiction(Episode):
         self.members: set[str] = set()
 
     def text(self) -> str:
-        one = len(self.members) == 1
-        has, it_is = ("has", "it is") if one else ("have", "they are")
-        return f"{names(self.members)} {has} contradicted: {it_is} alive."
+        it_is = "it is" if len(self.members) == 1 else "they are"
+        return f"{names(self.members)} refuted the suspicion: {it_is} alive."
 
 
 class Accusations:

@@ -22,15 +22,15 @@ TERMS_MAX: Final = 8
 """Candidates of so many terms are remembered, for each partition."""
 
 STEPS_DOWN: Final = {
-    Cause.NO_MAJORITY.value: "a leader must hear a majority of the copies",
+    Cause.NO_MAJORITY.value: "a leader must hear a majority of the replicas",
     Cause.DISK.value: "its disk takes too long to write",
-    Cause.REMOVED.value: "it no longer has a copy",
+    Cause.REMOVED.value: "it no longer has a replica",
 }
 """Why a leader can stop before there is another one."""
 HANDS_OVER: Final = {
     "stopping": "before it stops",
     "disk": "because it cannot write",
-    "move": "because it gives up its copy",
+    "move": "because it gives up its replica",
 }
 """Why a leader asks any other node to lead."""
 

@@ -104,16 +104,16 @@ def _sentence(to: str, state: str, other: str, numbers: Collection[int]) -> str:
     listed, is_one = partitions(numbers), len(numbers) == 1
     match state:
         case "cancelled":
-            return f"{to} does not get a copy of {listed} after all."
+            return f"{to} does not get a replica of {listed} after all."
         case "copying":
-            return f"{to} gets a copy of {listed}."
+            return f"{to} gets a replica of {listed}."
         case "votes":
-            return f"{to} has a full copy of {listed} now, and votes in elections."
+            return f"{to} has an up-to-date replica of {listed} now, and votes in elections."
         case "moved":
             moved = f"{listed[0].upper()}{listed[1:]} {'has' if is_one else 'have'} moved"
             return f"{moved} from {other} to {to}."
         case _:
-            new = "a new copy" if is_one else "new copies"
+            new = "a new replica" if is_one else "new replicas"
             old = "the one" if is_one else "those"
             where = "" if other == to else f" on {other}"
             stopped = f"{old}{where} that {'has' if is_one else 'have'} stopped"
@@ -126,7 +126,7 @@ def _steps(to: str, copy: NewCopy) -> str:
     text = f"{to} had all data{sent} after {duration(copy.voted_seconds - copy.began_seconds)}."
     if copy.left:
         left_seconds = copy.left_seconds - copy.began_seconds
-        text += f" {copy.left} gave up its copy after {duration(left_seconds)}."
+        text += f" {copy.left} gave up its replica after {duration(left_seconds)}."
     return text
 
 
@@ -145,7 +145,7 @@ class Removals(Episode):
 
     def text(self) -> str:
         (node,) = self.subject
-        return f"{node} has no copy of {partitions(self.partitions)} any more."
+        return f"{node} has no replica of {partitions(self.partitions)} any more."
 
 
 class Memberships:

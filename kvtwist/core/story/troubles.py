@@ -17,7 +17,7 @@ class Founding(Episode):
     kind = "started"
 
     def text(self) -> str:
-        return "The cluster was founded."
+        return "The cluster was bootstrapped."
 
 
 class Joining(Episode):
@@ -94,7 +94,7 @@ class ReplicaStops(Episode):
 
     def text(self) -> str:
         node, reason = self.subject
-        copies = "copy" if len(self.partitions) == 1 else "copies"
+        copies = "replica" if len(self.partitions) == 1 else "replicas"
         listed = partitions(self.partitions)
         return f"{node} has stopped its {copies} of {listed}{_because(reason)}."
 
@@ -114,7 +114,7 @@ class Copies(Episode):
     def text(self) -> str:
         node, to = self.subject
         return (
-            f"{node} has sent {to} a full copy of {partitions(self.sizes_bytes)} "
+            f"{node} has sent {to} a snapshot of {partitions(self.sizes_bytes)} "
             f"({size(sum(self.sizes_bytes.values()))}), because {to} had missed too much."
         )
 
@@ -138,7 +138,7 @@ class FailedCopies(Episode):
     def text(self) -> str:
         node, to, reason = self.subject
         return (
-            f"{node} could not send {to} a full copy of {partitions(self.partitions)}"
+            f"{node} could not send {to} a snapshot of {partitions(self.partitions)}"
             f"{_because(reason)}. It will try again."
         )
 

@@ -108,7 +108,7 @@ class Bootstrap:
             answer.addCallbacks(
                 self._answered, self._unanswered, (link.address,), {}, (link.address,)
             )
-            answer.addErrback(lambda failure: _log.failure("a bug in the founding", failure))
+            answer.addErrback(lambda failure: _log.failure("a bug in the bootstrap", failure))
 
     def _request_ended(self, result: Arguments | Failure, address: Address) -> Arguments | Failure:
         self._asking.discard(address)

@@ -299,7 +299,7 @@ class Cluster:
         if self.topology is not None:
             return self.topology
         missing = self.waiting_for()
-        why = "the cluster is not founded yet"
+        why = "the cluster is not bootstrapped yet"
         if self.rolled_back:
             why = "this data directory is an old copy, and is not replaced yet"
         raise Unavailable(

@@ -110,7 +110,7 @@ class NodeMetrics:
             ("version", "compiled"),
         )
         ready = not self._trouble()
-        yield gauge("kvtwist_ready", "Whether the node should get requests.", int(ready))
+        yield gauge("kvtwist_ready", "1 if the node is ready, as in /health/ready.", int(ready))
         meaning = "Whether the data directory is an old copy that is not replaced yet."
         yield gauge("kvtwist_rolled_back", meaning, int(bool(self._cluster.rolled_back)))
         meaning = (
@@ -121,7 +121,7 @@ class NodeMetrics:
         yield from self._member_metrics()
         yield from self._request_metrics()
         yield from self._disk_metrics()
-        meaning = "How late the timers of the node are. Then the node has too much to do."
+        meaning = "Event loop lag: how late timers fire. High values mean overload."
         yield Metric("kvtwist_timer_delay_seconds", HISTOGRAM, meaning, {(): self._late})
         yield from process_metrics(self._cluster.handshake().started_ms / 1000)
 
@@ -143,12 +143,12 @@ class NodeMetrics:
             ("replicas",),
         )
         yield gauge("kvtwist_keys", "Keys in the partitions that this node leads.", now.key_count)
-        meaning = "Entries of the partitions led here that have no majority yet."
+        meaning = "Uncommitted log entries of the partitions led here."
         yield gauge("kvtwist_waiting_entries", meaning, now.waiting_entries)
         yield Metric(
             "kvtwist_replica_lag_entries",
             GAUGE,
-            "Entries that a member lacks, in the partition led here where it lacks the most.",
+            "Replication lag of a member: the maximum over the partitions led here.",
             {(name,): now.lags.get(name, 0) for name in self._other_names()},
             ("member",),
         )
@@ -209,7 +209,7 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_round_trip_seconds",
             GAUGE,
-            "How long the last ping of the member took.",
+            "Round-trip time of the last ping to the member.",
             {
                 (name,): link.round_trip_seconds
                 for name, link in links.items()
@@ -240,7 +240,7 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_request_seconds",
             HISTOGRAM,
-            "How long the requests of clients took, on this node.",
+            "Latency of client requests, measured on this node.",
             {(name,): tally.durations() for name, tally in tallies.items()},
             ("command",),
         )
@@ -251,13 +251,13 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_connections",
             GAUGE,
-            "Connections that others have opened.",
+            "Inbound connections.",
             {("client",): load.clients, ("member",): load.members},
             ("kind",),
         )
         meaning = "Memory for requests and answers: see the limit held_bytes_max."
         yield gauge("kvtwist_held_bytes", meaning, load.held_bytes)
-        meaning = "Requests and connections over a limit."
+        meaning = "Requests and connections refused because of a limit."
         yield self._counted("kvtwist_refused_total", "refused", "limit", meaning)
 
     # -- the disk and the process ---------------------------------------------------------------
@@ -265,7 +265,7 @@ class NodeMetrics:
     def _disk_metrics(self) -> Iterator[Metric]:
         if self._store is None:
             return
-        meaning = "How long the disk took to sync a batch of entries."
+        meaning = "Latency of disk syncs; each covers a batch of log entries."
         yield Metric("kvtwist_sync_seconds", HISTOGRAM, meaning, {(): self._store.syncs})
         if self._disk_use is not None:
             data_bytes, free_bytes = self._disk_use

@@ -22,7 +22,7 @@ def security_notice(config: NodeConfig, tls: Tls | None, now_seconds: float) -> 
     days = (tls.credentials().own.end_seconds - now_seconds) / 86_400
     if days > WARNING_DAYS:
         return ""
-    ends = f"ends in {days:.0f} days" if days > 0 else "has ended"
+    ends = f"expires in {days:.0f} days" if days > 0 else "has expired"
     return (
         f"the certificate of {name} {ends}: make a new one with 'kvcli cert node {name} "
         "--force', and replace the file"

@@ -211,7 +211,7 @@ class Server(Factory):
             # Never a node's: all of them end on one day, and the cluster would end with them.
             is_node = connection.principal.kind is Kind.NODE
             if certificate is not None and not is_node and certificate.end_seconds < now:
-                connection.drop(f"the certificate of {certificate.principal} has ended")
+                connection.drop(f"the certificate of {certificate.principal} has expired")
             name = connection.handshake.name if connection.handshake is not None else ""
             connection.check_idle(SWEEP_SECONDS, name in self._events.silent_members)
 

@@ -24,7 +24,7 @@ const MEMBERSHIPS = {
   __proto__: null,
   joining: "joins",
   leaving: "leaves",
-  lost: "its copies are made elsewhere",
+  lost: "its replicas are rebuilt elsewhere",
 };
 
 const BUTTONS = {
@@ -110,7 +110,7 @@ function icon(level) {
 
 const withCommas = number => Math.round(number).toLocaleString("en");
 const counted = (number, one, many = `${one}s`) => `${withCommas(number)} ${number === 1 ? one : many}`;
-const copyCount = number => counted(number, "copy", "copies");
+const copyCount = number => counted(number, "replica", "replicas");
 const capitalized = text => text[0].toUpperCase() + text.slice(1);
 
 function listed(names) {
@@ -143,9 +143,9 @@ function drawHeadline([level, sentence, more], secondsAgo) {
 function drawFigures(rates) {
   const figure = (value, unit) => element("div", element("b", value), element("span", unit));
   draw(byId("figures"), rates && [
-    figure(withCommas(rates.writes ?? 0), "writes a second"),
-    figure(withCommas(rates.reads ?? 0), "reads a second"),
-    figure(rates.slowest_ms ? `< ${duration(rates.slowest_ms)}` : "–", "99 of 100 requests"),
+    figure(withCommas(rates.writes ?? 0), "writes/s"),
+    figure(withCommas(rates.reads ?? 0), "reads/s"),
+    figure(rates.slowest_ms ? `< ${duration(rates.slowest_ms)}` : "–", "p99 latency"),
   ]);
 }
 
@@ -172,7 +172,7 @@ function drawNodes({ members, nodes, copies }, can, onAct) {
 function workOf([state, leads = 0, held = 0], copies) {
   // A cluster in memory has one copy of each partition, and no disk.
   if (["down", "frozen"].includes(state) && copies > 1) {
-    return "Nothing is lost: its copies stay on its disk, and other nodes have copies, too.";
+    return "Nothing is lost: its replicas stay on its disk, and other nodes have replicas, too.";
   }
   if (isAway(state)) return "";
   return `leads ${leads}, has ${copyCount(held)}`;
@@ -184,13 +184,13 @@ function drawCaption({ count, partitions }, chosen) {
   const row = partitions[chosen];
   if (!row) {
     draw(byId("caption"), `All keys lie on this ring. It is cut into ${counted(count, "partition")}. ` +
-      "The broad band shows which node leads each one. The pale bands show the other copies.");
+      "The broad band shows which node leads each one. The pale bands show the other replicas.");
     return;
   }
   const [leader, term, , trouble, copies] = row;
   const others = copies.filter(([name]) => name !== leader);
   const names = listed(others.map(([name, , how]) => (how ? `${name} (${how})` : name)));
-  const rest = others.length ? `${names} ${others.length > 1 ? "have copies" : "has a copy"}.` : "";
+  const rest = others.length ? `${names} ${others.length > 1 ? "have replicas" : "has a replica"}.` : "";
   draw(byId("caption"), leader
     ? `Partition ${chosen}: ${leader} leads it in term ${term}. ${rest}`
     : `Partition ${chosen} has no leader now: ${trouble}.`);
@@ -217,8 +217,8 @@ function stepsOf({ tag, hash, partition }, { partitions }) {
   if (!others.length) return [...steps, ["Done", "The client gets its answer."]];
   return [
     ...steps,
-    [counted(others.length, "more copy", "more copies"), `${leader} sends each write to ${listed(others)}.`],
-    ["Done", `When ${majority} of ${voters} copies have it on disk, the client gets its answer.`],
+    [counted(others.length, "more replica", "more replicas"), `${leader} sends each write to ${listed(others)}.`],
+    ["Done", `When ${majority} of ${voters} replicas have it on disk, the client gets its answer.`],
   ];
 }
 
@@ -292,12 +292,12 @@ function drawPartitions({ members, partitions, copies: wanted }, chosen) {
 
   draw(byId("partitions-note"), isLong
     ? `${rows.length} of ${all.length} partitions need attention. The table lists only these.`
-    : "Each one has its own leader, and a write counts when a majority of the copies has it on disk. " +
+    : "Each one has its own leader, and a write counts when a majority of the replicas has it on disk. " +
       "Term: the number of its last election. Entries: how many changes it had so far.");
   draw(byId("partitions"),
     element("thead", element("tr",
       header("Partition"), header("Leader"), header("Term", { class: "number" }),
-      header("Entries", { class: "number" }), header("Copies", { colspan: copies }), header("State"))),
+      header("Entries", { class: "number" }), header("Replicas", { colspan: copies }), header("State"))),
     element("tbody", rows.slice(0, TABLE_ROWS_MAX).map(([number, row]) => {
       const isChosen = chosen === Number(number), kept = keptLines.get(row);
       if (kept?.isChosen === isChosen) return kept.line;

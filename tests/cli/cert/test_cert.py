@@ -126,7 +126,7 @@ class CertTests(CommandLineTestCase):
         self.cert("node", "node-1", "--force")
         self.assert_usage_error("cert", "node", "a/b", says="cannot be the name")
         self.assert_usage_error("cert", "node", "authority", says="choose another name")
-        self.assert_usage_error("cert", "client", "x", "--no-keys", "--read=a", says="contradicts")
+        self.assert_usage_error("cert", "client", "x", "--no-keys", "--read=a", says="excludes")
         self.assert_usage_error("cert", "show", "nothing.pem", says="No such file")
         self.assert_usage_error("cert", "show", "issued.txt", says="no certificate")
         Path("authority.pem").write_text("?")

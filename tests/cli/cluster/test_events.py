@@ -45,7 +45,7 @@ class EventsTests(CommandTestCase):
         self.assertEqual(code, 0)
         self.assertIn("kvcli: the events of node-3 are missing: 10.0.0.3:8001", console.err)
         texts = self.texts(console)
-        self.assertEqual(texts[0], "The cluster was founded.")
+        self.assertEqual(texts[0], "The cluster was bootstrapped.")
         self.assertEqual(texts[2], "node-3 is silent.")
         self.assertRegex(texts[3], r"^node-1 now leads partitions 0 and 4, and node-2 leads 1\.")
 
@@ -54,7 +54,7 @@ class EventsTests(CommandTestCase):
         self.cluster.run(6.0)
         _, console = self.run_command(events, *self.options(), as_json=True)
         founding, election = map(json.loads, console.out.splitlines())
-        self.assertEqual(founding["text"], "The cluster was founded.")
+        self.assertEqual(founding["text"], "The cluster was bootstrapped.")
         self.assertEqual((election["kind"], len(election["details"])), ("election", 8))
         self.assertRegex(election["time"], r"^2027-01-1\dT\d\d:\d\d:\d\d\.\d{3}[+-]\d\d:\d\d$")
 

@@ -175,7 +175,7 @@ class ChangeTests(MembersTestCase):
         )
         self.cluster.run(SETTLING_SECONDS)
         self.status(PEERS)
-        self.assertIn("Each has 1 copy. If a node fails", self.headline[1])
+        self.assertIn("Each has 1 replica. If a node fails", self.headline[1])
         self.assertEqual(self.said(members.show_settings, PEERS)["replicas"], 1)
 
     def test_the_first_node_is_down(self) -> None:
@@ -193,9 +193,9 @@ class ReplaceTests(MembersTestCase):
         self.join(2, replace=True)
         lost = "partitions 0 to 7: the disk of a replica is lost, and a new one will follow"
         self.assertIn(f"short of a replica: {lost}", self.status(PEERS))
-        catching_up = "Everything can be read and written. Copies are catching up."
+        catching_up = "Everything can be read and written. Replicas are catching up."
         self.assertEqual(self.headline[0], catching_up)
-        self.assertIn("Each has 3 copies.", self.lines_of(status, PEERS, False, self.wait())[1])
+        self.assertIn("Each has 3 replicas.", self.lines_of(status, PEERS, False, self.wait())[1])
         self.cluster.run(3.0)
         self.assertEqual(self.rows()["node-2"]["replicas"], 8)
 
@@ -205,7 +205,7 @@ class RebalanceTests(MembersTestCase):
 
     def test_status(self) -> None:
         """It shows what moves and what is left."""
-        nothing = ["Every copy is where it should be."]
+        nothing = ["Every replica is where it should be."]
         self.assertEqual(self.lines_of(rebalance.rebalance_status, PEERS), nothing)
         self.run_command(members.decommission, PEERS, ["node-4"], None)
         self.cluster.run(2.0)
@@ -214,7 +214,7 @@ class RebalanceTests(MembersTestCase):
         self.assertGreaterEqual(said["copies_left"], len(said["moving"]))
         self.assertGreater(said["seconds_left"], 0)
         first, blank, head, *rows = self.lines_of(rebalance.rebalance_status, PEERS)
-        self.assertRegex(first, r"^\d copies are left to make, with 1 KB: some \d+ s\.$")
+        self.assertRegex(first, r"^\d replicas are left to make, with 1 KB: some \d+ s\.$")
         self.assertEqual((blank, head.split()), ("", ["PARTITION", "FROM", "TO", "SIZE"]))
         self.assertEqual(len(rows), len(said["moving"]))
         self.cluster.run(SETTLING_SECONDS)
@@ -295,7 +295,7 @@ class NotesTests(MembersTestCase):
         """Three members with three replicas cannot repair a lost one."""
         self.cluster.crash(3)
         self.cluster.run(2.0)
-        note = "no other member can take the copies of node-3, because all members have copies"
+        note = "no other member can take the replicas of node-3, because all members have replicas"
         self.assertIn(note, "\n".join(self.status(PEERS)))
 
     def test_lost(self) -> None:
@@ -309,7 +309,7 @@ class NotesTests(MembersTestCase):
         self.assertEqual(len(notes), 1)
         self.assertIn("kvcli member remove node-3", notes[0])
         self.status(PEERS)
-        self.assertIn("Each write still has 3 copies.", self.headline[1])
+        self.assertIn("Each write still has 3 replicas.", self.headline[1])
 
 
 class FiveMembersTests(MembersTestCase):
@@ -334,9 +334,9 @@ class SecondMemberTests(MembersTestCase):
         """A second member gets no data until there is a third, and the status says so."""
         self.join(2)
         self.cluster.run(SETTLING_SECONDS)
-        note = "node-2 has no data until there are 3 members: 2 copies would survive no more"
+        note = "node-2 has no data until there are 3 members: 2 replicas would survive no more"
         self.assertIn(note, "\n".join(self.status(PEERS)))
-        self.assertIn("Each has 1 copy, because 3 copies need 3 nodes.", self.headline[1])
+        self.assertIn("Each has 1 replica, because 3 replicas need 3 nodes.", self.headline[1])
 
 
 class MemoryTests(CommandTestCase):

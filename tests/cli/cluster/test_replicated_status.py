@@ -81,7 +81,7 @@ class StatusTests(ReplicatedTestCase):
             ],
         )
         usable = "All partitions can be read and written."
-        self.assertEqual(self.headline, ["Everything works.", f"{usable} Each has 3 copies."])
+        self.assertEqual(self.headline, ["Everything works.", f"{usable} Each has 3 replicas."])
 
     def test_a_partition_each(self) -> None:
         """``--partitions`` lists every partition with its state."""
@@ -121,7 +121,7 @@ class StatusTests(ReplicatedTestCase):
             self.headline,
             [
                 "Everything can be read and written, but node-3 does not answer.",
-                "Each write still has 2 copies. If one more node fails, some keys cannot be read "
+                "Each write still has 2 replicas. If one more node fails, some keys cannot be read "
                 "or written.",
             ],
         )
@@ -257,8 +257,8 @@ class StatusTests(ReplicatedTestCase):
         self.assertEqual(
             self.headline,
             [
-                "Everything can be read and written. Copies are catching up.",
-                "1 of 8 partitions does not have 3 copies yet.",
+                "Everything can be read and written. Replicas are catching up.",
+                "1 of 8 partitions does not have 3 replicas yet.",
             ],
         )
         _, console = self.run_command(cluster_commands.where, key.encode(), PEERS)
@@ -294,7 +294,7 @@ class StatusTests(ReplicatedTestCase):
         self.assertEqual(
             self.headline[0],
             "1 of 8 partitions cannot be read or written: node-2 and node-3 have stopped their "
-            "copies after errors.",
+            "replicas after errors.",
         )
         self.assertTrue(unavailable.startswith(f"UNAVAILABLE: partition {at}: "), unavailable)
         for name in ("node-2", "node-3"):
@@ -498,7 +498,7 @@ class LoneTests(ReplicatedTestCase):
         """The partitions of a single node are not called complete, because a lost disk would lose
         them."""
         self.assertEqual(self.problems(), [])
-        self.assertIn("There is one copy of the data", self.headline[1])
+        self.assertIn("There is one replica of the data", self.headline[1])
         said = self.said(status, PEERS, False)
         self.assertEqual((said["available"], said["complete"]), (8, 0))
 

@@ -81,7 +81,7 @@ class MemberTests(StatusTestCase):
         usable = "All partitions can be read and written."
         self.assertEqual(
             self.headline,
-            ["Everything works.", f"{usable} The data is in memory only, in one copy."],
+            ["Everything works.", f"{usable} The data is in memory only, in one replica."],
         )
 
     def test_uptime(self) -> None:
@@ -112,7 +112,7 @@ class MemberTests(StatusTestCase):
             self.assertRegex(
                 lines[7],
                 r"^UNAVAILABLE: partitions [\d, a-z]+: "
-                r"node-3, which has the only copy, cannot be reached \(connection refused\)$",
+                r"node-3, which has the only replica, cannot be reached \(connection refused\)$",
             )
             self.assertEqual(len(lines), 8)
 
@@ -147,7 +147,7 @@ class MemberTests(StatusTestCase):
         topology = self.cluster.nodes[1].cluster.founded()
         placement = topology.placement
         lost = [number for number in range(16) if placement.owner(number) == "node-3"]
-        why = "node-3, which has the only copy, cannot be reached (connection refused)"
+        why = "node-3, which has the only replica, cannot be reached (connection refused)"
         self.assertEqual(
             said,
             {

@@ -51,7 +51,9 @@ class RestoreTests(Directories, CommandLineTestCase):
         self.assertIn(
             f"node-1.kvtwist: 2 partitions of cluster cccccccc, from backup {digest}", out
         )
-        self.assertIn("for each other founder, then start them all with --partitions=2\n", out)
+        self.assertIn(
+            "for each other initial member, then start them all with --partitions=2\n", out
+        )
         self.assertEqual(check(self.directory).problems, [])
 
     def test_another_digest(self) -> None:

@@ -259,7 +259,7 @@ class WaitingForTests(SynchronousTestCase):
         ask(one, two)
         self.assertEqual(
             one.waiting_for(),
-            ("node-2 at 10.0.0.2:8001 (it has not reached every founder yet)",),
+            ("node-2 at 10.0.0.2:8001 (it has not reached every initial member yet)",),
         )
 
     def test_differing_peers(self) -> None:
@@ -288,7 +288,7 @@ class WaitingForTests(SynchronousTestCase):
     def test_different_backups(self) -> None:
         """If only some founders were restored, the text names the backup to restore (S6)."""
         one, other = "1a" * 32, "2b" * 32
-        advice = ": restore the same file at every founder)"
+        advice = ": restore the same file at every initial member)"
         for mine, theirs, difference in (
             (one, "", "it is empty, and this node was restored from backup 1a1a1a1a"),
             ("", one, "it was restored from backup 1a1a1a1a, and this node is empty"),

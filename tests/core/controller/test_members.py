@@ -89,8 +89,8 @@ class JoinTests(MembersTestCase):
         members = topology(3).members
         in_memory = FoundingRecord(members, ClusterSettings(durable=False)).topology()
         self.assert_refused(
-            "a cluster in memory keeps one copy of each key, and its members are fixed: found a "
-            "new one",
+            "a cluster in memory keeps one replica of each key, and its members are fixed: "
+            "bootstrap a new one",
             *(join, in_memory, new_member(4), Seen()),
         )
 
@@ -334,7 +334,7 @@ class RevokeTests(MembersTestCase):
             self.assertRaises(Refused, change, topology(3), "revoke", [wrong], Seen())
         full = change(topology(3), "revoke", [f"{at:X}" for at in range(1, 1001)], Seen())
         self.assert_refused(
-            "1000 certificates are revoked, and no more are possible: make a new authority "
+            "1000 certificates are revoked, and no more are possible: make a new CA "
             "(docs/security.md)",
             *(change, full, "revoke", ["FFFF"], Seen()),
         )

@@ -275,7 +275,7 @@ class AvailabilityTests(SynchronousTestCase):
         verdict = judge_in_memory(3, (B, A), {A: REFUSED})
         self.assertEqual((verdict.trouble, verdict.leader, verdict.owner), ("", B, B))
         verdict = judge_in_memory(3, (B, A), {B: REFUSED})
-        trouble = "node-2, which has the only copy, cannot be reached (connection refused)"
+        trouble = "node-2, which has the only replica, cannot be reached (connection refused)"
         self.assertEqual((verdict.trouble, verdict.leader), (trouble, ""))
         self.assertEqual(verdict.present, 0)
 

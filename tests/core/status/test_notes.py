@@ -37,13 +37,13 @@ class NotesTests(SynchronousTestCase):
             pairs = zip(map_of.members, zones, strict=True)
             members = tuple(replace(member, zone=zone) for member, zone in pairs)
             found = notes_of(replace(map_of, members=members))
-            self.assertEqual(sum("some copies share a zone" in each for each in found), count)
+            self.assertEqual(sum("some replicas share a zone" in each for each in found), count)
 
     def test_second_member(self) -> None:
         """It gets data when there is a third member, also if more replicas are wanted."""
         text = (
-            "node-2 has no data until there are 3 members: 2 copies would survive no more failures "
-            "than 1"
+            "node-2 has no data until there are 3 members: 2 replicas would survive no more "
+            "failures than 1"
         )
         for replicas in (3, 4, 5):
             cluster = PlannedCluster(topology(1, replicas, partitions=1))

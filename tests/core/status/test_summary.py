@@ -90,18 +90,18 @@ class SummaryTests(SynchronousTestCase):
 
     def test_all_is_well(self) -> None:
         usable = "All partitions can be read and written."
-        self.check(summary(), "good", "Everything works.", f"{usable} Each has 3 copies.")
+        self.check(summary(), "good", "Everything works.", f"{usable} Each has 3 replicas.")
         self.check(
             summary([(A,)]),
             "good",
             "Everything works.",
-            f"{usable} There is one copy of the data, because the cluster has one node.",
+            f"{usable} There is one replica of the data, because the cluster has one node.",
         )
         self.check(
             summary([(A, B), (B, A)]),
             "good",
             "Everything works.",
-            f"{usable} Each has 2 copies, because 3 copies need 3 nodes. If a node "
+            f"{usable} Each has 2 replicas, because 3 replicas need 3 nodes. If a node "
             "fails, some keys cannot be read or written.",
         )
 
@@ -114,15 +114,15 @@ class SummaryTests(SynchronousTestCase):
             summarize(verdicts, members, 3, is_durable=False),
             "good",
             "Everything works.",
-            "All partitions can be read and written. The data is in memory only, in one copy.",
+            "All partitions can be read and written. The data is in memory only, in one replica.",
         )
         verdicts = [judge_in_memory(number, row, {B: "?"}) for number, row in enumerate(rows)]
         self.check(
             summarize(verdicts, {A: UP, B: "down"}, 3, is_durable=False),
             "bad",
             "1 of 2 partitions cannot be read or written: node-2 is down.",
-            "The others can be read and written. The only copy of this data was in the memory of "
-            "node-2.",
+            "The others can be read and written. The only replica of this data was in the memory "
+            "of node-2.",
         )
 
     def test_a_lost_node(self) -> None:
@@ -130,13 +130,13 @@ class SummaryTests(SynchronousTestCase):
             summary(down=[B]),
             "warn",
             "Everything can be read and written, but node-2 is down.",
-            f"Each write still has 2 copies. If one more node fails, {LOST}.",
+            f"Each write still has 2 replicas. If one more node fails, {LOST}.",
         )
         self.check(
             summary(FIVE, down=[E]),
             "warn",
             "Everything can be read and written, but node-5 is down.",
-            "Some partitions have only 2 copies left. If a node other than node-2 fails now, "
+            "Some partitions have only 2 replicas left. If a node other than node-2 fails now, "
             f"{LOST}.",
         )
 
@@ -204,7 +204,9 @@ class SummaryTests(SynchronousTestCase):
             )
 
     def test_nothing_is_available(self) -> None:
-        need = "A majority of the copies is needed: start these nodes again, or repair the network."
+        need = (
+            "A majority of the replicas is needed: start these nodes again, or repair the network."
+        )
         self.check(
             summary(down=[B, C]),
             "bad",
@@ -223,7 +225,7 @@ class SummaryTests(SynchronousTestCase):
             summary([(A, B, C), (C, A, B)], full=[B]),
             "warn",
             "Everything can be read and written, but node-2 cannot write: its disk is full.",
-            f"Each write still has 2 copies. If one more node fails, {LOST}.",
+            f"Each write still has 2 replicas. If one more node fails, {LOST}.",
         )
         self.check(
             summary([(A, B, C), (C, A, B)], full=[A]),
@@ -236,8 +238,8 @@ class SummaryTests(SynchronousTestCase):
         self.check(
             summary(lag_entries={B: 900}),
             "warn",
-            "Everything can be read and written. Copies are catching up.",
-            "3 of 4 partitions do not have 3 copies yet.",
+            "Everything can be read and written. Replicas are catching up.",
+            "3 of 4 partitions do not have 3 replicas yet.",
         )
 
     def test_slow_requests(self) -> None:
@@ -246,14 +248,14 @@ class SummaryTests(SynchronousTestCase):
             summary(slowest_seconds=0.7),
             "warn",
             "Everything can be read and written, but requests are slow.",
-            "1 in 100 takes 0.7 s or longer.",
+            "p99 latency is 0.7 s or more.",
         )
         self.check(
             summary(down=[A], slowest_seconds=3.2),
             "warn",
             "Everything can be read and written, but node-1 is down.",
-            f"Each write still has 2 copies. If one more node fails, {LOST}. Requests are slow: 1 "
-            "in 100 takes 3 s or longer.",
+            f"Each write still has 2 replicas. If one more node fails, {LOST}. Requests are slow: "
+            "p99 latency is 3 s or more.",
         )
 
     def test_there_is_no_cluster_yet(self) -> None:

@@ -119,7 +119,7 @@ class StoryTests(SynchronousTestCase):
         events = Events()
         events.add(0.0, "1", "started", how="founded", version="0.1.0")
         events.add(0.1, "2", "started", how="founded", version="0.1.0")
-        self.assertEqual(events.texts(0.1), ["The cluster was founded."])
+        self.assertEqual(events.texts(0.1), ["The cluster was bootstrapped."])
         events.leads(1.0, "1", 1, 0, 1, 2)
         events.leads(1.2, "2", 1, 3)
         self.assertEqual(
@@ -156,7 +156,7 @@ class StoryTests(SynchronousTestCase):
                 "node-2 is suspect, according to node-1 and node-3.",
                 "node-2 is dead, according to node-1 and node-3.",
                 "node-2 is back after 10 s.",
-                "node-2 has contradicted: it is alive.",
+                "node-2 refuted the suspicion: it is alive.",
             ],
         )
 
@@ -391,7 +391,7 @@ class StoryTests(SynchronousTestCase):
         self.assertEqual(
             events.texts(60.0),
             [
-                "The cluster was founded.",
+                "The cluster was bootstrapped.",
                 "node-1 now leads partitions 3 and 4.",
                 "node-1 hears no other node: node-2 and node-3 are silent.",
                 "node-2 is back after 5 s.",
@@ -464,17 +464,17 @@ class MoveTests(SynchronousTestCase):
         """It is one item, which grows: the copy, the vote, and the end of the old copy."""
         events = founded()
         events.change(20.0, "1", "add", "4", 3)
-        self.assertEqual(events.texts(20.0), ["node-4 gets a copy of partition 3."])
+        self.assertEqual(events.texts(20.0), ["node-4 gets a replica of partition 3."])
         sent = {"partition": 3, "to": "node-4", "bytes": 3_000_000, "seconds": 1.0}
         events.add(21.0, "1", "snapshot", result="done", **sent)
         events.change(22.0, "1", "promote", "4", 3)
-        votes = "node-4 has a full copy of partition 3 now, and votes in elections."
+        votes = "node-4 has an up-to-date replica of partition 3 now, and votes in elections."
         self.assertEqual(events.texts(22.0), [votes])
         events.change(23.0, "2", "remove", "1", 3)  # node-2 leads now
         self.assertEqual(events.texts(24.0), ["Partition 3 has moved from node-1 to node-4."])
         (item,) = events.items.values()
         self.assertEqual((item.at_seconds, item.took_seconds), (20.0, 3.0))
-        steps = "node-4 had all data (3 MB) after 2 s. node-1 gave up its copy after 3 s."
+        steps = "node-4 had all data (3 MB) after 2 s. node-1 gave up its replica after 3 s."
         self.assertEqual(item.details, (f"Partition 3: {steps}",))
 
     def test_many_moves(self) -> None:
@@ -487,7 +487,7 @@ class MoveTests(SynchronousTestCase):
                 events.change(at_seconds + 1, "3", "promote", "4", partition)
                 events.change(at_seconds + 2, "3", "remove", "1", partition)
         moved = "Partitions 0 and 1 have moved from node-1 to node-4."
-        self.assertEqual(events.texts(50.0), [f"{moved} node-4 gets a copy of partition 2."])
+        self.assertEqual(events.texts(50.0), [f"{moved} node-4 gets a replica of partition 2."])
         (item,) = events.items.values()
         self.assertEqual(item.took_seconds, 0.0)
 
@@ -496,7 +496,7 @@ class MoveTests(SynchronousTestCase):
         events = founded()
         events.change(20.0, "1", "add", "4", 3)
         events.change(21.0, "1", "remove", "2", 3)
-        self.assertEqual(events.texts(21.0), ["node-4 gets a copy of partition 3."])
+        self.assertEqual(events.texts(21.0), ["node-4 gets a replica of partition 3."])
         events.change(21.1, "1", "promote", "4", 3)
         self.assertEqual(events.texts(30.0), ["Partition 3 has moved from node-2 to node-4."])
 
@@ -504,7 +504,7 @@ class MoveTests(SynchronousTestCase):
         events = founded()
         events.change(20.0, "1", "add", "4", 3)
         events.change(21.0, "1", "remove", "4", 3)
-        text = "node-4 does not get a copy of partition 3 after all."
+        text = "node-4 does not get a replica of partition 3 after all."
         self.assertEqual(events.texts(30.0), [text])
 
     def test_a_replaced_copy(self) -> None:
@@ -513,15 +513,15 @@ class MoveTests(SynchronousTestCase):
         for partition in (1, 2):
             events.add(20.0, "3", "replica_stopped", partition=partition, reason="a bug")
         events.change(22.0, "1", "remove", "3", 1, 2)
-        stopped = "node-3 has stopped its copies of partitions 1 and 2: a bug."
+        stopped = "node-3 has stopped its replicas of partitions 1 and 2: a bug."
         self.assertEqual(events.texts(22.0), [stopped])
         events.change(23.0, "1", "add", "3", 1)
         events.change(23.0, "1", "add", "4", 2)
         events.change(24.0, "1", "promote", "3", 1)
         old = "in place of the one"
         new = [
-            f"node-3 has a new copy of partition 1, {old} that has stopped.",
-            f"node-4 gets a new copy of partition 2, {old} on node-3 that has stopped.",
+            f"node-3 has a new replica of partition 1, {old} that has stopped.",
+            f"node-4 gets a new replica of partition 2, {old} on node-3 that has stopped.",
         ]
         self.assertEqual(events.texts(30.0), [stopped, *new])
 
@@ -531,19 +531,19 @@ class MoveTests(SynchronousTestCase):
         events.add(20.0, "3", "replica_stopped", partition=1, reason="a bug")
         events.add(22.0, "3", "started", how="back", version="0.1.0")
         events.change(40.0, "1", "add", "4", 1)
-        self.assertEqual(events.texts(50.0)[-1], "node-4 gets a copy of partition 1.")
+        self.assertEqual(events.texts(50.0)[-1], "node-4 gets a replica of partition 1.")
 
     def test_one_node_alone(self) -> None:
         """A node that has just become the leader knows only the last step."""
         events = founded()
         events.change(20.0, "4", "remove", "1", 3, 12)
-        text = "node-1 has no copy of partitions 3 and 12 any more."
+        text = "node-1 has no replica of partitions 3 and 12 any more."
         self.assertEqual(events.texts(30.0), [text])
 
     def test_a_leader_that_must_go(self) -> None:
         events = founded()
         events.moves(20.0, "1", "2", 2, "move", 3)
-        text = "node-1 hands over, because it gives up its copy: node-2 leads partition 3."
+        text = "node-1 hands over, because it gives up its replica: node-2 leads partition 3."
         self.assertEqual(events.texts(30.0), [text])
 
 

@@ -194,7 +194,7 @@ class EndTests(SecureCase):
             self.cluster.run(5.1)
         self.assertLessEqual({*nodes}, {*server._connections})
         lines = [formatEvent(event) for event in events]
-        self.assertTrue(any("client tester has ended" in line for line in lines), lines)
+        self.assertTrue(any("client tester has expired" in line for line in lines), lines)
 
     def test_a_node_that_forgets_its_certificate(self) -> None:
         """A node that had a certificate does not start without one, unless the user insists."""
@@ -207,7 +207,7 @@ class EndTests(SecureCase):
 
     def test_notice(self) -> None:
         """``kvcli status`` and the log warn before the certificate of a node ends."""
-        for days, says in ((45, ""), (20.2, "ends in 20 days"), (-1, "has ended")):
+        for days, says in ((45, ""), (20.2, "expires in 20 days"), (-1, "has expired")):
             node = self.cluster.nodes[1]
             assert node._tls is not None
             now = node._tls.own.end_seconds - days * 86_400

@@ -48,7 +48,7 @@ from kvtwist.wire.codecs.error_codec import (
 from tests.wire.properties import examples
 
 SAMPLES: tuple[KvtwistError, ...] = (
-    DifferentTags("the keys of a batch need the same text in braces"),
+    DifferentTags("the keys of a batch need the same hash tag"),
     DiskFull("the disk is full: No space left on device"),
     Forbidden("web may not write keys"),
     HelloRefused("node-1 at a:1 belongs to cluster 1", reason="cluster"),
