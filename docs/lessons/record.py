@@ -46,7 +46,7 @@ WHY_UNKNOWN = (
     "again with the same version, and only one of the two takes place."
 )
 WHY_RUMOUR = (
-    "node-1 told node-5 that it was dead. node-5 contradicted, with a higher number than the "
+    "node-1 told node-5 that it was dead. node-5 refuted that, with a higher number than the "
     "accusation had. node-1 passed this on to three nodes, and each of them does the same. So the "
     "others know that node-5 is alive, although they get no message from it. They do not need to "
     "trust their own ears alone. docs/internals/failure-detection.md explains it."
@@ -158,7 +158,8 @@ def split_network(cluster: SimulatedCluster) -> None:
 
 def unknown_outcome(cluster: SimulatedCluster) -> None:
     """A write gets no answer: did it take place?"""
-    client = cluster.client(timeout_seconds=1.0)
+    # Time for one attempt only: a retry through another node would overtake the late write.
+    client = cluster.client(timeout_seconds=0.5)
     cluster.run(client.put("seat", "free"))
     cluster.note("A program, at the top left of the picture, keeps who has a seat.")
     cluster.advance(2)
@@ -169,38 +170,35 @@ def unknown_outcome(cluster: SimulatedCluster) -> None:
     cluster.mend()
     cluster.note("The network works again.")
     cluster.advance(1)
-    cluster.note(f"The program reads the seat: it belongs to {_owner(cluster, client)}.")
+    cluster.note(f"The program reads the seat: it belongs to {_owner(cluster)}.")
     cluster.advance(2)
 
-    _write_without_answer(
-        cluster, client, "bob", 0.0, "This time the write itself is still on its way."
-    )
+    cluster.run(client.get("seat"))  # it has avoided the leader since the cut: find it again
     leader = cluster.leader("seat").name
-    cluster.mend()
-    cluster.cut("client", leader)
+    _write_without_answer(
+        cluster, client, "bob", 0.0, "This time the write itself is still on its way.", leader
+    )
     cluster.note(
-        f"The program reaches the other nodes again, but not {leader}, to which it had sent the "
-        f"write. It reads the seat: it still belongs to {_owner(cluster, client)}."
+        f"The program reads the seat through another node: it still belongs to {_owner(cluster)}."
     )
     cluster.advance(1)
     cluster.mend()
     cluster.note(f"The program reaches {leader} again. Only now the write arrives.")
     cluster.advance(1)
-    cluster.note(
-        f"The program reads the seat once more: now it belongs to {_owner(cluster, client)}."
-    )
+    cluster.note(f"The program reads the seat once more: now it belongs to {_owner(cluster)}.")
     cluster.advance(2)
 
 
 def _write_without_answer(
-    cluster: SimulatedCluster, client: Client, name: str, seconds: float, where: str
+    cluster: SimulatedCluster, client: Client, name: str, seconds: float, where: str, *nodes: str
 ) -> None:
-    """Cut the network between the program and all nodes *seconds* after it has sent a write."""
+    """Cut the program off from *nodes*, or from all, *seconds* after it has sent a write."""
     cluster.note(f"The program writes that the seat belongs to {name}.")
     writing = client.put("seat", name)
     cluster.advance(seconds)
-    cluster.cut("client")
-    cluster.note(f"Just now the network between the program and all nodes is cut. {where}")
+    cluster.cut("client", *nodes)
+    others = joined(nodes) if nodes else "all nodes"
+    cluster.note(f"Just now the network between the program and {others} is cut. {where}")
     try:
         cluster.run(writing)
     except OutcomeUnknown:
@@ -212,8 +210,8 @@ def _write_without_answer(
     cluster.advance(1)
 
 
-def _owner(cluster: SimulatedCluster, client: Client) -> str:
-    record = cluster.run(client.get("seat"))
+def _owner(cluster: SimulatedCluster) -> str:
+    record = cluster.run(cluster.client().get("seat"))
     assert record is not None
     return bytes(record.value).decode()
 
