@@ -173,6 +173,22 @@ class DocumentTests(SynchronousTestCase):
         }
         self.assertEqual(broken, set())
 
+    def test_anchors_lead_to_headings(self) -> None:
+        """A heading that was reworded leaves readers at the top of a long page."""
+        pages = {CHECKOUT / path: text for path, text in texts("docs").items() if ".md" in path}
+        anchors = {
+            (page, re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-"))
+            for page, text in pages.items()
+            for heading in re.findall(r"^#+ (.*)$", text, re.M)
+        }
+        broken = {
+            f"{page.name} links to {link}#{anchor}"
+            for page, text in pages.items()
+            for link, anchor in re.findall(r"\]\(([^)#:]*)#([^)]*)\)", text)
+            if ((page.parent / link).resolve() if link else page, anchor) not in anchors
+        }
+        self.assertEqual(broken, set())
+
     def test_modules_are_where_documents_say(self) -> None:
         """A map with a module that has moved sends newcomers the wrong way."""
         missing = {

@@ -28,12 +28,16 @@ class DocumentTests(SynchronousTestCase):
         """The commands for operators work."""
         self.assert_runs("docs/operations.md")
 
+    def test_backup(self) -> None:
+        """The commands that back up, restore and salvage work."""
+        self.assert_runs("docs/backup.md")
+
     def test_security(self) -> None:
         """The commands that make certificates work."""
         self.assert_runs("docs/security.md")
 
     def test_consistency(self) -> None:
-        """The programs that handle errors work."""
+        """A node in memory refuses writes over its limit."""
         self.assert_runs("docs/consistency.md")
 
     def test_clients(self) -> None:

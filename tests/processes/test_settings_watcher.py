@@ -1,4 +1,4 @@
-"""The settings watcher of docs/consistency.md, as it is printed."""
+"""The settings watcher of docs/clients.md, as it is printed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class SettingsWatcherTests(SynchronousTestCase):
         self.addCleanup(kv.close)
         kv.put("config/old", "1")
         blocks = re.findall(
-            r"```python\n(.*?)```", (CHECKOUT / "docs/consistency.md").read_text(), re.S
+            r"```python\n(.*?)```", (CHECKOUT / "docs/clients.md").read_text(), re.S
         )
         (recipe,) = (each for each in blocks if "def follow" in each)
         program = recipe.replace(":8001,:8002,:8003", processes.peers) + REPORTING

@@ -25,7 +25,7 @@ What comes out:
 is a hint, and can be wrong (W1).
 
 The cost for each member is constant: it sends one ping and one ack a second on average, however
-many members there are. `docs/internals/failure-detection.md` has pictures of how it behaves.
+many members there are. `docs/internals/failure-detection.md` describes how it behaves.
 
 The modules, from the bottom up:
 
