@@ -42,6 +42,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.lock_claim import Claim
 from kvtwist.client.operations import Condition, Operation, checked_bytes, checked_ttl
 from kvtwist.client.results import BatchResult, Record
+from kvtwist.core.text import quoted
 from kvtwist.errors import (
     ConditionsFailed,
     KvtwistError,
@@ -172,7 +173,7 @@ class HeldLock:
             raise self._loss(reason)
 
     def _loss(self, reason: str) -> LockLost:
-        return LockLost(f"the lock {self._key!r} is lost: {reason}")
+        return LockLost(f"the lock {quoted(self._key)} is lost: {reason}")
 
     def _lose(self, reason: str) -> None:
         if not self._why_lost:
@@ -254,7 +255,7 @@ class Lock:
         :raises LockTaken: when another client had it for all of the time to wait.
         """
         if self._is_used:
-            raise RuntimeError(f"call lock({self._key!r}) again: each Lock can be taken once")
+            raise RuntimeError(f"call lock({quoted(self._key)}) again: each Lock can be taken once")
         self._is_used = True
         return Deferred.fromCoroutine(self._take())
 
@@ -328,7 +329,7 @@ class Lock:
         """
         left_seconds = end_seconds - self._seconds()
         if left_seconds <= 0:
-            raise LockTaken(f"another client has waited longer for the lock {self._key!r}")
+            raise LockTaken(f"another client has waited longer for the lock {quoted(self._key)}")
         try:
             return await self._client.wait(
                 self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS)
@@ -375,7 +376,7 @@ class Lock:
             )
         except TimeoutError as error:
             raise LockTaken(
-                f"another client has the lock {self._key!r}: {holder.value!r}"
+                f"another client has the lock {quoted(self._key)}: {quoted(holder.value)}"
             ) from error
         if record is not None or self._claim.is_mine:
             return record
@@ -394,4 +395,6 @@ def unique_name() -> bytes:
 
 def _reason(error: VersionMismatch) -> str:
     """Why a lock is lost if its key has another version."""
-    return f"another client has it: {error.value!r}" if error.version else _DELETED
+    if not error.version:
+        return _DELETED
+    return "another client has it" + ("" if error.value is None else f": {quoted(error.value)}")

@@ -21,6 +21,7 @@ from kvtwist.core.state.outcomes import (
     NotNumeric,
     Result,
 )
+from kvtwist.core.text import quoted
 from kvtwist.errors import (
     ConditionsFailed,
     FailedCondition,
@@ -145,14 +146,14 @@ def _batch_error(arguments: Values, failures: Sequence[Failure]) -> KvtwistError
     ]
     if failed:
         found = [
-            f"{key!r} is at version {version}" if version else f"{key!r} does not exist"
+            f"{quoted(key)} is at version {version}" if version else f"{quoted(key)} does not exist"
             for key, version, _ in failed
         ]
         return ConditionsFailed(f"the batch changed nothing: {', '.join(found)}", failures=failed)
     first = failures[0]
     # The log counts the conditions first.
     number, operation = first.index - len(conditions) + 1, parts[first.index]
-    where = f"{type(operation).__name__} {operation.key!r}, operation {number}"
+    where = f"{type(operation).__name__} {quoted(operation.key)}, operation {number}"
     if isinstance(first, FoundTooMuch):
         return TooLarge(
             f"the batch changed nothing: up to {where}, it reads more than {FOUND_BYTES_MAX:,} "

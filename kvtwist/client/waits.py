@@ -16,6 +16,7 @@ from typing import Final
 from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.results import Record, result_of
 from kvtwist.client.runner import GRACE_SECONDS, RequestRunner, whole_ms
+from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, NotLeader, Unavailable
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
@@ -75,7 +76,7 @@ class KeyWaits:
         except Unavailable as error:
             if self._seconds() < end_seconds:
                 raise
-            raise TimeoutError(f"{key!r} could not be read in this time: {error}") from error
+            raise TimeoutError(f"{quoted(key)} could not be read in this time: {error}") from error
         return record
 
     async def _wait_at_leader(
@@ -114,4 +115,4 @@ def _version(record: Record | None) -> int:
 
 def _timeout_error(key: bytes, version: int) -> TimeoutError:
     state = f"is still at version {version}" if version else "still does not exist"
-    return TimeoutError(f"{key!r} {state}")
+    return TimeoutError(f"{quoted(key)} {state}")

@@ -8,3 +8,11 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(letter if letter.isprintable() else "?" for letter in text)
+
+
+def quoted(data: bytes | str) -> str:
+    """A key or value in quotes, for a message. Bytes that are not UTF-8 become escapes."""
+    try:
+        return repr(data if isinstance(data, str) else data.decode())
+    except UnicodeDecodeError:
+        return repr(data)[1:]

@@ -18,6 +18,7 @@ from kvtwist.core.state.commands import (
 from kvtwist.core.state.fields import FieldReader
 from kvtwist.core.state.operations import encode_operation, read_operation
 from kvtwist.core.state.outcomes import encode_outcome, read_failure, read_result
+from kvtwist.core.text import quoted
 from kvtwist.errors import DifferentTags
 from kvtwist.wire.amp.arguments import Blob
 
@@ -66,6 +67,7 @@ def check_tags(keys: Iterable[bytes]) -> None:
     if len(by_tag) > 1:
         first, second, *_ = by_tag.values()
         raise DifferentTags(
-            f"the keys of a batch need the same hash tag, but {first!r} and {second!r} differ: "
+            f"the keys of a batch need the same hash tag, but {quoted(first)} and "
+            f"{quoted(second)} differ: "
             "write {cart:7}:total and {cart:7}:items, for example"
         )

@@ -125,6 +125,14 @@ class TakeTests(LockCase):
             passed_seconds = self.cluster.network.clock.now - began
             self.assertTrue(seconds <= passed_seconds <= seconds + 0.3, passed_seconds)
 
+    def test_errors_show_keys_as_text(self) -> None:
+        for key, shown in (("größe", "'größe'"), (b"\xff\x1b", r"'\xff\x1b'")):
+            self.result(self.client.lock(key, value="web-1").take())
+            error = self.assertRaises(
+                LockTaken, self.result, self.other.lock(key, wait_seconds=0).take()
+            )
+            self.assertEqual(str(error), f"another client has the lock {shown}: 'web-1'")
+
     def test_holder_dies(self) -> None:
         """The lock is free when its lease ends, and a second later at most."""
         self.take(ttl_seconds=10)

@@ -120,10 +120,10 @@ class MemoryTests(WaitCase):
             self.assertEqual(waiting.ends, 0)
             self.cluster.run(0.3)
             self.assertIsInstance(waiting.error, TimeoutError)
-            self.assertEqual(str(waiting.error), f"b'theme' is still at version {version}")
+            self.assertEqual(str(waiting.error), f"'theme' is still at version {version}")
         waiting = self.wait("no-theme", 0, timeout_seconds=1)
         self.cluster.run(1)
-        self.assertEqual(str(waiting.error), "b'no-theme' still does not exist")
+        self.assertEqual(str(waiting.error), "'no-theme' still does not exist")
 
     def test_requests(self) -> None:
         """A client asks every 30 seconds, and goes on for ever."""

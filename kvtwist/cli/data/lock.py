@@ -13,6 +13,7 @@ from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.group import bytes_argument
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import end_by, pass_on
+from kvtwist.core.text import quoted
 from kvtwist.errors import ConfigurationError, LockLost
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ async def lock(
             job.close()
         if is_lost:
             held.check()
-            raise LockLost(f"the lock {key!r} is lost: its lease was renewed too late")
+            raise LockLost(f"the lock {quoted(key)} is lost: its lease was renewed too late")
     if -status in (signal.SIGINT, signal.SIGTERM):
         end_by(-status)  # a loop of the shell ends, too
     return status if status >= 0 else 128 - status
