@@ -15,9 +15,9 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-from _nodes import Nodes
-from _processes import Generator, PeerFailed, Processes, free_ports
-from _workload import KEYS, KEYS_PER_BATCH, Cell, Sample, keys
+from harness.nodes import Nodes
+from harness.processes import Generator, PeerFailed, Processes, free_ports
+from harness.workload import KEYS, KEYS_PER_BATCH, Cell, Sample, keys
 
 NODES = 3
 FILL_SECONDS_MAX = 60.0

@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import median
 
 from _picture import Panel, draw
-from _workload import KEYS, KEYS_PER_BATCH, OPERATIONS, Cell, Plan, Sample
+from harness.workload import KEYS, KEYS_PER_BATCH, OPERATIONS, Cell, Plan, Sample
 
 _ROW_WIDTH = 28
 _WIDTH = 17

@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 
-from _options import progress
+from harness.options import progress
 from _peers import Missing, Peer, Start
-from _processes import PeerFailed, Processes
+from harness.processes import PeerFailed, Processes
 from _report import Report
-from _workload import Cell, Plan
+from harness.workload import Cell, Plan
 
 
 def start_peers(

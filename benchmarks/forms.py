@@ -22,11 +22,11 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred, gatherResults
 
-from _machine import facts
-from _nodes import Nodes
-from _options import RESULTS, progress, seconds
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import RESULTS, progress, seconds
 from _peers import Missing, start_redis
-from _processes import Processes, ended_by_signals
+from harness.processes import Processes, ended_by_signals
 from _report import footer
 from kvtwist import aio, blocking
 from kvtwist.client import Client

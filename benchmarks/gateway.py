@@ -20,11 +20,11 @@ from statistics import median
 from typing import Any
 
 import _processes
-from _consensus_peers import etcd_load
-from _machine import facts
-from _options import RESULTS, progress, seconds
+from peers.etcd import etcd_load
+from harness.machine import facts
+from harness.options import RESULTS, progress, seconds
 from _peers import Missing
-from _processes import PeerFailed, ended_by_signals
+from harness.processes import PeerFailed, ended_by_signals
 from _report import footer
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))

@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
-from _cluster import Cluster, add_places, fill, run
-from _machine import facts
-from _nodes import Nodes
-from _options import missed, progress, seconds
-from _processes import Generator, PeerFailed
-from _workload import OPERATIONS, Sample
+from harness.cluster import Cluster, add_places, fill, run
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import missed, progress, seconds
+from harness.processes import Generator, PeerFailed
+from harness.workload import OPERATIONS, Sample
 from kvtwist.cli.cluster.members import survey_and_map
 from kvtwist.client import Client
 from kvtwist.core.cluster.groups import group_of

@@ -26,11 +26,11 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from _cluster import Cluster
-from _machine import facts
-from _nodes import Nodes
-from _options import RESULTS, progress
-from _processes import PeerFailed, Processes, cpu_seconds, ended_by_signals
+from harness.cluster import Cluster
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import RESULTS, progress
+from harness.processes import PeerFailed, Processes, cpu_seconds, ended_by_signals
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.events import Event

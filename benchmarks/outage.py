@@ -24,13 +24,13 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from _cluster import Cluster
-from _machine import facts
-from _nodes import Nodes
-from _options import RESULTS, progress
-from _processes import PeerFailed, Processes, ended_by_signals
-from _workload import quantile_ms
-from _writers import Writers
+from harness.cluster import Cluster
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import RESULTS, progress
+from harness.processes import PeerFailed, Processes, ended_by_signals
+from harness.workload import quantile_ms
+from harness.writers import Writers
 from kvtwist.client import Client
 from kvtwist.errors import KvtwistError
 from kvtwist.wire.clock import make_monotonic

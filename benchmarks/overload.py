@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
-from _cluster import Cluster, add_places, run
-from _machine import facts
-from _nodes import Nodes
-from _options import missed, progress, seconds
-from _overload_client import Outcomes
-from _processes import Generator, PeerFailed
+from harness.cluster import Cluster, add_places, run
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import missed, progress, seconds
+from harness.overload_client import Outcomes
+from harness.processes import Generator, PeerFailed
 from kvtwist.client import Client
 
 RATE_AIM = 0.8

@@ -17,13 +17,13 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from _consensus_peers import OURS, PEERS, TITLES, start_kvtwist
-from _machine import facts
-from _options import RESULTS, seconds
-from _processes import PeerFailed, Processes, ended_by_signals
+from peers.etcd import OURS, PEERS, TITLES, start_kvtwist
+from harness.machine import facts
+from harness.options import RESULTS, seconds
+from harness.processes import PeerFailed, Processes, ended_by_signals
 from _report import Report, rounded
 from _run import Run, start_peers
-from _workload import Cell, Plan
+from harness.workload import Cell, Plan
 
 HEADING = "Operations per second on three replicas, on disk: kvtwist beside its peers"
 VALUE_BYTES = 100

@@ -17,12 +17,12 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
-from _cluster import Cluster, add_places, fill, run
-from _machine import facts
-from _nodes import Nodes
-from _options import missed, progress, seconds
-from _processes import Generator, PeerFailed
-from _workload import Sample
+from harness.cluster import Cluster, add_places, fill, run
+from harness.machine import facts
+from harness.nodes import Nodes
+from harness.options import missed, progress, seconds
+from harness.processes import Generator, PeerFailed
+from harness.workload import Sample
 from kvtwist.client import Client
 
 PREFIX = "scan:"

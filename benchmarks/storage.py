@@ -24,8 +24,8 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from _engines import ENGINES, absent
-from _machine import facts
+from peers.engines import ENGINES, absent
+from harness.machine import facts
 from kvtwist.core.state.records import StateRecord, encode_record
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.frames import encode_frame

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from _processes import Process, Processes, free_ports
+from harness.processes import Process, Processes, free_ports
 
 TWISTD = (sys.executable, "-c", "from twisted.scripts.twistd import run; run()")
 

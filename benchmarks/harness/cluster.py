@@ -13,10 +13,10 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater, react
 
-from _nodes import Nodes
-from _options import RESULTS, progress
+from harness.nodes import Nodes
+from harness.options import RESULTS, progress
 from _peers import python_generator
-from _processes import Generator, PeerFailed, Processes, ended_by_signals
+from harness.processes import Generator, PeerFailed, Processes, ended_by_signals
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.status.replica_status import ReplicaStatus

@@ -13,7 +13,7 @@ from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
-from _nodes import Nodes
+from harness.nodes import Nodes
 from _peers import (
     FILL_IN_FLIGHT,
     FILL_SECONDS_MAX,
@@ -26,8 +26,8 @@ from _peers import (
     output_of,
     python_generator,
 )
-from _processes import Generator, PeerFailed, Process, Processes, cpu_seconds, free_ports
-from _workload import KEYS, Cell, Sample
+from harness.processes import Generator, PeerFailed, Process, Processes, cpu_seconds, free_ports
+from harness.workload import KEYS, Cell, Sample
 
 OURS = ("kvtwist",)
 TITLES = {

@@ -23,8 +23,8 @@ from twisted.internet.endpoints import clientFromString, connectProtocol
 from twisted.internet.threads import deferToThread
 from twisted.protocols import amp
 
-from _cluster import Cluster
-from _workload import KEYS_PER_BATCH, Sample, quantile_ms
+from harness.cluster import Cluster
+from harness.workload import KEYS_PER_BATCH, Sample, quantile_ms
 from kvtwist.client import Client
 from kvtwist.core.ring import Ring
 from kvtwist.wire.commands import Get, Put

@@ -19,7 +19,7 @@ from pathlib import Path
 from types import FrameType
 from typing import IO, Any, TypeAlias
 
-from _workload import Sample
+from harness.workload import Sample
 
 START_SECONDS_MAX = 20.0
 STOP_SECONDS_MAX = 5.0
