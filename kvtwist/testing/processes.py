@@ -1,4 +1,4 @@
-"""Runs real nodes and other processes on loopback ports, for the few tests that need them."""
+"""Runs real nodes and other processes on loopback ports, for tests and benchmarks."""
 
 from __future__ import annotations
 
@@ -31,6 +31,11 @@ def free_ports(count: int) -> list[int]:
     finally:
         for one in sockets:
             one.close()
+
+
+def node_command(name: str, address: str, *options: str) -> tuple[str, ...]:
+    """Return the command line of a node, as in the documents."""
+    return (*TWISTD, "-n", "kvnode", f"--id={name}", f"--addr={address}", *options)
 
 
 class Program:
@@ -123,12 +128,14 @@ class Processes:
         self._programs.append(program)
         return program
 
+    def command(self, number: int) -> tuple[str, ...]:
+        """Return the command line of node-*number*."""
+        address = f":{self.ports[number - 1]}"
+        return node_command(f"node-{number}", address, *self.options, f"--peers={self.peers}")
+
     def start(self, number: int) -> Program:
-        """Start node-*number* with the command line of the documents."""
-        own = (f"--id=node-{number}", f"--addr=:{self.ports[number - 1]}")
-        options = (*own, *self.options)
-        command = (*TWISTD, "-n", "kvnode", *options, f"--peers={self.peers}")
-        self.nodes[number] = self.run(command, f"node-{number}")
+        """Start node-*number*."""
+        self.nodes[number] = self.run(self.command(number), f"node-{number}")
         return self.nodes[number]
 
     def found(self) -> None:

@@ -8,11 +8,10 @@ from __future__ import annotations
 import re
 import shutil
 import signal
-import tempfile
 from pathlib import Path
 
+from kvtwist.testing.processes import Processes, Program, node_command
 from tests.chaos.network import Network
-from tests.processes.nodes import TWISTD, Program, free_ports
 
 _OWN_PORT = 8000
 _IN_SERVICE = re.compile(r" (is back in|founded|joined|rejoined, with empty memory,) cluster ")
@@ -50,14 +49,14 @@ class Cluster:
         has_spare: bool = False,
     ) -> None:
         self.numbers = range(1, nodes + 1)
-        self.directory = Path(tempfile.mkdtemp(prefix="kvtwist-chaos-"))
+        self._processes = Processes(nodes)
+        self.directory = self._processes.directory
         self._network = network
         self._options = options
-        ports = [] if network is not None else free_ports(nodes)
         self.peers = [
             f"{network.address(number)}:{_OWN_PORT}"
             if network
-            else f"127.0.0.1:{ports[number - 1]}"
+            else f"127.0.0.1:{self._processes.ports[number - 1]}"
             for number in self.numbers
         ]
         founders = ",".join(self.peers[: nodes - has_spare])
@@ -103,11 +102,11 @@ class Cluster:
         """Start a node that is not running."""
         assert number not in self._running
         lives = self._lives[number]
-        own = (f"--id=node-{number}", f"--addr={self.peers[number - 1]}", "--insecure")
-        options = (*own, *self._options, *self._origins[number])
+        options = ("--insecure", *self._options, *self._origins[number])
+        command = node_command(f"node-{number}", self.peers[number - 1], *options)
         prefix = self._network.prefix(number) if self._network else ()
-        command = (*prefix, *TWISTD, "-n", "kvnode", *options)
-        lives.append(Program(command, self.directory, f"node-{number}.life-{len(lives) + 1}"))
+        life = f"node-{number}.life-{len(lives) + 1}"
+        lives.append(self._processes.run((*prefix, *command), life))
         self._running.add(number)
         self.away.discard(number)
 
@@ -220,10 +219,7 @@ class Cluster:
 
     def close(self) -> None:
         """End all processes, and remove the directory."""
-        for lives in self._lives.values():
-            for program in lives:
-                program.kill()
-        shutil.rmtree(self.directory, ignore_errors=True)
+        self._processes.close()
 
 
 def _says(program: Program, pattern: re.Pattern[str] | None) -> bool:
