@@ -7,8 +7,7 @@ BIN := $(VENV)/bin
 # Touched after a complete install, so that an interrupted one is done again.
 INSTALLED := $(VENV)/installed
 
-# A benchmark is a script; what scripts share starts with an underscore.
-BENCHMARKS := $(filter-out benchmarks/_%,$(wildcard benchmarks/*.py))
+BENCHMARKS := $(wildcard benchmarks/*.py)
 
 # An installation of its own: in .venv the sources are what runs, and none of them is compiled.
 COMPILED := .venv-compiled

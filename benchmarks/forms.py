@@ -1,21 +1,15 @@
-"""Compares the three forms of the client with each other, and asyncio with ``redis.asyncio``.
-
-    python benchmarks/forms.py [--seconds S] [--rounds N] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement.
-"""
+"""Compares the three forms of the client with each other, and asyncio with ``redis.asyncio``."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
-from pathlib import Path
+from importlib.util import find_spec
 from statistics import median
 from typing import Any
 
@@ -24,12 +18,10 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from harness.machine import facts
 from harness.nodes import Nodes
-from harness.options import RESULTS, progress, seconds
-from _peers import Missing, start_redis
-from harness.processes import Processes, ended_by_signals
-from _report import footer
+from harness.script import progress, script, seconds
 from kvtwist import aio, blocking
 from kvtwist.client import Client
+from kvtwist.testing.processes import Processes, free_ports
 
 IN_FLIGHT = 64
 VALUE = b"x" * 100
@@ -108,21 +100,27 @@ def measure(form: str, port: int, length_seconds: float, in_flight: int) -> None
         print(asyncio.run(function(port, length_seconds, in_flight)))
 
 
+def start_redis(processes: Processes) -> int:
+    """Start a server without persistence, and return its port."""
+    (port,) = free_ports(1)
+    command = ("redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "")
+    processes.run(command, "redis").wait_for("Ready to accept connections")
+    return port
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="The forms of the client")
     parser.add_argument("--seconds", type=seconds, default=2.0, help="for each measurement (2)")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(5)")
-    parser.add_argument("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
     parser.add_argument("--measure", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.measure:
         form, port, in_flight = options.measure
         measure(form, int(port), options.seconds, int(in_flight))
         return
-    with ended_by_signals(), ExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvtwist-"))
-        processes = Processes(stack, Path(directory))
-        (port,) = Nodes(processes, 1, ("--memory",)).ports
+    about = facts()
+    with script(), Nodes.running(1, "--memory") as nodes:
+        (port,) = nodes.ports
         cases = {
             "Twisted, 64 in flight": ("twisted", port, IN_FLIGHT),
             "asyncio, 64 in flight": ("aio", port, IN_FLIGHT),
@@ -130,11 +128,10 @@ def main() -> None:
             "asyncio, one at a time": ("aio", port, 1),
             "blocking, one at a time": ("blocking", port, 1),
         }
-        try:
-            redis: Any = start_redis(processes)
-            cases["redis.asyncio, 64 in flight"] = ("redis", redis.port, IN_FLIGHT)
-        except Missing as reason:
-            print(f"without Redis: {reason}")
+        if shutil.which("redis-server") and find_spec("redis"):
+            cases["redis.asyncio, 64 in flight"] = ("redis", start_redis(nodes), IN_FLIGHT)
+        else:
+            print("without Redis: install redis-server, and pip install redis")
         results: dict[str, list[float]] = {title: [] for title in cases}
         for number in range(options.rounds):
             for title, case in cases.items():
@@ -144,11 +141,10 @@ def main() -> None:
                 ended = subprocess.run((*command, *words), capture_output=True, check=True)
                 results[title].append(float(ended.stdout))
     progress("")
-    write(results, options)
+    print(table(results), about, sep="\n")
 
 
-def write(results: dict[str, list[float]], options: argparse.Namespace) -> None:
-    """Print the table, and write it to the directory of results."""
+def table(results: dict[str, list[float]]) -> str:
     gets = {title: median(rounds) for title, rounds in results.items()}
     lines = [f"{title:<28} {value:>9,.0f} gets a second" for title, value in gets.items()]
     asyncio_gets = gets["asyncio, 64 in flight"]
@@ -159,10 +155,7 @@ def write(results: dict[str, list[float]], options: argparse.Namespace) -> None:
         lines.append(f"asyncio / redis.asyncio: {ratio:.2f}")
     more_ms = 1000 / gets["blocking, one at a time"] - 1000 / gets["Twisted, one at a time"]
     lines.append(f"a blocking call takes {more_ms:.2f} ms longer than one with Twisted")
-    text = "\n".join(lines) + "\n" + footer(facts())
-    print(text)
-    options.out.mkdir(parents=True, exist_ok=True)
-    (options.out / "forms.txt").write_text(text + "\n")
+    return "\n".join(lines)
 
 
 if __name__ == "__main__":

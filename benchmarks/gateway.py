@@ -1,9 +1,4 @@
-"""Compares ``kvcli bench`` through a gateway with the own client of the database behind it.
-
-    python benchmarks/gateway.py [--seconds S] [--rounds N] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement.
-"""
+"""Compares ``kvcli bench`` through a gateway with the own client of the database behind it."""
 
 from __future__ import annotations
 
@@ -11,7 +6,6 @@ import argparse
 import json
 import re
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -19,18 +13,11 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-import _processes
-from peers.etcd import etcd_load
 from harness.machine import facts
-from harness.options import RESULTS, progress, seconds
-from _peers import Missing
-from harness.processes import PeerFailed, ended_by_signals
-from _report import footer
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-
+from harness.script import Failed, progress, script, seconds
+from kvtwist.testing.processes import KVCLI, Processes, environment
+from peers import etcd
 from tests.processes.databases import EtcdMembers, Gateways, PostgresqlServer
-from tests.processes.nodes import KVCLI, Processes, environment
 
 KEYS = 1000
 VALUE_BYTES = 100
@@ -69,10 +56,8 @@ def gateway_load(gateways: Gateways) -> Measure:
 
 def etcd_client(database: EtcdMembers, stack: ExitStack) -> Measure:
     """The Go client of etcd, with all members."""
-    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvtwist-")))
-    processes = _processes.Processes(stack, directory)
-    generator = etcd_load(processes, "etcd", database.ports)
-    generator.measure("fill", VALUE_BYTES, 64, 60)
+    generator = etcd.load(stack, etcd.build(stack), "all", database, KEYS)
+    generator.fill(VALUE_BYTES)
 
     def measure(operation: str, in_flight: int, length_seconds: float) -> float:
         return generator.measure(operation, VALUE_BYTES, in_flight, length_seconds).per_second
@@ -94,9 +79,9 @@ def pgbench(database: PostgresqlServer, stack: ExitStack) -> Measure:
     fill = f"INSERT INTO kv SELECT n, repeat('x', 100) FROM generate_series(1, {KEYS}) AS n"
     psql = ("psql", database.url, "-q", "-c", table, "-c", fill)
     subprocess.run(psql, check=True)
-    for operation, script in SCRIPTS.items():
+    for operation, sql in SCRIPTS.items():
         path = directory / operation
-        path.write_text(f"\\set key random(1, {KEYS})\n{script}\n")
+        path.write_text(f"\\set key random(1, {KEYS})\n{sql}\n")
 
     def measure(operation: str, in_flight: int, length_seconds: float) -> float:
         load = ("-n", "-M", "prepared", "-c", f"{in_flight}", "-T", f"{round(length_seconds)}")
@@ -104,7 +89,7 @@ def pgbench(database: PostgresqlServer, stack: ExitStack) -> Measure:
         ended = subprocess.run(command, capture_output=True, text=True, check=True)
         found = re.search(r"tps = ([\d.]+)", ended.stdout)
         if found is None:
-            raise PeerFailed("pgbench did nothing in this time: use more --seconds")
+            raise Failed("pgbench did nothing in this time: use more --seconds")
         return float(found[1])
 
     return measure
@@ -130,7 +115,7 @@ def measure_all(options: argparse.Namespace) -> list[str]:
                 running = database(processes)
                 loads = gateway_load(Gateways(processes, running.url)), own_client(running, stack)
                 lines += measure_database(title, loads, options)
-            except (Missing, PeerFailed) as reason:
+            except Failed as reason:
                 lines.append(f"without {title}: {reason}")
     progress("")
     return lines
@@ -155,21 +140,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Gateways beside the databases' own clients")
     parser.add_argument("--seconds", type=seconds, default=3.0, help="for each measurement (3)")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(5)")
-    parser.add_argument("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
     options = parser.parse_args()
-    machine = facts("etcd")
-    with ended_by_signals():
-        lines = measure_all(options)
-    notes = [
-        f"Median of {options.rounds} rounds of {options.seconds:g} s, in turns; {VALUE_BYTES}-byte "
-        "values.",
-        f"load before: {machine['load before']}; etcd {machine['etcd']}",
-        footer(machine),
-    ]
-    text = "\n".join([*lines, "", *notes]) + "\n"
-    print(text)
-    options.out.mkdir(parents=True, exist_ok=True)
-    (options.out / "gateway.txt").write_text(text)
+    about = facts("etcd")
+    with script():
+        print(*measure_all(options), about, sep="\n")
 
 
 if __name__ == "__main__":

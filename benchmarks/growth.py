@@ -1,10 +1,4 @@
-"""Measures what it costs when a fourth node joins: copied bytes, and slower requests meanwhile.
-
-    python benchmarks/growth.py [--keys N] [--seconds S] [--in-flight N]
-                                [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement.
-"""
+"""Measures what it costs when a fourth node joins: copied bytes, and slower requests meanwhile."""
 
 from __future__ import annotations
 
@@ -15,24 +9,21 @@ from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
-from harness.cluster import Cluster, add_places, fill, run
+from harness.cluster import Cluster, fill
+from harness.generator import Sample
 from harness.machine import facts
-from harness.nodes import Nodes
-from harness.options import missed, progress, seconds
-from harness.processes import Generator, PeerFailed
-from harness.workload import OPERATIONS, Sample
+from harness.nodes import Nodes, react
+from harness.script import Failed, progress, script, seconds
 from kvtwist.cli.cluster.members import survey_and_map
 from kvtwist.client import Client
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.controller.goal import remaining
+from kvtwist.testing.processes import free_ports, node_command
 
+OPERATIONS = ("put", "get")
 VALUE_BYTES = 1000
 QUIET_ROUNDS = 10
 MOVING_SECONDS_MAX = 1200.0
-COPIED_AIM = 1.25
-"""So many times the ideal number of bytes may be copied."""
-SLOWER_AIM = 3.0
-"""The p99 of requests may grow by this factor meanwhile."""
 
 
 class Growth(NamedTuple):
@@ -52,24 +43,22 @@ class Growth(NamedTuple):
     moving: dict[str, list[Sample]]
 
 
-async def measure(
-    reactor: Any, nodes: Nodes, load: Generator, options: argparse.Namespace
-) -> Iterator[str]:
+async def measure(reactor: Any, nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
     """Write the keys, then let a node join.
 
-    :raises PeerFailed: a request has failed, or the replicas do not arrive.
+    :raises Failed: a request has failed, or the replicas do not arrive.
     """
-    client = Client(reactor, nodes.addresses, timeout_seconds=60.0)
-    await Cluster(reactor, client, nodes.addresses).settled()
+    client = Client(reactor, nodes.peers, timeout_seconds=60.0)
+    await Cluster(reactor, client, nodes.peers).settled()
     await fill(client, "growth:", options.keys, VALUE_BYTES)
+
+    load = nodes.load()
+    await deferToThread(load.fill, VALUE_BYTES)
 
     async def sample(samples: dict[str, list[Sample]]) -> None:
         for operation in OPERATIONS:
             how = operation, VALUE_BYTES, options.in_flight, options.seconds
-            result = await deferToThread(load.measure, *how)
-            if result.failed:
-                raise PeerFailed(f"{result.failed} requests have failed: {result.error}")
-            samples[operation].append(result)
+            samples[operation].append(await deferToThread(load.measure, *how))
 
     quiet: dict[str, list[Sample]] = {operation: [] for operation in OPERATIONS}
     moving: dict[str, list[Sample]] = {operation: [] for operation in OPERATIONS}
@@ -77,20 +66,20 @@ async def measure(
     for _ in range(QUIET_ROUNDS):
         progress("three nodes")
         await sample(quiet)
-    peers = ",".join(nodes.addresses)
-    _, before = await survey_and_map(client, peers)
+    _, before = await survey_and_map(client, nodes.peers)
     began = reactor.seconds()
-    newcomer = await deferToThread(nodes.join)
+    newcomer, (port,) = "node-4", free_ports(1)
+    nodes.run(node_command(newcomer, f":{port}", f"--join={nodes.peers}"), newcomer)
     while True:
         await sample(moving)
-        survey, topology = await survey_and_map(client, peers)
+        survey, topology = await survey_and_map(client, nodes.peers)
         left = remaining(topology)
         progress(f"{len(left)} partitions are left")
         moving_seconds = reactor.seconds() - began
         if not left and topology.has_replicas(newcomer):
             break
         if moving_seconds > MOVING_SECONDS_MAX:
-            raise PeerFailed(f"{len(left)} partitions are left after {moving_seconds:.0f} s")
+            raise Failed(f"{len(left)} partitions are left after {moving_seconds:.0f} s")
     progress("")
     await client.close()
     sizes, copied_bytes = survey.sizes(), 0
@@ -107,7 +96,7 @@ def lines(growth: Growth, options: argparse.Namespace) -> Iterator[str]:
     times = growth.copied_bytes / growth.ideal_bytes
     yield f"{'bytes copied':<40}{growth.copied_bytes:>14,}"
     yield f"{'    ideal: the share of the new node':<40}{growth.ideal_bytes:>14,.0f}"
-    yield f"{'    times the ideal':<40}{times:>14.2f}{missed(times <= COPIED_AIM)}"
+    yield f"{'    times the ideal':<40}{times:>14.2f}"
     yield f"{'until the new node has its share, s':<40}{growth.moving_seconds:>14.0f}"
     for operation in OPERATIONS:
         quiet, moving = (
@@ -117,13 +106,12 @@ def lines(growth: Growth, options: argparse.Namespace) -> Iterator[str]:
         yield f"{f'{operation}s before: p99, ms':<40}{quiet:>14.2f}"
         yield f"{'    meanwhile':<40}{moving:>14.2f}"
         slower = moving / quiet
-        yield f"{'    longer by':<40}{slower:>14.2f}{missed(slower <= SLOWER_AIM)}"
+        yield f"{'    longer by':<40}{slower:>14.2f}"
     yield ""
     yield (
         f"{options.keys:,} keys with {VALUE_BYTES}-byte values; {options.in_flight} requests in "
         f"flight, and none of them failed. Each p99 is the median of {options.seconds:g} s periods."
     )
-    yield from (f"{fact}: {value}" for fact, value in facts().items())
 
 
 def parse_options() -> argparse.Namespace:
@@ -133,9 +121,14 @@ def parse_options() -> argparse.Namespace:
         "--seconds", type=seconds, default=2.0, metavar="S", help="for each measurement (2)"
     )
     parser.add_argument("--in-flight", type=int, default=16, metavar="N", help="requests (16)")
-    add_places(parser)
     return parser.parse_args()
 
 
+def main() -> None:
+    options, about = parse_options(), facts()
+    with script(), Nodes.running() as nodes:
+        print("\n".join(react(measure, nodes, options)), about, sep="\n")
+
+
 if __name__ == "__main__":
-    run("growth.txt", measure, parse_options())
+    main()

@@ -1,46 +1,29 @@
 """Measures how soon all members know that one is silent, suspect and dead, what that costs an idle
-node, and whether a healthy member is ever taken for dead.
-
-    python benchmarks/liveness.py [--members N ...] [--times N] [--idle-seconds S]
-                                  [--runs N] [--healthy-seconds S] [--slow-seconds S]
-                                  [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement and its results.
-"""
+node, and whether a healthy member is ever taken for dead."""
 
 from __future__ import annotations
 
 import argparse
-import json
 import signal
-import sys
-import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from harness.cluster import Cluster
-from harness.machine import facts
-from harness.nodes import Nodes
-from harness.options import RESULTS, progress
-from harness.processes import PeerFailed, Processes, cpu_seconds, ended_by_signals
+from harness.machine import cpu_seconds, facts
+from harness.nodes import Nodes, react
+from harness.script import Failed, progress, script
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.events import Event
-from kvtwist.errors import KvtwistError
-from kvtwist.wire.clock import make_monotonic
 from kvtwist.wire.event_reader import EventReader
 
-AIMS_SECONDS = {"silent": 0.6, "suspect": 2.0, "dead": 10.0}
-AIM_SHARE = 0.01
-"""Of a core, for what ten members cost an idle node."""
+STATES = ("silent", "suspect", "dead")
 OUTAGES = {"killed": "kill -9", "frozen": "SIGSTOP"}
 HEALTHY_MEMBERS = 5
 TOLD_SECONDS_MAX = 60.0
@@ -60,7 +43,6 @@ class Findings:
     :ivar with_slow: the same, while one member was slow.
     """
 
-    facts: Mapping[str, str]
     options: argparse.Namespace
     outages: dict[tuple[int, str], list[dict[str, float]]] = field(default_factory=dict)
     idle: dict[int, list[float]] = field(default_factory=dict)
@@ -69,21 +51,18 @@ class Findings:
 
     def lines(self) -> Iterator[str]:
         yield "seconds until all other members know it, at most"
-        yield f"{'members':>7}{'outages':>21}" + "".join(f"{each:>12}" for each in AIMS_SECONDS)
+        yield f"{'members':>7}{'outages':>21}" + "".join(f"{each:>12}" for each in STATES)
         for (members, kind), outages in self.outages.items():
-            worst = {state: max(each[state] for each in outages) for state in AIMS_SECONDS}
+            worst = {state: max(each[state] for each in outages) for state in STATES}
             row = f"{members:>7}{len(outages):>12} {OUTAGES[kind]}"
-            is_reached = all(worst[state] <= aim for state, aim in AIMS_SECONDS.items())
-            figures = "".join(f"{worst[state]:12.2f}" for state in AIMS_SECONDS)
-            yield f"{row:<28}{figures}{'' if is_reached else '  missed'}"
-        yield f"{'to reach':<28}" + "".join(f"{aim:12.2f}" for aim in AIMS_SECONDS.values())
+            figures = "".join(f"{worst[state]:12.2f}" for state in STATES)
+            yield f"{row:<28}{figures}"
         yield ""
         yield "processor time of an idle node, in % of a core"
         alone = mean(self.idle[1])
         yield f"{'members':>7}{'all of it':>21}{'for the others':>24}"
         for members, shares in self.idle.items():
             yield f"{members:>7}{mean(shares):>21.2%}{mean(shares) - alone:>24.2%}"
-        yield f"{'to reach with 10':<28}{AIM_SHARE:>24.2%}"
         yield ""
         yield f"living members that others took for dead, of {HEALTHY_MEMBERS}"
         for title, seconds, deaths in (
@@ -91,20 +70,6 @@ class Findings:
             ("one has a tenth of a core", self.options.slow_seconds, self.with_slow),
         ):
             yield f"{f'{title}, {len(deaths)} times {seconds:g} s':<44}{sum(deaths):>8}"
-        yield ""
-        yield from (f"{fact}: {value}" for fact, value in self.facts.items())
-
-    def data(self) -> dict[str, object]:
-        """Return all results, with every single one."""
-        return {
-            "machine": dict(self.facts),
-            "outages": [
-                {"members": members, "kind": kind, "seconds": outages}
-                for (members, kind), outages in self.outages.items()
-            ],
-            "idle_share_of_a_core": self.idle,
-            "false_deaths": {"healthy": self.healthy, "with_slow": self.with_slow},
-        }
 
 
 class Members:
@@ -113,43 +78,43 @@ class Members:
     def __init__(self, reactor: Any, nodes: Nodes) -> None:
         self._reactor = reactor
         self._nodes = nodes
-        self._client = Client(reactor, nodes.addresses)
+        self._client = Client(reactor, nodes.peers)
         self._reader = EventReader(reactor, self._client.ask, self._told)
         self._events: list[Event] = []
         self._away = ""
         self._false_deaths = 0
 
     async def settle(self) -> None:
-        await Cluster(self._reactor, self._client, self._nodes.addresses).settled()
+        await Cluster(self._reactor, self._client, self._nodes.peers).settled()
 
     async def idle_shares(self, seconds: float) -> list[float]:
         """Return the share of a core that each node takes. Nobody asks them anything meanwhile."""
-        before = [cpu_seconds([each]) for each in self._nodes.running]
+        before = [cpu_seconds([each.pid]) for each in self._nodes.nodes.values()]
         began = self._reactor.seconds()
         await self._sleep(seconds)
         took = self._reactor.seconds() - began
-        after = [cpu_seconds([each]) for each in self._nodes.running]
+        after = [cpu_seconds([each.pid]) for each in self._nodes.nodes.values()]
         self._check()
         return [(now - then) / took for then, now in zip(before, after, strict=True)]
 
     async def follow(self) -> None:
         """Read the events of all nodes from now on."""
-        await self._reader.start(map(parse_address, self._nodes.addresses))
+        await self._reader.start(map(parse_address, self._nodes.peers.split(",")))
 
     async def outage(self, kind: str, victim: int) -> dict[str, float]:
         """Stop a node until it is dead for all others, and wait until it is alive again. Return
         after how many seconds the last of the others knew each state."""
-        process, self._away = self._nodes.running[victim], self._nodes.name(victim)
+        process, self._away = self._nodes.nodes[victim], f"node-{victim}"
         self._events.clear()
         began = self._reactor.seconds()
-        process.send_signal(signal.SIGKILL if kind == "killed" else signal.SIGSTOP)
+        process.signal(signal.SIGKILL if kind == "killed" else signal.SIGSTOP)
         await self._told_by_all("dead")
-        seconds = {state: self._last_told(state) - began for state in AIMS_SECONDS}
+        seconds = {state: self._last_told(state) - began for state in STATES}
         if kind == "killed":
             process.wait()
-            self._nodes.start_again(victim)
+            self._nodes.start(victim)
         else:
-            process.send_signal(signal.SIGCONT)
+            process.signal(signal.SIGCONT)
         await self._told_by_all("contradicted")
         await self.settle()
         self._away = ""
@@ -166,10 +131,10 @@ class Members:
             if slow is None:
                 await self._sleep(LOOK_SECONDS)
                 continue
-            process = self._nodes.running[slow]
-            process.send_signal(signal.SIGSTOP)
+            process = self._nodes.nodes[slow]
+            process.signal(signal.SIGSTOP)
             await self._sleep(TURN_SECONDS - RUN_SECONDS)
-            process.send_signal(signal.SIGCONT)
+            process.signal(signal.SIGCONT)
             await self._sleep(RUN_SECONDS)
         await self._sleep(1.0)  # the last events need a moment
         self._check()
@@ -187,53 +152,45 @@ class Members:
 
     def _last_told(self, state: str) -> float:
         """When the last of the others knew that the member is in this state, or in a worse one."""
-        states = [*AIMS_SECONDS]
         first: dict[str, float] = {}
         for event in self._events:
-            if event.kind in states[states.index(state) :]:
+            if event.kind in STATES[STATES.index(state) :]:
                 first.setdefault(event.node, event.at_seconds)
         return max(first.values())
 
     async def _told_by_all(self, kind: str) -> None:
         """Wait until all others have reported this about the member that is away.
 
-        :raises PeerFailed: it takes too long.
+        :raises Failed: it takes too long.
         """
         end = self._reactor.seconds() + TOLD_SECONDS_MAX
-        others = len(self._nodes.running) - 1
+        others = len(self._nodes.nodes) - 1
         while len({event.node for event in self._events if event.kind == kind}) < others:
             if self._reactor.seconds() > end:
-                raise PeerFailed(f"{self._away} is not {kind} for all others")
+                raise Failed(f"{self._away} is not {kind} for all others")
             await self._sleep(LOOK_SECONDS)
 
     def _check(self) -> None:
-        """:raises PeerFailed: a node has ended by itself."""
-        for at, process in enumerate(self._nodes.running):
-            if process.poll() is not None:
-                raise PeerFailed(f"{self._nodes.name(at)} has ended")
+        """:raises Failed: a node has ended by itself."""
+        for number, process in self._nodes.nodes.items():
+            if process.status is not None:
+                raise Failed(f"node-{number} has ended")
 
     def _sleep(self, seconds: float) -> Deferred[None]:
         return deferLater(self._reactor, seconds, lambda: None)
 
 
 @asynccontextmanager
-async def cluster(reactor: Any, processes: Processes, count: int) -> AsyncIterator[Members]:
+async def cluster(reactor: Any, count: int) -> AsyncIterator[Members]:
     """Run so many nodes. More nodes have more partitions, so each node always has four or five
-    replicas. That makes the processor times comparable.
-
-    :raises SystemExit: something failed.
-    """
+    replicas. That makes the processor times comparable."""
     progress(f"{count} members start")
-    with ExitStack() as stack:
-        directory = Path(tempfile.mkdtemp(dir=processes.directory))
-        partitions = 1 << max(2, (count - 1).bit_length())
-        nodes = Nodes(Processes(stack, directory), count, (f"--partitions={partitions}",))
+    partitions = 1 << max(2, (count - 1).bit_length())
+    with Nodes.running(count, f"--partitions={partitions}") as nodes:
         members = Members(reactor, nodes)
         try:
             await members.settle()
             yield members
-        except (PeerFailed, KvtwistError) as reason:
-            sys.exit(f"{nodes.log_ends()}\nkvtwist failed: {reason}")
         finally:
             await members.close()
 
@@ -244,7 +201,7 @@ async def measure_outages(members: Members, count: int, findings: Findings) -> N
     for kind, title in OUTAGES.items():
         for number in range(findings.options.times):
             progress(f"{count} members, {title}, {number + 1}")
-            seconds = await members.outage(kind, number % count)
+            seconds = await members.outage(kind, number % count + 1)
             findings.outages.setdefault((count, kind), []).append(seconds)
 
 
@@ -256,44 +213,29 @@ async def measure_false_deaths(members: Members, findings: Findings) -> None:
         progress(f"healthy members, run {number + 1} of {options.runs}")
         findings.healthy.append(await members.watch(options.healthy_seconds))
         progress(f"a slow member, run {number + 1} of {options.runs}")
-        slow = number % HEALTHY_MEMBERS
+        slow = number % HEALTHY_MEMBERS + 1
         findings.with_slow.append(await members.watch(options.slow_seconds, slow))
 
 
-async def measure(reactor: Any, processes: Processes, findings: Findings) -> None:
-    """Measure each cluster, one after the other, and write the results.
-
-    :raises SystemExit: something failed.
-    """
+async def measure(reactor: Any, findings: Findings) -> None:
+    """Measure each cluster, one after the other."""
     options = findings.options
     for count in (1, *options.members):
-        async with cluster(reactor, processes, count) as members:
+        async with cluster(reactor, count) as members:
             findings.idle[count] = await members.idle_shares(options.idle_seconds)
             if count > 1:
                 await measure_outages(members, count, findings)
     if options.runs:
-        async with cluster(reactor, processes, HEALTHY_MEMBERS) as members:
+        async with cluster(reactor, HEALTHY_MEMBERS) as members:
             await measure_false_deaths(members, findings)
     progress("")
-    text = "\n".join(findings.lines())
-    print(text)
-    options.out.mkdir(parents=True, exist_ok=True)
-    (options.out / "liveness.txt").write_text(text + "\n")
-    (options.out / "liveness.json").write_text(json.dumps(findings.data(), indent=1) + "\n")
-    print(f"written: {options.out / 'liveness.txt'}", file=sys.stderr)
 
 
 def main() -> None:
-    findings = Findings(facts(), parse_options())
-    with ended_by_signals(), ExitStack() as stack:
-        top = tempfile.TemporaryDirectory(prefix="kvtwist-", dir=findings.options.directory)
-        processes = Processes(stack, Path(stack.enter_context(top)))
-
-        def run(reactor: Any) -> Deferred[None]:
-            make_monotonic(reactor)
-            return Deferred.fromCoroutine(measure(reactor, processes, findings))
-
-        task.react(run)
+    findings, about = Findings(parse_options()), facts()
+    with script():
+        react(measure, findings)
+    print(*findings.lines(), about, sep="\n")
 
 
 def parse_options() -> argparse.Namespace:
@@ -305,8 +247,6 @@ def parse_options() -> argparse.Namespace:
     add("--runs", type=int, default=1, metavar="N", help="runs without an outage (1)")
     add("--healthy-seconds", type=float, default=60.0, metavar="S", help="length of a run (60)")
     add("--slow-seconds", type=float, default=60.0, metavar="S", help="with a slow node (60)")
-    add("--directory", type=Path, metavar="DIR", help="where nodes keep their data")
-    add("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
     return parser.parse_args()
 
 

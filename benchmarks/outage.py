@@ -1,41 +1,25 @@
-"""Measures how long partitions accept no writes after their leader's node is killed or frozen.
-
-    python benchmarks/outage.py [--kills N] [--freezes N] [--every-ms MS]
-                                [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement and its results.
-"""
+"""Measures how long partitions accept no writes after their leader's node is killed or frozen."""
 
 from __future__ import annotations
 
 import argparse
-import json
 import random
 import signal
-import sys
-import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
-from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from harness.cluster import Cluster
+from harness.generator import quantile_ms
 from harness.machine import facts
-from harness.nodes import Nodes
-from harness.options import RESULTS, progress
-from harness.processes import PeerFailed, Processes, ended_by_signals
-from harness.workload import quantile_ms
+from harness.nodes import Nodes, react
+from harness.script import Failed, progress, script
 from harness.writers import Writers
 from kvtwist.client import Client
-from kvtwist.errors import KvtwistError
-from kvtwist.wire.clock import make_monotonic
 
-NODES = 3
 KILLED_SECONDS = 3.0
 FROZEN_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.5
@@ -43,7 +27,6 @@ PAUSE_SECONDS_MAX = 0.5
 heartbeats."""
 DRAIN_SECONDS_MAX = 30.0
 KEYS_PER_READ = 200
-AIMS_MS = {"killed": {"p50": 1000.0, "p99": 2000.0}, "frozen": {"p99": 2500.0}}
 TITLES = {"killed": "kill -9", "frozen": "SIGSTOP"}
 
 
@@ -75,7 +58,7 @@ class Run:
         self._reactor = reactor
         self._nodes = nodes
         self._client = client
-        self._cluster = Cluster(reactor, client, nodes.addresses)
+        self._cluster = Cluster(reactor, client, nodes.peers)
         self._every_seconds = every_seconds
         self._random = random.Random(1)
         self._victims = 0
@@ -85,7 +68,7 @@ class Run:
     async def make(self, counts: Mapping[str, int]) -> None:
         """Make all outages, then check that no acknowledged write is lost.
 
-        :raises PeerFailed: the cluster does not recover.
+        :raises Failed: the cluster does not recover.
         """
         await self._cluster.settled()
         partitions = self._cluster.partitions
@@ -112,7 +95,7 @@ class Run:
         end = self._reactor.seconds() + DRAIN_SECONDS_MAX
         while waiting := self.writers.waiting:
             if self._reactor.seconds() > end:
-                raise PeerFailed(f"{waiting} partitions take no writes at all")
+                raise Failed(f"{waiting} partitions take no writes at all")
             await self._sleep(0.1)
 
     async def _outage(self, kind: str, seen: Outages) -> None:
@@ -121,20 +104,20 @@ class Run:
         await self._sleep(self._random.uniform(0, PAUSE_SECONDS_MAX))
         for writer in self.writers.each:
             writer.begin()
-        process = self._nodes.running[victim]
+        process = self._nodes.nodes[victim + 1]
         if kind == "killed":
-            process.kill()
+            process.signal(signal.SIGKILL)
             await self._sleep(KILLED_SECONDS)
             process.wait()
         else:
-            process.send_signal(signal.SIGSTOP)
+            process.signal(signal.SIGSTOP)
             await self._sleep(FROZEN_SECONDS)
         led = [w for w, at in zip(self.writers.each, leaders, strict=True) if at == victim]
         seen.away += [writer.gap_seconds() for writer in led]
         if kind == "killed":
-            self._nodes.start_again(victim)
+            self._nodes.start(victim + 1)
         else:
-            process.send_signal(signal.SIGCONT)
+            process.signal(signal.SIGCONT)
         began = self._reactor.seconds()
         seen.unbalanced += not await self._cluster.settled()
         seen.recovered.append(self._reactor.seconds() - began)
@@ -152,7 +135,7 @@ class Run:
         end = self._reactor.seconds() + DRAIN_SECONDS_MAX
         while self.writers.under_way:
             if self._reactor.seconds() > end:
-                raise PeerFailed(f"{self.writers.under_way} writes have neither answer nor error")
+                raise Failed(f"{self.writers.under_way} writes have neither answer nor error")
             await self._sleep(0.1)
         for writer in self.writers.each:
             for at in range(0, len(writer.keys), KEYS_PER_READ):
@@ -165,11 +148,10 @@ class Run:
 
 
 class Findings:
-    """The results of a run, as a table and as JSON."""
+    """The results of a run, as a table."""
 
-    def __init__(self, run: Run, about: Mapping[str, str], every_ms: float) -> None:
+    def __init__(self, run: Run, every_ms: float) -> None:
         self._run = run
-        self._facts = about
         self._every_ms = every_ms
 
     @property
@@ -186,13 +168,6 @@ class Findings:
             yield _row(title, seen.led)
             yield _row("    of these, while the node was away", seen.away)
             yield _row("    partitions that others led", seen.others)
-        yield ""
-        for kind, seen in self._run.outages.items():
-            figures = summary(seen.led)
-            for name, aim in AIMS_MS.get(kind, {}).items():
-                is_reached = "" if figures[name] <= aim else "  missed"
-                row = f"{TITLES[kind]}, {name}"
-                yield f"{row:<44}{figures[name]:12,.0f} of {aim:,.0f} ms at most{is_reached}"
         writers = self._run.writers.each
         yield ""
         yield f"acknowledged writes lost: {self.lost}"
@@ -211,38 +186,6 @@ class Findings:
             )
         errors = {writer.last_error for writer in writers if writer.last_error}
         yield from (f"an error: {error}" for error in sorted(errors)[:3])
-        yield from (f"{fact}: {value}" for fact, value in self._facts.items())
-
-    def data(self) -> dict[str, object]:
-        """Return all results, with every single gap."""
-        writers = self._run.writers.each
-        return {
-            "unit": "ms",
-            "machine": dict(self._facts),
-            "every_ms": self._every_ms,
-            "partitions": len(writers),
-            "lost": self.lost,
-            "acknowledged": sum(writer.acknowledged for writer in writers),
-            "not_done": sum(writer.refused for writer in writers),
-            "unknown": sum(writer.unknown for writer in writers),
-            "late_ms": round(self._run.writers.late_seconds * 1000),
-            "outages": {
-                kind: {
-                    "count": seen.count,
-                    "unbalanced": seen.unbalanced,
-                    **{
-                        name: summary(gaps) | {"gaps": [round(gap * 1000) for gap in gaps]}
-                        for name, gaps in (
-                            ("led", seen.led),
-                            ("away", seen.away),
-                            ("others", seen.others),
-                            ("recovered", seen.recovered),
-                        )
-                    },
-                }
-                for kind, seen in self._run.outages.items()
-            },
-        }
 
 
 def summary(gaps: list[float]) -> dict[str, float]:
@@ -258,50 +201,28 @@ def _row(title: str, gaps: list[float]) -> str:
 
 
 def main() -> None:
-    options = parse_options()
-    about = facts()
-    # A signal ends the reactor. The nodes are started outside of it, so the stack ends them.
-    with ended_by_signals(), ExitStack() as stack:
-        top = tempfile.TemporaryDirectory(prefix="kvtwist-", dir=options.directory)
-        processes = Processes(stack, Path(stack.enter_context(top)))
-        nodes = Nodes(processes, NODES, ("--replicas=3",))
-
-        def run(reactor: Any) -> Deferred[None]:
-            make_monotonic(reactor)
-            return Deferred.fromCoroutine(measure(reactor, nodes, options, about))
-
-        task.react(run)
+    options, about = parse_options(), facts()
+    with script(), Nodes.running() as nodes:
+        react(measure, nodes, options)
+    print(about)
 
 
-async def measure(
-    reactor: Any, nodes: Nodes, options: argparse.Namespace, about: Mapping[str, str]
-) -> None:
-    """Measure and write the results. If something fails, print what was measured, but write no
-    files.
+async def measure(reactor: Any, nodes: Nodes, options: argparse.Namespace) -> None:
+    """Print what was measured, also if something fails.
 
-    :raises SystemExit: something failed.
+    :raises Failed: acknowledged writes are lost, or the cluster does not recover.
     """
-    client = Client(reactor, nodes.addresses)
+    client = Client(reactor, nodes.peers)
     run = Run(reactor, nodes, client, options.every_ms / 1000)
-    trouble = ""
+    findings = Findings(run, options.every_ms)
     try:
         await run.make({"killed": options.kills, "frozen": options.freezes})
-    except (PeerFailed, KvtwistError) as reason:
-        trouble = f"{nodes.log_ends()}\nkvtwist failed: {reason}"
-    await client.close()
-    if not run.outages:
-        sys.exit(trouble)
-    findings = Findings(run, about, options.every_ms)
-    text = "\n".join(findings.lines())
-    print(text)
-    if trouble:
-        sys.exit(trouble)
-    options.out.mkdir(parents=True, exist_ok=True)
-    (options.out / "outage.txt").write_text(text + "\n")
-    (options.out / "outage.json").write_text(json.dumps(findings.data(), indent=1) + "\n")
-    print(f"written: {options.out / 'outage.txt'}", file=sys.stderr)
+    finally:
+        await client.close()
+        if run.outages:
+            print("\n".join(findings.lines()))
     if findings.lost:
-        sys.exit("acknowledged writes are lost")
+        raise Failed("acknowledged writes are lost")
 
 
 def parse_options() -> argparse.Namespace:
@@ -311,8 +232,6 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--every-ms", type=float, default=50.0, metavar="MS", help="a put to each partition (50)"
     )
-    parser.add_argument("--directory", type=Path, metavar="DIR", help="where nodes keep their data")
-    parser.add_argument("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
     return parser.parse_args()
 
 

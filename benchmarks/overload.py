@@ -1,34 +1,22 @@
-"""Offers a cluster ten times the puts that it can serve, and measures what becomes of them.
-
-    python benchmarks/overload.py [--clients N] [--timeout S] [--seconds S]
-                                  [--only NAME ...] [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement.
-"""
+"""Offers a cluster ten times the puts that it can serve, and measures what becomes of them."""
 
 from __future__ import annotations
 
 import argparse
 import math
-import sys
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from twisted.internet.threads import deferToThread
 
-from harness.cluster import Cluster, add_places, run
+from harness.cluster import Cluster
+from harness.generator import Generator
 from harness.machine import facts
-from harness.nodes import Nodes
-from harness.options import missed, progress, seconds
+from harness.nodes import Nodes, react
 from harness.overload_client import Outcomes
-from harness.processes import Generator, PeerFailed
+from harness.script import Failed, progress, script, seconds
 from kvtwist.client import Client
 
-RATE_AIM = 0.8
-"""The part of its peak rate that an overloaded cluster should keep."""
-UNKNOWN_AIM = 0.01
-"""At most this part of the puts should end as `OutcomeUnknown`."""
 PEAK_IN_FLIGHT = 500
 SMALL_BYTES = 100
 LARGE_BYTES = 8000
@@ -38,7 +26,7 @@ LARGE_BYTES = 8000
 class Case(NamedTuple):
     """One row of the report.
 
-    :ivar shape: a method of `_overload_client.Load`.
+    :ivar shape: a method of `harness.overload_client.Load`.
     :ivar is_many: whether all client processes take part, or one.
     :ivar times: the load, as a multiple of the peak rate. A burst has the puts of a whole timeout.
     """
@@ -92,33 +80,31 @@ def rate(outcomes: Outcomes, with_start: bool = False) -> float:
 def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -> str:
     """Measure the peak rate, and right after it the overload.
 
-    :raises PeerFailed: the peak rate is 0.
+    :raises Failed: the peak rate is 0.
     """
     shape, size = case.shape, case.value_bytes
     together(clients, shape, SMALL_BYTES, PEAK_IN_FLIGHT, 0.2)  # connections and sessions
     closed = {"burst_many": "closed_many", "gather": "closed_gather"}.get(shape, "closed")
     peak = rate(together(clients, closed, size, PEAK_IN_FLIGHT, options.seconds))
     if not peak:
-        raise PeerFailed("no put succeeded without overload")
+        raise Failed("no put succeeded without overload")
     if shape == "steady":
         got = together(clients, shape, size, case.times * peak, 2 * options.timeout)
     else:
         got = together(clients, shape, size, case.times * peak * options.timeout, options.timeout)
     offered = got.done + got.not_done + got.unknown
-    is_reached = rate(got) >= RATE_AIM * peak and got.unknown < UNKNOWN_AIM * offered
     return (
         f"{TITLES.get(shape, shape):<18}{len(clients):>8}{size:>7,}{case.times:>6}{peak:>8,.0f}"
         f"{offered:>9,}{got.done:>8,}{got.not_done:>9,}{got.unknown / offered:>9.2%}"
         f"{got.ended - got.began:>9.1f}{rate(got, with_start=True) / peak:>12.2f}"
-        f"{rate(got) / peak:>9.2f}{missed(is_reached)}"
+        f"{rate(got) / peak:>9.2f}"
     )
 
 
 def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
     """Measure each case. Yields the report."""
-    script = str(Path(__file__).resolve().with_name("_overload_client.py"))
-    command = sys.executable, script, ",".join(nodes.addresses), str(options.timeout)
-    clients = [nodes.processes.generator(f"client-{at}", command) for at in range(options.clients)]
+    words = nodes.peers, str(options.timeout)
+    clients = [nodes.generator("overload_client", *words) for _ in range(options.clients)]
     together(clients, "burst", SMALL_BYTES, len(clients), 0.0)  # until all have started
     yield (
         f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>9}{'done':>8}"
@@ -129,18 +115,12 @@ def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
         yield row(CASES[name], clients if CASES[name].is_many else clients[:1], options)
     progress("")
     yield ""
-    yield (
-        f"Puts on three nodes, with a timeout of {options.timeout:g} s. "
-        f"Aims: {RATE_AIM:.2f} of peak, under {UNKNOWN_AIM:.0%} unknown."
-    )
-    yield from (f"{fact}: {value}" for fact, value in facts().items())
+    yield f"Puts on three nodes, with a timeout of {options.timeout:g} s."
 
 
-async def measure(
-    reactor: Any, nodes: Nodes, _: Generator, options: argparse.Namespace
-) -> list[str]:
-    client = Client(reactor, nodes.addresses)
-    await Cluster(reactor, client, nodes.addresses).settled()
+async def measure(reactor: Any, nodes: Nodes, options: argparse.Namespace) -> list[str]:
+    client = Client(reactor, nodes.peers)
+    await Cluster(reactor, client, nodes.peers).settled()
     await client.close()
     report: list[str] = await deferToThread(lambda: [*lines(nodes, options)])
     return report
@@ -158,12 +138,17 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--only", nargs="+", choices=CASES, default=[*CASES], metavar="NAME", help=", ".join(CASES)
     )
-    add_places(parser)
     options = parser.parse_args()
     if options.clients < 1:
         parser.error("--clients must be positive")
     return options
 
 
+def main() -> None:
+    options, about = parse_options(), facts()
+    with script(), Nodes.running() as nodes:
+        print("\n".join(react(measure, nodes, options)), about, sep="\n")
+
+
 if __name__ == "__main__":
-    run("overload.txt", measure, parse_options())
+    main()

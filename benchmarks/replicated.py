@@ -1,127 +1,221 @@
-"""Compares kvtwist with stores that also write to the disks of a majority.
-
-    python benchmarks/replicated.py [--quick] [--seconds S] [--rounds N] [--peer NAME ...]
-                                    [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement and its results.
-"""
+"""Compares three durable nodes with three members of etcd, in alternating rounds."""
 
 from __future__ import annotations
 
 import argparse
+import os
+import shutil
+import subprocess
 import sys
-import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
-from pathlib import Path
+from itertools import groupby
 from statistics import median
+from typing import NamedTuple
 
-from peers.etcd import OURS, PEERS, TITLES, start_kvtwist
-from harness.machine import facts
-from harness.options import RESULTS, seconds
-from harness.processes import PeerFailed, Processes, ended_by_signals
-from _report import Report, rounded
-from _run import Run, start_peers
-from harness.workload import Cell, Plan
+from harness.generator import KEYS, Generator, together
+from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
+from harness.nodes import Nodes
+from harness.script import progress, script, seconds
+from kvtwist.testing.processes import Processes
+from peers import etcd
 
-HEADING = "Operations per second on three replicas, on disk: kvtwist beside its peers"
-VALUE_BYTES = 100
-_ROW_WIDTH = 45
-AIMS = {
-    ("put", 1): {"etcd": 0.7, "pysyncobj": 5.0},
-    ("put", 64): {"etcd": 1.5, "pysyncobj": 5.0},
-    ("put", 256): {"etcd": 1.5, "pysyncobj": 5.0},
-    ("get", 1): {"etcd": 2.0},
-    ("get", 64): {"etcd": 2.0},
-    ("get", 256): {"etcd": 2.0},
+WARM_UP_SECONDS_MAX = 1.0
+ETCD_WAYS = {"etcd, all": "all", "etcd, leader": "leader"}
+
+
+class Row(NamedTuple):
+    """One workload.
+
+    :ivar in_flight: of each client process.
+    :ivar clients: processes. If there are several, kvtwist's use the blocking client.
+    :ivar is_busy: whether a process spins on each core meanwhile.
+    """
+
+    operation: str
+    in_flight: int
+    clients: int = 1
+    keys: int = KEYS
+    value_bytes: int = 100
+    is_busy: bool = False
+
+
+CORE = {
+    "put-1": Row("put", 1),
+    "put-64": Row("put", 64),
+    "put-256": Row("put", 256),
+    "get-64": Row("get", 64),
 }
-"""The smallest ratio of kvtwist's speed to the peer's that we aim at, by operation and requests in
-flight."""
-FIGURES = {
-    "p50_ms": ("half are answered within, ms", ".2f"),
-    "p99_ms": ("99 of 100 within, ms", ".2f"),
-    "servers_cpu_us": ("CPU of servers, us each", ".0f"),
-    "client_cpu_us": ("CPU of the client, us each", ".0f"),
+ROWS = CORE | {
+    "blocking": Row("put", 1, clients=16),
+    "mix": Row("mix", 64),
+    "busy": Row("put", 64, is_busy=True),
+    "large": Row("put", 64, value_bytes=10_000),
+    "million-put": Row("put", 64, keys=1_000_000),
+    "million-get": Row("get", 64, keys=1_000_000),
 }
-"""The other values of a `Sample`, with their titles and formats."""
 
 
-class ReplicatedReport(Report):
-    """The report of `replicated.py`."""
+class Series(NamedTuple):
+    """A running store with one kind of client.
 
-    def more_blocks(self, value_bytes: int) -> Iterator[str]:
-        for figure, (title, form) in FIGURES.items():
-            yield self.table(title, value_bytes, self.series, form, partial(self.median, figure))
-        yield "\n".join(self._aims(value_bytes))
+    :ivar servers: their process ids.
+    :ivar start_client: starts a generator for a row with several client processes.
+    """
 
-    def median(self, figure: str, series: str, cell: Cell) -> float | None:
-        """Return the median of one of `FIGURES` over all rounds. ``None`` if it was not
-        measured."""
-        values = [getattr(sample, figure) for sample in self.samples.get((series, cell), ())]
-        return (median(values) or None) if values else None
+    servers: Sequence[int]
+    client: Generator
+    start_client: Callable[[], Generator]
 
-    def result(self, cell: Cell) -> dict[str, object]:
-        more = {
-            figure: {name: rounded(self.median(figure, name, cell), 3) for name in self.series}
-            for figure in FIGURES
-        }
-        return super().result(cell) | more
 
-    def _aims(self, value_bytes: int) -> Iterator[str]:
-        for cell in self.plan.cells(value_bytes):
-            for peer in self.peers:
-                aim = AIMS[cell.operation, cell.in_flight].get(peer.partition("-")[0])
-                ratio = self.ratio("kvtwist", peer, cell)
-                if aim is not None and ratio is not None:
-                    row = f"{cell.in_flight:>5} in flight, {cell.operation}, {self.titles[peer]}"
-                    is_reached = "" if ratio >= aim else "  missed"
-                    yield f"{row:<{_ROW_WIDTH}}{ratio:8.2f} of {aim:.1f} aimed at{is_reached}"
+class Result(NamedTuple):
+    """One measurement, or the medians of several. Processor times are for each operation."""
+
+    per_second: float
+    p99_ms: float
+    servers_us: float
+    clients_us: float
+    rss_bytes: float
+
+
+def start_all(stack: ExitStack, row: Row, options: argparse.Namespace) -> dict[str, Series]:
+    """Start all stores, and fill them with the keys of *row*."""
+    program = etcd.build(stack)
+    builds = {"kvtwist": (sys.executable, False)}
+    if options.compiled:
+        builds["compiled"] = options.compiled, False
+    if options.tls:
+        builds["kvtwist, TLS"] = sys.executable, True
+    series = {}
+    for title, (python, has_tls) in builds.items():
+        progress(f"{title}: {row.keys:,} keys")
+        running = Nodes.running(3, *options.node_option, python=python, has_tls=has_tls)
+        nodes = stack.enter_context(running)
+        servers = [node.pid for node in nodes.nodes.values()]
+        blocking = partial(nodes.load, row.keys, "blocking_load")
+        series[title] = Series(servers, nodes.load(row.keys), blocking)
+        series[title].client.fill(row.value_bytes)
+    progress(f"etcd: {row.keys:,} keys")
+    members = etcd.start(stack)
+    for title, way in ETCD_WAYS.items():
+        start = partial(etcd.load, stack, program, way, members, row.keys)
+        series[title] = Series([member.pid for member in members.members], start(), start)
+    series["etcd, leader"].client.fill(row.value_bytes)
+    return series
+
+
+def measure(servers: Sequence[int], clients: list[Generator], row: Row, length: float) -> Result:
+    pids = servers, [client.pid for client in clients]
+    for pid in servers:
+        take_peak_rss_bytes(pid)
+    before = [cpu_seconds(each) for each in pids]
+    sample = together(clients, row.operation, row.value_bytes, row.in_flight, length)
+    servers_us, clients_us = (
+        (cpu_seconds(each) - then) * 1e6 / len(sample.latencies)
+        for each, then in zip(pids, before, strict=True)
+    )
+    rss_bytes = max(map(take_peak_rss_bytes, servers))
+    return Result(sample.per_second, sample.p99_ms, servers_us, clients_us, rss_bytes)
+
+
+def measure_row(
+    name: str, series: dict[str, Series], options: argparse.Namespace
+) -> dict[str, list[Result]]:
+    """Warm up, then measure all rounds. Another series begins in each."""
+    row, titles = ROWS[name], [*series]
+    results: dict[str, list[Result]] = {title: [] for title in titles}
+    with ExitStack() as stack:
+        clients = {}
+        for title, one in series.items():
+            progress(f"{name}, warm-up: {title}")
+            clients[title] = [one.client]
+            if row.clients > 1:
+                started = (closing(one.start_client()) for _ in range(row.clients))
+                clients[title] = [*map(stack.enter_context, started)]
+            measure(one.servers, clients[title], row, min(options.seconds, WARM_UP_SECONDS_MAX))
+        if row.is_busy:
+            hogs = stack.enter_context(closing(Processes(nodes=0)))
+            for core in os.sched_getaffinity(0):
+                hogs.run((sys.executable, "-c", "while True: pass"), f"hog-{core}")
+        for number in range(options.rounds):
+            first = number % len(titles)
+            for title in titles[first:] + titles[:first]:
+                progress(f"{name}, round {number + 1} of {options.rounds}: {title}")
+                result = measure(series[title].servers, clients[title], row, options.seconds)
+                results[title].append(result)
+    progress("")
+    return results
+
+
+HEAD = (
+    f"{'':<26}{'op/s':>8}{'/ etcd':>8}{'spread':>8}{'p99 ms':>9}"
+    f"{'server us':>11}{'client us':>11}{'RSS MB':>8}"
+)
+LEGEND = """
+Medians of the rounds. / etcd: the ratio to the faster etcd. spread: (max - min) / median of op/s.
+us: CPU time per operation, of all servers or all clients. RSS: the peak of the largest server."""
+
+
+def lines(name: str, results: dict[str, list[Result]]) -> Iterator[str]:
+    medians = {
+        title: Result(*map(median, zip(*rounds, strict=True))) for title, rounds in results.items()
+    }
+    theirs = max(medians[title].per_second for title in ETCD_WAYS)
+    for title, one in medians.items():
+        rates = [result.per_second for result in results[title]]
+        rss_bytes = max(result.rss_bytes for result in results[title])
+        yield (
+            f"{name:<13}{title:<13}{one.per_second:>8,.0f}{one.per_second / theirs:>8.2f}"
+            f"{(max(rates) - min(rates)) / one.per_second:>8.0%}{one.p99_ms:>9.1f}"
+            f"{one.servers_us:>11,.0f}{one.clients_us:>11,.0f}{rss_bytes / 1e6:>8.0f}"
+        )
 
 
 def main() -> None:
-    options = parse_options()
-    plan = Plan(options.rounds, options.seconds, warm_up_rounds=1, value_bytes=(VALUE_BYTES,))
-    if options.quick:
-        plan = Plan(1, 0.5, value_bytes=(VALUE_BYTES,))
-    report = ReplicatedReport("replicated", HEADING, TITLES, OURS, plan, facts("go", "etcd"))
-    try:
-        measure(report, options.peer, options.directory)
-    except PeerFailed as reason:
-        sys.exit(f"kvtwist failed: {reason}")
-    print(report.text())
-    for path in report.write(options.out):
-        print(f"written: {path}", file=sys.stderr)
+    options, about = parse_options(), facts("go", "etcd")
+    if options.compiled:
+        about += f"\ncompiled: {software(options.compiled)}"
+    print(HEAD)
+    names = [name for name in ROWS if name in options.rows or "all" in options.rows]
+    # Rows with other data get new clusters.
+    for _, group in groupby(names, lambda name: (ROWS[name].keys, ROWS[name].value_bytes)):
+        alike = [*group]
+        with script(), ExitStack() as stack:
+            series = start_all(stack, ROWS[alike[0]], options)
+            for name in alike:
+                print(*lines(name, measure_row(name, series, options)), sep="\n", flush=True)
+    print(LEGEND, about, sep="\n")
 
 
-def measure(report: Report, peers: list[str], directory: Path | None) -> None:
-    with ended_by_signals(), ExitStack() as stack:
-        top = tempfile.TemporaryDirectory(prefix="kvtwist-", dir=directory)
-        processes = Processes(stack, Path(stack.enter_context(top)))
-        others = {name: PEERS[name] for name in peers}
-        Run(report, start_peers(report, processes, start_kvtwist, others)).measure_all()
+def software(python: str) -> str:
+    """Return the version of the kvtwist that *python* has installed."""
+    command = (python, "-I", "-c", "import kvtwist; print(kvtwist.software())")
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+
+
+def interpreter(text: str) -> str:
+    """Parse the path of a Python. Links stay, because they select the virtual environment."""
+    if (found := shutil.which(text)) is None:
+        raise argparse.ArgumentTypeError(f"{text} is no program")
+    return os.path.abspath(found)
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="kvtwist beside etcd and PySyncObj, replicated")
-    parser.add_argument("--quick", action="store_true", help="one short round, to see it run")
-    parser.add_argument(
-        "--seconds", type=seconds, default=2.0, metavar="S", help="for each measurement (2)"
-    )
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="that count (5)")
-    parser.add_argument(
-        "--peer",
-        nargs="*",
-        choices=PEERS,
-        default=list(PEERS),
-        metavar="NAME",
-        help=f"only these, of {', '.join(PEERS)}",
-    )
-    parser.add_argument(
-        "--directory", type=Path, metavar="DIR", help="where all keep their data; its disk counts"
-    )
-    parser.add_argument("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
-    return parser.parse_args()
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    rows = f"all, or some of {', '.join(ROWS)} (the first four)"
+    add("--rows", nargs="+", choices=[*ROWS, "all"], default=[*CORE], metavar="ROW", help=rows)
+    add("--rounds", type=int, default=5, metavar="N", help="(5)")
+    add("--seconds", type=seconds, default=3.0, metavar="S", help="for each measurement (3)")
+    add("--compiled", type=interpreter, metavar="PYTHON", help="also measure its kvtwist")
+    add("--tls", action="store_true", help="also measure kvtwist with mutual TLS")
+    flag = "for each node, such as --node-option=--partitions=1"
+    add("--node-option", action="append", default=[], metavar="FLAG", help=flag)
+    options = parser.parse_args()
+    if options.rounds < 1:
+        parser.error("--rounds must be positive")
+    return options
 
 
 if __name__ == "__main__":

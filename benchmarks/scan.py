@@ -1,10 +1,4 @@
-"""Measures how fast scans read from disk, and how long puts take at the same time.
-
-    python benchmarks/scan.py [--keys N] [--seconds S] [--rounds N] [--in-flight N]
-                              [--directory DIR] [--out DIR]
-
-``benchmarks/README.md`` explains the measurement.
-"""
+"""Measures how fast scans read from disk, and how long puts take at the same time."""
 
 from __future__ import annotations
 
@@ -17,20 +11,15 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
-from harness.cluster import Cluster, add_places, fill, run
+from harness.cluster import Cluster, fill
+from harness.generator import Sample
 from harness.machine import facts
-from harness.nodes import Nodes
-from harness.options import missed, progress, seconds
-from harness.processes import Generator, PeerFailed
-from harness.workload import Sample
+from harness.nodes import Nodes, react
+from harness.script import progress, script, seconds
 from kvtwist.client import Client
 
 PREFIX = "scan:"
 VALUE_BYTES = 100
-SCANNED_AIM = 50_000
-"""So many records a second should a scan read when nothing else runs."""
-SLOWER_AIM = 2.0
-"""The p99 of puts may grow by this factor during a scan."""
 _PUTS = {"quiet": "without", "busy": "during"}
 
 
@@ -49,16 +38,15 @@ class Round(NamedTuple):
     busy: Sample
 
 
-async def measure(
-    reactor: Any, nodes: Nodes, puts: Generator, options: argparse.Namespace
-) -> Iterator[str]:
+async def measure(reactor: Any, nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
     """Write the keys, then measure all rounds.
 
-    :raises PeerFailed: a put has failed.
+    :raises Failed: a put has failed.
     """
-    client = Client(reactor, nodes.addresses, timeout_seconds=60.0)
-    await Cluster(reactor, client, nodes.addresses).settled()
+    client = Client(reactor, nodes.peers, timeout_seconds=60.0)
+    await Cluster(reactor, client, nodes.peers).settled()
     await fill(client, PREFIX, options.keys, VALUE_BYTES)
+    puts = nodes.load()
 
     def put() -> Deferred[Sample]:
         load = "put", VALUE_BYTES, options.in_flight, options.seconds
@@ -73,8 +61,6 @@ async def measure(
         putting = put()
         beside = await scanned_per_second(reactor, client, putting)
         busy = await putting
-        if failed := quiet.failed + busy.failed:
-            raise PeerFailed(f"{failed} puts have failed: {quiet.error or busy.error}")
         rounds.append(Round(alone, beside, quiet, busy))
     progress("")
     await client.close()
@@ -96,7 +82,7 @@ def lines(rounds: list[Round], options: argparse.Namespace) -> Iterator[str]:
     """The report."""
     alone = median(each.alone for each in rounds)
     quiet, busy = (median(getattr(each, name).p99_ms for each in rounds) for name in _PUTS)
-    yield f"{'records scanned in a second':<40}{alone:>10,.0f}{missed(alone >= SCANNED_AIM)}"
+    yield f"{'records scanned in a second':<40}{alone:>10,.0f}"
     yield f"{'    during puts':<40}{median(each.beside for each in rounds):>10,.0f}"
     for name, title in _PUTS.items():
         samples = [getattr(each, name) for each in rounds]
@@ -104,13 +90,12 @@ def lines(rounds: list[Round], options: argparse.Namespace) -> Iterator[str]:
         yield f"{f'puts {title} a scan: p99, ms':<40}{p99_ms:>10.2f}"
         yield f"{'    puts in a second':<40}{median(each.per_second for each in samples):>10,.0f}"
     slower = busy / quiet
-    yield f"{'a scan makes the p99 longer by':<40}{slower:>10.2f}{missed(slower <= SLOWER_AIM)}"
+    yield f"{'a scan makes the p99 longer by':<40}{slower:>10.2f}"
     yield ""
     yield (
         f"{options.keys:,} keys with {VALUE_BYTES}-byte values on three nodes; "
         f"{options.in_flight} puts in flight. Median of {options.rounds} rounds."
     )
-    yield from (f"{fact}: {value}" for fact, value in facts().items())
 
 
 def parse_options() -> argparse.Namespace:
@@ -121,9 +106,14 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(5)")
     parser.add_argument("--in-flight", type=int, default=16, metavar="N", help="puts (16)")
-    add_places(parser)
     return parser.parse_args()
 
 
+def main() -> None:
+    options, about = parse_options(), facts()
+    with script(), Nodes.running() as nodes:
+        print("\n".join(react(measure, nodes, options)), about, sep="\n")
+
+
 if __name__ == "__main__":
-    run("scan.txt", measure, parse_options())
+    main()

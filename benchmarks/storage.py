@@ -24,7 +24,6 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from peers.engines import ENGINES, absent
 from harness.machine import facts
 from kvtwist.core.state.records import StateRecord, encode_record
 from kvtwist.storage.engine import Batch
@@ -34,6 +33,7 @@ from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import Header, load_state, save_header
 from kvtwist.storage.store import Store
 from kvtwist.storage.worker import Thread
+from peers.engines import ENGINES, absent
 
 IN_FLIGHT = (1, 64, 256)
 ROUNDS = 5
@@ -47,8 +47,6 @@ TITLES = {
     "sqlite": "SQLite",
     "lmdb": "LMDB",
 }
-PEERS = ("fdatasync", "sqlite", "lmdb")
-_RESULTS = Path(__file__).resolve().parent / "results"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +68,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="The store: durable writes, and a million keys.")
     parser.add_argument("--seconds", type=float, default=0.7, help="of each measurement (0.7)")
     parser.add_argument("--keys", type=int, default=KEYS, help=f"to open the store with ({KEYS:,})")
-    parser.add_argument("--directory", type=Path, help="where to write; its disk is measured")
-    parser.add_argument("--out", type=Path, default=_RESULTS, help="where the results go")
     parser.add_argument("--reopen", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.reopen:
@@ -85,7 +81,7 @@ async def run(reactor: Any, arguments: argparse.Namespace) -> None:
     missing = absent()
     names = [name for name in ENGINES if name not in missing]
     samples: Samples = {}
-    with tempfile.TemporaryDirectory(prefix="kvtwist-", dir=arguments.directory) as top:
+    with tempfile.TemporaryDirectory(prefix="kvtwist-") as top:
         for round in range(ROUNDS):
             for in_flight in IN_FLIGHT:
                 for turn in range(len(names)):
@@ -94,12 +90,7 @@ async def run(reactor: Any, arguments: argparse.Namespace) -> None:
                     sample = await measured(reactor, name, directory, in_flight, arguments.seconds)
                     samples.setdefault((name, in_flight), []).append(sample)
         keys = million(Path(top) / "million", arguments.keys)
-    text = "\n".join(lines(samples, names, missing, keys, about, arguments))
-    print(text)
-    arguments.out.mkdir(exist_ok=True)
-    (arguments.out / "storage.txt").write_text(text + "\n")
-    found = data(samples, names, missing, keys, about, arguments)
-    (arguments.out / "storage.json").write_text(json.dumps(found, indent=1) + "\n")
+    print(*lines(samples, names, missing, keys, arguments), about, sep="\n")
 
 
 # -- durable writes -------------------------------------------------------------------------------
@@ -252,7 +243,6 @@ def lines(
     names: list[str],
     missing: dict[str, str],
     keys: dict[str, float],
-    about: dict[str, str],
     arguments: argparse.Namespace,
 ) -> Iterator[str]:
     yield f"durable writes of {VALUE_BYTES}-byte values, a second"
@@ -262,7 +252,7 @@ def lines(
         yield f"{in_flight:<12}" + "".join(figures)
     for title, form, of in (
         ("commits a second", "16,.0f", lambda sample: sample.batches_per_second),
-        ("99 of 100 are durable within, ms", "16.2f", lambda sample: sample.p99_ms),
+        ("p99 latency, ms", "16.2f", lambda sample: sample.p99_ms),
     ):
         yield f"\n{title}"
         for in_flight in IN_FLIGHT:
@@ -287,57 +277,11 @@ def lines(
     yield f"\nMedian of {ROUNDS} rounds of {arguments.seconds:g} s each, in turns."
     yield from (f"without {TITLES[name]}: {install}" for name, install in missing.items())
     yield f"Spread between rounds, (max - min) / median: {_spread(samples):.0%} at the median."
-    yield from (f"{fact}: {value}" for fact, value in about.items())
 
 
 def _spread(samples: Samples) -> float:
     speeds = [[sample.per_second for sample in each] for each in samples.values()]
     return median((max(each) - min(each)) / median(each) for each in speeds)
-
-
-def data(
-    samples: Samples,
-    names: list[str],
-    missing: dict[str, str],
-    keys: dict[str, float],
-    about: dict[str, str],
-    arguments: argparse.Namespace,
-) -> dict[str, object]:
-    return {
-        "unit": "durable writes per second; a write is one record",
-        "machine": about,
-        "seconds_per_measurement": arguments.seconds,
-        "value_bytes": VALUE_BYTES,
-        "absent": missing,
-        "results": [
-            {
-                "in_flight": in_flight,
-                "per_second": {name: round(per_second(samples, name, in_flight)) for name in names},
-                "ratios": {
-                    name: round(
-                        per_second(samples, "kvtwist", in_flight)
-                        / per_second(samples, name, in_flight),
-                        3,
-                    )
-                    for name in PEERS
-                    if name in names
-                },
-                "rounds": {
-                    name: [
-                        {
-                            "per_second": round(sample.per_second),
-                            "commits_per_second": round(sample.batches_per_second),
-                            "p99_ms": round(sample.p99_ms, 3),
-                        }
-                        for sample in samples[name, in_flight]
-                    ]
-                    for name in names
-                },
-            }
-            for in_flight in IN_FLIGHT
-        ],
-        "keys": keys,
-    }
 
 
 if __name__ == "__main__":

@@ -1,22 +1,13 @@
-"""Starts a cluster for a measurement, and waits until it is ready."""
+"""Prepares a running cluster for a measurement."""
 
 from __future__ import annotations
 
-import argparse
-import sys
-import tempfile
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import ExitStack
-from pathlib import Path
+from collections.abc import Sequence
 from typing import Any
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater, react
+from twisted.internet.task import deferLater
 
-from harness.nodes import Nodes
-from harness.options import RESULTS, progress
-from _peers import python_generator
-from harness.processes import Generator, PeerFailed, Processes, ended_by_signals
+from harness.script import Failed, progress
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.status.replica_status import ReplicaStatus
@@ -31,36 +22,7 @@ LOOK_SECONDS = 0.2
 QUIET_SECONDS = 1.0
 """The leaders must not change during this time."""
 _REPLICAS_PER_ANSWER = 256
-_NODES = 3
 _KEYS_PER_PUT = 1000
-
-Measure = Callable[[Any, Nodes, Generator, argparse.Namespace], Awaitable[Iterable[str]]]
-"""Gets the reactor, the nodes, a load generator and the options. Returns the lines of the report.
-It can raise `PeerFailed` and `KvtwistError`."""
-
-
-def run(name: str, measure: Measure, options: argparse.Namespace) -> None:
-    """Start three nodes, measure, then print the report, and write it to the file *name*.
-
-    :param options: with ``directory`` and ``out`` (`add_places`).
-    """
-    # A signal ends the reactor. The nodes are started outside of it, so the stack ends them.
-    with ended_by_signals(), ExitStack() as stack:
-        top = tempfile.TemporaryDirectory(prefix="kvtwist-", dir=options.directory)
-        processes = Processes(stack, Path(stack.enter_context(top)))
-        nodes = Nodes(processes, _NODES, ("--replicas=3",))
-        load = python_generator(processes, "kvtwist", nodes.ports)
-
-        async def report(reactor: Any) -> None:
-            try:
-                text = "\n".join(await measure(reactor, nodes, load, options))
-            except (PeerFailed, KvtwistError) as reason:
-                sys.exit(f"{nodes.log_ends()}\nkvtwist failed: {reason}")
-            print(text)
-            options.out.mkdir(parents=True, exist_ok=True)
-            (options.out / name).write_text(text + "\n")
-
-        react(lambda reactor: Deferred.fromCoroutine(report(reactor)))
 
 
 async def fill(client: Client, prefix: str, count: int, value_bytes: int) -> None:
@@ -71,12 +33,6 @@ async def fill(client: Client, prefix: str, count: int, value_bytes: int) -> Non
         await client.put_many({f"{prefix}{number:09}": b"v" * value_bytes for number in numbers})
 
 
-def add_places(parser: argparse.ArgumentParser) -> None:
-    """Add the options for directories."""
-    parser.add_argument("--directory", type=Path, metavar="DIR", help="where nodes keep their data")
-    parser.add_argument("--out", type=Path, default=RESULTS, metavar="DIR", help="for the results")
-
-
 class Cluster:
     """A cluster, seen by a client.
 
@@ -84,10 +40,10 @@ class Cluster:
     :ivar leaders: for each partition the number of the node that leads it, from 0.
     """
 
-    def __init__(self, reactor: Any, client: Client, addresses: list[str]) -> None:
+    def __init__(self, reactor: Any, client: Client, peers: str) -> None:
         self._reactor = reactor
         self._client = client
-        self._addresses = [parse_address(address) for address in addresses]
+        self._addresses = [parse_address(address) for address in peers.split(",")]
         self.partitions = 0
         self.leaders: list[int] = []
         self._trouble = ""
@@ -96,7 +52,7 @@ class Cluster:
         """Wait until every partition is led by its owner, and all followers have caught up.
 
         :returns: whether this happened in time. If not, every partition has a leader at least.
-        :raises PeerFailed: a partition has no leader for too long.
+        :raises Failed: a partition has no leader for too long.
         """
         now = self._reactor.seconds
         began = since = now()
@@ -112,7 +68,7 @@ class Cluster:
                     self.partitions, self.leaders = len(leaders), leaders
                     return is_balanced
             if waited_seconds > SETTLED_SECONDS_MAX:
-                raise PeerFailed(f"not in order after {waited_seconds:.0f} s: {self._trouble}")
+                raise Failed(f"not in order after {waited_seconds:.0f} s: {self._trouble}")
             await deferLater(self._reactor, LOOK_SECONDS, lambda: None)
 
     async def _look(self) -> tuple[list[int], list[int] | None]:

@@ -1,4 +1,4 @@
-"""Facts about the machine and the software, which every result needs."""
+"""Facts about the machine, the software and running processes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -15,25 +16,22 @@ import twisted
 
 import kvtwist
 
-_HERE = Path(__file__).resolve().parent
+_CHECKOUT = Path(__file__).resolve().parents[2]
 
-
-_DIRECTORIES = ("--out", "--directory")
 _PROGRAMS = {
     "go": (r"go([\d.]+)", "go", "version"),
-    "redis": (r"v=([\d.]+)", "redis-server", "--version"),
     "etcd": (r"etcd Version: ([\d.]+)", "etcd", "--version"),
 }
 
 
-def facts(*programs: str) -> dict[str, str]:
-    """Return the name and value of each fact, in the order of the report.
+def facts(*programs: str) -> str:
+    """Return the lines that end a report. Call it before the measurement, because of the load.
 
-    :param programs: other programs whose versions to add: ``go``, ``redis``, ``etcd``.
+    :param programs: other programs whose versions to add: ``go``, ``etcd``.
     """
-    return {
+    found = {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
-        "command": _command(),
+        "command": shlex.join(["python", *sys.argv]),
         "kvtwist": f"{kvtwist.software()} {_commit()}".strip(),
         "cpu": _cpu(),
         "cores": str(os.cpu_count()),
@@ -43,25 +41,12 @@ def facts(*programs: str) -> dict[str, str]:
         "twisted": twisted.__version__,
         **{name: _found(*_PROGRAMS[name]) for name in programs},
     }
+    return "".join(f"\n{fact}: {value}" for fact, value in found.items())
 
 
 def _origin() -> str:
     """Tell how Python was built: without profile-guided optimization it is slower."""
     return "the distribution's" if Path(sys.base_prefix) == Path("/usr") else "built by hand"
-
-
-def _command() -> str:
-    """Return the command line, without the names of directories."""
-    words = ["python", f"benchmarks/{Path(sys.argv[0]).name}"]
-    is_directory = False
-    for word in sys.argv[1:]:
-        option, has_value, _ = word.partition("=")
-        names_directory = option in _DIRECTORIES
-        words.append(f"{option}=DIR" if names_directory and has_value else word)
-        if is_directory:
-            words[-1] = "DIR"
-        is_directory = names_directory and not has_value
-    return shlex.join(words)
 
 
 def _cpu() -> str:
@@ -75,11 +60,11 @@ def _cpu() -> str:
 
 def _commit() -> str:
     """Return the current commit, and whether files were changed. Empty without git."""
-    git = ("git", "-C", str(_HERE), "--no-optional-locks")
+    git = ("git", "-C", str(_CHECKOUT), "--no-optional-locks")
     commit = _output(*git, "rev-parse", "--short", "HEAD").strip()
     if not commit:
         return ""
-    is_changed = bool(_output(*git, "status", "--porcelain", "--", str(_HERE.parent / "kvtwist")))
+    is_changed = bool(_output(*git, "status", "--porcelain", "--", "kvtwist"))
     return f"({commit}{', with changes' if is_changed else ''})"
 
 
@@ -95,3 +80,17 @@ def _output(*command: str) -> str:
     except (OSError, subprocess.SubprocessError):
         return ""
     return done.stdout
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the total processor time of all threads of these processes."""
+    stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
+    ticks = sum(int(stat[11]) + int(stat[12]) for stat in stats)  # utime and stime, of proc(5)
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def take_peak_rss_bytes(pid: int) -> int:
+    """Return the largest resident size of a process since the last call; 0 if it has ended."""
+    found = re.search(r"^VmHWM:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+    return int(found[1]) * 1024 if found else 0

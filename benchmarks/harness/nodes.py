@@ -1,60 +1,91 @@
-"""Runs the nodes of a kvtwist cluster as processes, which can be killed and restarted."""
+"""Real nodes for a measurement, and the processes that put load on them."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Self, TypeVar
 
-from harness.processes import Process, Processes, free_ports
+from twisted.internet import task
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
-TWISTD = (sys.executable, "-c", "from twisted.scripts.twistd import run; run()")
+from harness.generator import KEYS, Generator
+from harness.script import Failed
+from kvtwist.testing.processes import Processes
+from kvtwist.wire.clock import make_monotonic
+
+_BENCHMARKS = Path(__file__).resolve().parents[1]
+_LOG_LINES = 5
+
+_Result = TypeVar("_Result")
 
 
-class Nodes:
-    """The nodes of one cluster on loopback: ``node-1`` and so on.
+class Nodes(Processes):
+    """Nodes and load generators, which use the kvtwist that is installed for *python*."""
 
-    Their data is in the directory of *processes*.
+    def __init__(self, count: int, options: tuple[str, ...], python: str, has_tls: bool) -> None:
+        super().__init__(count)
+        self.options = options
+        self._has_tls = has_tls
+        self._generators = ExitStack()
+        cert = [f"KVTWIST_CERT={self.directory / 'admin.pem'}"] * has_tls
+        self._python = ("env", f"PYTHONPATH={_BENCHMARKS}", *cert, python)
+        if has_tls:
+            self.kvcli("cert", "init").check_returncode()
+            names = (f"node-{number + 1}" for number in range(count))
+            self.kvcli("cert", "node", *names).check_returncode()
 
-    :param options: for each ``twistd kvnode``.
-    :ivar ports: their ports, in order.
-    :ivar running: their processes, in order.
-    """
+    @classmethod
+    @contextmanager
+    def running(
+        cls, count: int = 3, *options: str, python: str = sys.executable, has_tls: bool = False
+    ) -> Iterator[Self]:
+        """Bootstrap a cluster. An exception gets the ends of the nodes' logs as notes."""
+        with closing(cls(count, options, python, has_tls)) as nodes:
+            nodes.found()
+            try:
+                yield nodes
+            except Exception as error:
+                for number, node in nodes.nodes.items():
+                    for line in node.output.splitlines()[-_LOG_LINES:]:
+                        error.add_note(f"node-{number}: {line}")
+                raise
 
-    def __init__(self, processes: Processes, count: int, options: Sequence[str]) -> None:
-        self.processes = processes
-        self.ports = free_ports(count)
-        self._options = options
-        self._founders = count
-        self.running: list[Process] = []
-        for at, port in enumerate(self.ports):
-            self.running.append(processes.serve(self.name(at), self._command(at), port))
+    def command(self, number: int) -> tuple[str, ...]:
+        _, *arguments = super().command(number)
+        return (*self._python, *arguments, *[f"--cert=node-{number}.pem"] * self._has_tls)
 
-    @property
-    def addresses(self) -> list[str]:
-        """The addresses of all nodes, in the form of ``--peers``."""
-        return [f":{port}" for port in self.ports]
+    def load(self, keys: int = KEYS, module: str = "load") -> Generator:
+        """Start `harness.load` or `harness.blocking_load`."""
+        return self.generator(module, self.peers, str(keys))
 
-    def name(self, at: int) -> str:
-        return f"node-{at + 1}"
+    def generator(self, module: str, *arguments: str) -> Generator:
+        """Run a module of the harness as a generator."""
+        command = (*self._python, "-P", "-m", f"harness.{module}", *arguments)
+        return self._generators.enter_context(closing(Generator(module, command)))
 
-    def start_again(self, at: int) -> None:
-        """Restart a node whose process has ended. This does not wait until it listens."""
-        self.running[at] = self.processes.start(self.name(at), self._command(at))
+    def close(self) -> None:
+        self._generators.close()
+        super().close()
 
-    def join(self) -> str:
-        """Start one more node, which joins the cluster. Returns its name."""
-        at = len(self.ports)
-        self.ports += free_ports(1)
-        self.running.append(self.processes.serve(self.name(at), self._command(at), self.ports[at]))
-        return self.name(at)
 
-    def log_ends(self) -> str:
-        """Return the last lines of all logs."""
-        return "\n".join(map(self.processes.log_end, map(self.name, range(len(self.ports)))))
+def react(main: Callable[..., Coroutine[Any, Any, _Result]], *arguments: object) -> _Result:
+    """Run the reactor until ``main(reactor, *arguments)`` ends. Return its result, or raise its
+    error."""
+    outcome: list[Any] = []
 
-    def _command(self, at: int) -> tuple[str, ...]:
-        mine = (f"--id={self.name(at)}", f"--addr=:{self.ports[at]}")
-        option = "--peers" if at < self._founders else "--join"
-        known = f"{option}={','.join(self.addresses[: self._founders])}"
-        start = (*TWISTD, "-n", f"--pidfile={self.name(at)}.pid", "kvnode")
-        return (*start, *mine, known, *self._options)
+    def start(reactor: Any) -> Deferred[None]:
+        make_monotonic(reactor)
+        return Deferred.fromCoroutine(main(reactor, *arguments)).addBoth(outcome.append)
+
+    with suppress(SystemExit):  # `task.react` always ends with it
+        task.react(start)
+    if not outcome:
+        raise Failed("interrupted")
+    if isinstance(outcome[0], Failure):
+        outcome[0].raiseException()
+    result: _Result = outcome[0]
+    return result

@@ -1,6 +1,6 @@
 """One client process of `overload.py`.
 
-    python benchmarks/_overload_client.py PEERS TIMEOUT_SECONDS
+    python -m harness.overload_client PEERS TIMEOUT_SECONDS
 
 It reads lines ``SHAPE VALUE_BYTES AMOUNT SECONDS``, and answers each with `Outcomes` as JSON.
 """

@@ -1,0 +1,176 @@
+// Command etcdload is the load generator with etcd's own client.
+//
+//	etcdload (all | leader) KEYS ENDPOINT...
+//
+// benchmarks/harness/generator.py explains what it reads and answers.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"math/rand"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/clientv3"
+)
+
+const (
+	requestTimeout = 20 * time.Second
+	keysPerFill    = 128 // etcd's limit for one transaction
+)
+
+var putShares = map[string]float64{"put": 1, "get": 0, "mix": 0.05}
+
+type sample struct {
+	Latencies []float64 `json:"latencies"`
+	Seconds   float64   `json:"seconds"`
+	Error     string    `json:"error"`
+}
+
+// A call makes one request. It returns io.EOF if there are no more.
+type call func(context.Context) error
+
+func main() {
+	log.SetFlags(0)
+	if len(os.Args) < 4 {
+		log.Fatal("usage: etcdload (all | leader) KEYS ENDPOINT...")
+	}
+	keys, err := strconv.Atoi(os.Args[2])
+	check(err)
+	rand.Seed(int64(os.Getpid()))
+	client := dial(os.Args[3:]...)
+	if os.Args[1] == "leader" {
+		client = dialLeader(client)
+	}
+	for {
+		var operation string
+		var valueBytes, inFlight int
+		var seconds float64
+		if _, err = fmt.Scan(&operation, &valueBytes, &inFlight, &seconds); err == io.EOF {
+			return
+		}
+		check(err)
+		value := strings.Repeat("v", valueBytes)
+		next := requests(client, keys, value, putShares[operation], seconds)
+		if operation == "fill" {
+			next = fill(client, keys, value)
+		}
+		check(json.NewEncoder(os.Stdout).Encode(measure(next, inFlight)))
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func dial(endpoints ...string) *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: requestTimeout})
+	check(err)
+	return client
+}
+
+// dialLeader replaces a client by one that asks only the leader, which need not forward anything.
+func dialLeader(client *clientv3.Client) *clientv3.Client {
+	defer client.Close()
+	within, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	for {
+		for _, endpoint := range client.Endpoints() {
+			status, err := client.Status(within, endpoint)
+			check(err)
+			if status.Leader == status.Header.MemberId {
+				return dial(endpoint)
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func key(number int) string {
+	return fmt.Sprintf("key:%012d", number)
+}
+
+// requests puts and gets random keys until the time is over. Gets are linearizable: the default.
+func requests(client *clientv3.Client, keys int, value string, putShare, seconds float64) call {
+	started := time.Now()
+	return func(within context.Context) error {
+		if time.Since(started).Seconds() >= seconds {
+			return io.EOF
+		}
+		if rand.Float64() < putShare {
+			_, err := client.Put(within, key(rand.Intn(keys)), value)
+			return err
+		}
+		answer, err := client.Get(within, key(rand.Intn(keys)))
+		if err == nil && len(answer.Kvs) == 0 {
+			return errors.New("a key has no value")
+		}
+		return err
+	}
+}
+
+// fill puts every key once.
+func fill(client *clientv3.Client, keys int, value string) call {
+	var taken int64
+	return func(within context.Context) error {
+		end := int(atomic.AddInt64(&taken, keysPerFill))
+		var puts []clientv3.Op
+		for number := end - keysPerFill; number < end && number < keys; number++ {
+			puts = append(puts, clientv3.OpPut(key(number), value))
+		}
+		if puts == nil {
+			return io.EOF
+		}
+		_, err := client.Txn(within).Then(puts...).Commit()
+		return err
+	}
+}
+
+// measure keeps inFlight calls going, until there are no more or they fail.
+func measure(next call, inFlight int) sample {
+	result := sample{Latencies: []float64{}}
+	var mutex sync.Mutex
+	var callers sync.WaitGroup
+	started := time.Now()
+	for count := 0; count < inFlight; count++ {
+		callers.Add(1)
+		go func() {
+			defer callers.Done()
+			latencies, err := repeat(next)
+			mutex.Lock()
+			defer mutex.Unlock()
+			result.Latencies = append(result.Latencies, latencies...)
+			if err != io.EOF {
+				result.Error = err.Error()
+			}
+		}()
+	}
+	callers.Wait()
+	result.Seconds = time.Since(started).Seconds()
+	return result
+}
+
+// repeat is one caller. It returns the latencies in seconds, and the error that ended it.
+func repeat(next call) (latencies []float64, err error) {
+	for {
+		begun := time.Now()
+		within, cancel := context.WithTimeout(context.Background(), requestTimeout)
+		err = next(within)
+		cancel()
+		if err != nil {
+			return latencies, err
+		}
+		latencies = append(latencies, time.Since(begun).Seconds())
+	}
+}

@@ -1,3 +1,0 @@
-module gostore
-
-go 1.18
