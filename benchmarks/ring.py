@@ -23,7 +23,7 @@ def main() -> None:
     print(f"{len(KEYS):,} keys, Q={PARTITIONS}, R={REPLICAS}, 128 tokens per member\n")
     print_loads(3, 10)
     print_joins(3, 10)
-    print_changes(64, 256, 1024)
+    print_changes(16, 64, 256, 1024)
 
 
 def print_loads(*counts: int) -> None:
