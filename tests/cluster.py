@@ -1,4 +1,7 @@
-"""Whole clusters in the simulated network."""
+"""The fixture for white-box tests: nodes with any configuration, on a network without chance.
+
+`tests.durable` adds disks. `kvtwist.testing.SimulatedCluster` is for programs that use kvtwist.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ def ip_of(number: int) -> str:
     return f"10.0.0.{number}"
 
 
-class SimulatedCluster:
+class MemoryCluster:
     """Nodes node-1, node-2, and so on, each on its own host.
 
     :ivar fatal_errors: by the name of the node that has reported it.

@@ -20,7 +20,7 @@ from kvtwist.storage.record_cache import RecordCache
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.salvage import Salvage, read_disk
 from kvtwist.testing.disk import Disk, DiskQuality
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 
 PARTITIONS = 4
 
@@ -48,7 +48,7 @@ def forget(records: StoredRecords) -> None:
     records._cache = RecordCache(0)
 
 
-class DurableCluster(SimulatedCluster):
+class DurableCluster(MemoryCluster):
     """A cluster whose nodes have disks."""
 
     def __init__(self, size: int, partitions: int, replicas: int = 3) -> None:

@@ -34,7 +34,7 @@ from kvtwist.service import Node, NodeConfig
 from kvtwist.tap import NodeProcess, Options, makeService
 from kvtwist.testing.network import Host
 from kvtwist.wire.clock import elapsed_clock, make_monotonic
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 
 EXPLAINS = "(see twistd kvnode --help)"
 
@@ -618,7 +618,7 @@ class ProcessTestCase(TapTestCase):
             self.addCleanup(signal.signal, number, signal.getsignal(number))
         self.at_exit: list[tuple[Any, ...]] = []
         self.patch(atexit, "register", lambda *call: self.at_exit.append(call))
-        self.cluster = SimulatedCluster(2)
+        self.cluster = MemoryCluster(2)
         self.network = self.cluster.network
 
     def process(

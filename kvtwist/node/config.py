@@ -111,7 +111,7 @@ class NodeConfig:
         self._check_security()
         if self.zone and self.memory:
             raise ConfigurationError(
-                "a cluster in memory keeps one copy of each key: leave out --zone or --memory"
+                "a cluster in memory has one replica of each key: leave out --zone or --memory"
             )
         if self.engine:
             self._check_gateway()
@@ -174,7 +174,7 @@ class NodeConfig:
         for option, is_given in wrong.items():
             if is_given:
                 raise ConfigurationError(
-                    "with --engine, another database has the data and its copies: leave out "
+                    "with --engine, another database stores and replicates the data: leave out "
                     f"{option}"
                 )
 
@@ -185,7 +185,7 @@ class NodeConfig:
             return
         if self.founders:
             raise ConfigurationError(
-                "--peers founds a cluster, and --join adds a node to one that exists: use one of "
+                "--peers bootstraps a cluster, and --join adds a node to one that exists: use one of "
                 "them"
             )
         if self.memory:

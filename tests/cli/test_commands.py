@@ -28,7 +28,7 @@ from kvtwist.errors import (
 )
 from kvtwist.node.limits import Limits
 from tests.cli.test_show import Console
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
 
 PEERS = "10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001"
@@ -53,9 +53,9 @@ class CommandTestCase(SynchronousTestCase):
         self.cluster.found()
         self.client = self.cluster.client()
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         """Return a cluster that was not started."""
-        return SimulatedCluster(self.size, limits=Limits(value_bytes_max=1000))
+        return MemoryCluster(self.size, limits=Limits(value_bytes_max=1000))
 
     def run_command(
         self,
@@ -98,7 +98,7 @@ class CommandTestCase(SynchronousTestCase):
 class StaleTests(CommandTestCase):
     """``get --stale``."""
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         """Return a cluster with disks that was not started."""
         return DurableCluster(self.size, 4)
 

@@ -30,7 +30,7 @@ from kvtwist.errors import KvtwistError
 from kvtwist.node.limits import Limits
 from kvtwist.testing.connections import SimulatedTransport
 from tests.cli.test_show import Console
-from tests.cluster import CLIENT_IP, SimulatedCluster
+from tests.cluster import CLIENT_IP, MemoryCluster
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 
@@ -613,7 +613,7 @@ class RunTests(CommandLineTestCase):
 
     def setUp(self) -> None:
         """Start a cluster."""
-        self.cluster = SimulatedCluster(3, limits=Limits(key_bytes_max=9, value_bytes_max=20))
+        self.cluster = MemoryCluster(3, limits=Limits(key_bytes_max=9, value_bytes_max=20))
         self.cluster.found()
         self.patch(run, "run", self.run_work)
 

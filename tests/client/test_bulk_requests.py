@@ -22,7 +22,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.wire.commands import Delete, DeleteMany, Get, GetMany, Put, PutMany
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 
 Command = type[amp.Command]
 
@@ -40,7 +40,7 @@ class BulkTestCase(SynchronousTestCase):
     limits = Limits(value_bytes_max=4 << 20)
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(limits=self.limits)
+        self.cluster = MemoryCluster(limits=self.limits)
         self.cluster.found()
         self.client = self.cluster.client()
         self.warm(self.client)
@@ -330,7 +330,7 @@ class TroubleTests(BulkTestCase):
 
     def test_overloaded_node(self) -> None:
         """If a queue is full, the client waits and tries again."""
-        cluster = SimulatedCluster(limits=Limits(requests_in_flight_max=8))
+        cluster = MemoryCluster(limits=Limits(requests_in_flight_max=8))
         cluster.found()
         keys = [f"{{{cluster.key_of(2)}}}{number}" for number in range(30)]
         host, rng = cluster.network.host(CLIENT_IP), random.Random(1)
@@ -560,7 +560,7 @@ class TroubleTests(BulkTestCase):
 class NoNodeTests(SynchronousTestCase):
     def test_time_limit(self) -> None:
         """A new client that reaches no node gives up when the time of the request is over."""
-        cluster = SimulatedCluster(3)
+        cluster = MemoryCluster(3)
         client = cluster.client(timeout_seconds=0.3)
         for send in (lambda: client.get_many(["a"]), lambda: client.put_many({"a": "1"})):
             began = cluster.network.clock.now

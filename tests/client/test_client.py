@@ -23,10 +23,10 @@ from kvtwist.errors import (
 from kvtwist.node.limits import Limits
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.connection.timeouts import Timeouts
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 
-def client_status(cluster: SimulatedCluster, address: Address) -> Deferred[Any]:
+def client_status(cluster: MemoryCluster, address: Address) -> Deferred[Any]:
     """The status of the node at *address*, from a client that knows no other node."""
     host = cluster.network.host("10.0.1.9")
     return Client(host, str(address), insecure=True).status(address)
@@ -36,7 +36,7 @@ class ClientTests(SynchronousTestCase):
     """What programs can rely on."""
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(limits=Limits(value_bytes_max=200_000))
+        self.cluster = MemoryCluster(limits=Limits(value_bytes_max=200_000))
         self.cluster.found()
         self.client = self.cluster.client()
 
@@ -231,7 +231,7 @@ class ClientTests(SynchronousTestCase):
 
     def test_nodes_of_two_clusters(self) -> None:
         """A client whose peers belong to two clusters uses only one of them."""
-        alone = SimulatedCluster.__new__(SimulatedCluster)
+        alone = MemoryCluster.__new__(MemoryCluster)
         alone.__dict__.update(self.cluster.__dict__)
         stranger = Address("10.0.5.1", PORT)
         alone.start_node(7, listen=stranger, founders=(stranger,))

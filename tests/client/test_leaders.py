@@ -14,7 +14,7 @@ from kvtwist.node.port.server import Server
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Get, Put
 from kvtwist.wire.connection.connection import Arguments
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCase
 
 
@@ -86,7 +86,7 @@ class LearningTests(LeaderCase):
     def test_client_that_was_never_closed(self) -> None:
         """The garbage collector takes a client that waits for a first connection. Nothing of it
         runs then."""
-        cluster = SimulatedCluster(1)
+        cluster = MemoryCluster(1)
         getting = cluster.client().get("key")
         cluster.run(0.1)
         del cluster, getting

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.errors import Unavailable
 from kvtwist.node.limits import Limits
 from tests.client.test_forms import NodeCase
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 
 START = """
 import asyncio, gc, os, socket, stat, sys, threading, time, warnings
@@ -248,7 +248,7 @@ class LimitTests(SynchronousTestCase):
     def test_connections_of_one_host(self):
         """The error names the limit. A single node closes the connection without a word."""
         for size in (1, 3):
-            cluster = SimulatedCluster(size, Limits(connections_per_address_max=2))
+            cluster = MemoryCluster(size, Limits(connections_per_address_max=2))
             cluster.found()
             for _ in range(2):
                 cluster.network.result_of(cluster.client().get("key"))

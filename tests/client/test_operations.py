@@ -30,7 +30,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.wire import commands
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 
 A = partition_of(b"a", 16)
@@ -299,6 +299,6 @@ class InMemory(OnDisk):
     """The same in memory."""
 
     def setUp(self) -> None:
-        self.cluster: Any = SimulatedCluster(3)
+        self.cluster: Any = MemoryCluster(3)
         self.cluster.found()
         self.client: Client = self.cluster.client()

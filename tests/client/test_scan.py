@@ -12,7 +12,7 @@ from kvtwist.client import Client, Item
 from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable
 from kvtwist.node.requests import scans
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster
 
 
@@ -21,7 +21,7 @@ async def items_of(client: Client, *arguments: Any, **options: Any) -> list[Item
 
 
 class ScanCase(SynchronousTestCase):
-    cluster: SimulatedCluster
+    cluster: MemoryCluster
     client: Client
 
     def result(self, deferred: Deferred[Any]) -> Any:
@@ -44,8 +44,8 @@ class MemoryTests(ScanCase):
         self.cluster.found()
         self.client = self.cluster.client()
 
-    def make_cluster(self) -> SimulatedCluster:
-        return SimulatedCluster(3)
+    def make_cluster(self) -> MemoryCluster:
+        return MemoryCluster(3)
 
     def test_ranges(self) -> None:
         """Each key comes once, in byte order, and with its value."""
@@ -122,7 +122,7 @@ class MemoryTests(ScanCase):
 
 
 class DiskTests(MemoryTests):
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(3, partitions=4)
 
     def test_own_writes(self) -> None:

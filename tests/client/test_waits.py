@@ -14,13 +14,13 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCluster, replicas_of
 from tests.wire.loopback import Outcome
 
 
 class WaitCase(SynchronousTestCase):
-    cluster: SimulatedCluster
+    cluster: MemoryCluster
     client: Client
 
     def setUp(self) -> None:
@@ -29,8 +29,8 @@ class WaitCase(SynchronousTestCase):
         self.client = self.cluster.client()
         self.other = self.cluster.client()
 
-    def make_cluster(self) -> SimulatedCluster:
-        return SimulatedCluster(3, partitions=1)
+    def make_cluster(self) -> MemoryCluster:
+        return MemoryCluster(3, partitions=1)
 
     def result(self, deferred: Deferred[Any]) -> Any:
         return self.cluster.network.result_of(deferred)
@@ -187,8 +187,8 @@ class MemoryTests(WaitCase):
 
 
 class LimitTests(WaitCase):
-    def make_cluster(self) -> SimulatedCluster:
-        return SimulatedCluster(1, Limits(parked_requests_max=2))
+    def make_cluster(self) -> MemoryCluster:
+        return MemoryCluster(1, Limits(parked_requests_max=2))
 
     def test_too_many(self) -> None:
         """If the node parks no more requests, the client reads the key about once a second."""
@@ -207,7 +207,7 @@ class LimitTests(WaitCase):
 class DiskTests(MemoryTests):
     """The same with disks, and with leaders that change."""
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(3, partitions=1)
 
     def test_a_leader_dies(self) -> None:

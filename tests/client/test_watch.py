@@ -12,7 +12,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.errors import Compacted, Overloaded, Unavailable
 from kvtwist.node.limits import Limits
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of
 
 
@@ -45,7 +45,7 @@ class Watcher:
 
 
 class WatchCase(SynchronousTestCase):
-    cluster: SimulatedCluster
+    cluster: MemoryCluster
     client: Client
 
     def setUp(self) -> None:
@@ -53,7 +53,7 @@ class WatchCase(SynchronousTestCase):
         self.cluster.found()
         self.client = self.cluster.client()
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(3, partitions=4)
 
     def result(self, deferred: Deferred[Any]) -> Any:
@@ -85,8 +85,8 @@ class WatchCase(SynchronousTestCase):
 class MemoryTests(WatchCase):
     """What holds for all clusters, with one in memory."""
 
-    def make_cluster(self) -> SimulatedCluster:
-        return SimulatedCluster(3)
+    def make_cluster(self) -> MemoryCluster:
+        return MemoryCluster(3)
 
     def test_changes(self) -> None:
         """The program gets each change of the keys with the prefix, soon after it was made."""
@@ -234,7 +234,7 @@ class MemoryTests(WatchCase):
 
 
 class DiskTests(MemoryTests):
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(3, partitions=4)
 
     def test_a_node_in_memory_restarts(self) -> None:
@@ -318,8 +318,8 @@ class FailureTests(WatchCase):
 
 
 class LimitTests(WatchCase):
-    def make_cluster(self) -> SimulatedCluster:
-        return SimulatedCluster(1, limits=Limits(parked_requests_max=2))
+    def make_cluster(self) -> MemoryCluster:
+        return MemoryCluster(1, limits=Limits(parked_requests_max=2))
 
     def test_many_watches(self) -> None:
         """A client has a limited number of watches. The error names the limit."""

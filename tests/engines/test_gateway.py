@@ -184,7 +184,10 @@ class OptionTests(SynchronousTestCase):
 
     def test_options(self) -> None:
         wrong: list[tuple[dict[str, Any], str]] = [
-            ({"memory": True}, "another database has the data and its copies: leave out --memory"),
+            (
+                {"memory": True},
+                "another database stores and replicates the data: leave out --memory",
+            ),
             ({"founders": ":8001"}, "leave out --peers"),
             ({"data_dir": "x"}, "leave out --data-dir"),
             ({"partitions": 64}, "leave out --partitions"),

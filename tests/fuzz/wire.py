@@ -40,7 +40,7 @@ from kvtwist.wire.amp.boxes import (
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import COMMANDS, Get, Put, RaftMessages
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.wire.boxes import request_box
 
 _SNAPSHOT = SnapshotMetadata(7, 3, Configuration((1, 2), (3,)), b"state")
@@ -126,7 +126,7 @@ class FuzzedNode:
     """A node of a cluster of one, in memory; each input goes to a connection of its own."""
 
     def __init__(self) -> None:
-        cluster = SimulatedCluster(1)
+        cluster = MemoryCluster(1)
         cluster.found()
         self.network = cluster.network
         self.server = cluster.nodes[1].server

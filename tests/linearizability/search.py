@@ -34,7 +34,7 @@ from tests.linearizability.unknowns import Budget, BudgetExhaustedError, Unknown
 
 CONFIGURATIONS_MAX = 2_000_000
 """The default budget, which takes at most 25 s. Good histories of 20,000 operations with versions
-needed a tenth of it (benchmarks/linearizability.py)."""
+needed a tenth of it."""
 
 
 class Verdict(Enum):

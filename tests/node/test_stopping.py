@@ -13,7 +13,7 @@ from kvtwist.errors import ConfigurationError
 from kvtwist.service import Node, NodeConfig
 from kvtwist.storage.opening import open_storage
 from kvtwist.wire.connection.connection import Connection
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 
 
 class StoppingTests(SynchronousTestCase):
@@ -21,7 +21,7 @@ class StoppingTests(SynchronousTestCase):
 
     def test_a_connection_that_never_ends(self) -> None:
         """A node stops also if one of its connections does not close."""
-        cluster = SimulatedCluster(1)
+        cluster = MemoryCluster(1)
         cluster.found()
         client = cluster.client()
         cluster.network.result_of(client.put("k", "v"))

@@ -13,7 +13,7 @@ from kvtwist.core.status.metrics import COUNTER, HISTOGRAM, Metric, gauge
 from kvtwist.errors import DiskFull
 from kvtwist.node.limits import Limits
 from kvtwist.web.metrics import metrics_reply
-from tests.cluster import SimulatedCluster, ip_of
+from tests.cluster import MemoryCluster, ip_of
 from tests.durable import DurableCluster
 from tests.web.metrics import Values, read_metrics, total
 from tests.web.test_node import HTTP_PORT, get
@@ -155,7 +155,7 @@ class ClusterMetricsTests(SynchronousTestCase):
 
     def test_memory(self) -> None:
         """Nodes in memory lead what they own."""
-        cluster = SimulatedCluster(2)
+        cluster = MemoryCluster(2)
         for number in (1, 2):
             cluster.start_node(number, http=Address(ip_of(number), HTTP_PORT))
         cluster.run(2.0)

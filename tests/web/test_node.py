@@ -14,7 +14,7 @@ from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import DiskFull
 from kvtwist.wire.survey import Survey
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCase, DurableCluster
 
 HTTP_PORT = 8101
@@ -39,7 +39,7 @@ class Request(Protocol):
 
 
 def get(
-    cluster: SimulatedCluster, number: int, path: str, client_ip: str = CLIENT_IP
+    cluster: MemoryCluster, number: int, path: str, client_ip: str = CLIENT_IP
 ) -> tuple[int, str]:
     """Ask a node. Returns the status and the body."""
     request = Request(path)
@@ -129,7 +129,7 @@ class ReadinessTests(SynchronousTestCase):
 
     def test_memory(self) -> None:
         """A node in memory does not need the others."""
-        cluster = SimulatedCluster(2)
+        cluster = MemoryCluster(2)
         for number in (1, 2):
             cluster.start_node(number, http=Address(ip_of(number), HTTP_PORT))
         cluster.run(NOTICED_SECONDS)

@@ -30,7 +30,7 @@ from kvtwist.errors import ConfigurationError
 
 PARTITIONS_DEFAULT = 16
 """Fits three to five nodes. Each partition is a Raft group. With more partitions, fewer writes
-share the cost of one message: see `benchmarks/results/partitions.svg`."""
+share the cost of one message."""
 PARTITIONS_MAX = 4096
 REPLICAS_DEFAULT = 3
 REPLICAS_MAX = 64

@@ -38,7 +38,7 @@ from kvtwist.errors import KvtwistError, NoAnswer, TooLarge, Unavailable
 from kvtwist.node.limits import Limits
 from tests.cli.files.test_check import Terminal
 from tests.cli.test_main import keep_signals
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.simulated import LATENCY_SECONDS
 
 quickly = settings(deadline=None, max_examples=60)
@@ -227,7 +227,7 @@ class ClusterTestCase(SynchronousTestCase):
     """Runs a load against three nodes in virtual time."""
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(limits=Limits(value_bytes_max=1000))
+        self.cluster = MemoryCluster(limits=Limits(value_bytes_max=1000))
         self.cluster.found()
         self.host = self.cluster.network.host(CLIENT_IP)
         self.output, self.errors = StringIO(), StringIO()

@@ -14,7 +14,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.errors import Unavailable
 from tests.cli.test_commands import PEERS, CommandTestCase
 from tests.cli.test_show import Console
-from tests.cluster import CLIENT_IP, SimulatedCluster
+from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.durable import DurableCluster
 
 WALL_SECONDS = 1_800_000_000.0
@@ -23,7 +23,7 @@ WALL_SECONDS = 1_800_000_000.0
 class EventsTests(CommandTestCase):
     cluster: DurableCluster
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(self.size, 8)
 
     def options(self, follow: bool = False, details: bool = False) -> tuple[Any, ...]:

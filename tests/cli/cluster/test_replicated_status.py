@@ -18,7 +18,7 @@ from kvtwist.errors import DiskFull, KvtwistError, Unavailable
 from kvtwist.wire import commands
 from tests.cli.cluster.test_status import StatusTestCase
 from tests.cli.test_commands import PEERS
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster, replicas_of
 
 PARTITIONS = 8
@@ -33,7 +33,7 @@ class ReplicatedTestCase(StatusTestCase):
         super().setUp()
         self.cluster.run(8.0)  # each partition is led by its owner
 
-    def make_cluster(self) -> SimulatedCluster:
+    def make_cluster(self) -> MemoryCluster:
         return DurableCluster(self.size, PARTITIONS)
 
     def put(self, *keys: str) -> None:

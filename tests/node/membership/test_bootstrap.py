@@ -10,13 +10,13 @@ from kvtwist.wire.commands import Status
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 
 class FoundingTests(SynchronousTestCase):
     """A user starts the nodes by hand, in any order, and makes mistakes."""
 
-    def cluster_ids(self, cluster: SimulatedCluster) -> set[str]:
+    def cluster_ids(self, cluster: MemoryCluster) -> set[str]:
         """The cluster ids that the running nodes have."""
         return {
             node.cluster.topology.cluster_id if node.cluster.topology else ""
@@ -26,7 +26,7 @@ class FoundingTests(SynchronousTestCase):
     def test_any_order_of_starting(self) -> None:
         """The nodes found one cluster, in whatever order they start."""
         for order in ((1, 2, 3), (3, 1, 2), (2, 3, 1)):
-            cluster = SimulatedCluster()
+            cluster = MemoryCluster()
             for number in order:
                 cluster.start(number)
                 cluster.run(1.3)
@@ -35,7 +35,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_any_order_of_peers(self) -> None:
         """The order of the addresses in ``--peers`` does not matter."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         for number in (1, 2, 3):
             turned = cluster.addresses[number:] + cluster.addresses[:number]
             cluster.start_node(number, founders=turned)
@@ -45,7 +45,7 @@ class FoundingTests(SynchronousTestCase):
     def test_waits_for_every_founder_and_names_it(self) -> None:
         """The cluster is founded only when all founders are up. Until then errors name the missing
         ones."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.start(1, 2)
         cluster.run(2)
         client = cluster.client(1, timeout_seconds=1.0)
@@ -58,7 +58,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_a_request_made_while_founding_is_done_once_founded(self) -> None:
         """A request that arrives before the founding waits, and is carried out after it."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.start(1, 2)
         cluster.run(1)
         writing = cluster.client(1).put("k", "v")
@@ -67,7 +67,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_alone(self) -> None:
         """``twistd -n kvnode`` starts a cluster of one node, at once."""
-        cluster = SimulatedCluster(size=1)
+        cluster = MemoryCluster(size=1)
         cluster.start_node(1, founders=())
         client = cluster.client()
         cluster.network.result_of(client.put("k", "v"), seconds=1)
@@ -75,7 +75,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_a_restarted_node_comes_back_into_the_same_cluster(self) -> None:
         """A node in memory that restarts joins the same cluster again."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.found()
         before = self.cluster_ids(cluster)
         cluster.crash(2)
@@ -91,7 +91,7 @@ class FoundingTests(SynchronousTestCase):
         """A founder may crash at any moment of the founding: there is only one cluster in the
         end."""
         for moment_ms in range(0, 400, 7):
-            cluster = SimulatedCluster()
+            cluster = MemoryCluster()
             cluster.start()
             cluster.run(moment_ms / 1000)
             cluster.crash(3)
@@ -103,7 +103,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_different_lists_of_founders(self) -> None:
         """Nodes with different lists of founders report the difference."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.start(1)
         cluster.start_node(2, founders=(*cluster.addresses, Address(ip_of(3), PORT)))
         cluster.run(2)
@@ -113,7 +113,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_different_settings(self) -> None:
         """Nodes with different settings report the difference, and found no cluster."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.start(1)
         cluster.start_node(2, partitions=32)
         cluster.run(2)
@@ -122,7 +122,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_of_two_nodes_with_one_name_the_later_one_stops(self) -> None:
         """Of two nodes with the same ``--id`` only the one that started later stops."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.start(1)
         cluster.run(1)
         cluster.start_node(2, name="node-1")
@@ -134,7 +134,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_of_two_nodes_with_one_name_when_the_earlier_connects(self) -> None:
         """The later one also stops if the earlier one opens the connection."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.start(1)
         cluster.run(5)
         with cluster.network.cut(ip_of(2), ip_of(1)):
@@ -144,14 +144,14 @@ class FoundingTests(SynchronousTestCase):
             "start the node at 10.0.0.2:8001 with another --id", self.only_fatal_error(cluster)
         )
 
-    def only_fatal_error(self, cluster: SimulatedCluster) -> str:
+    def only_fatal_error(self, cluster: MemoryCluster) -> str:
         """The error of the one node that has failed."""
         (error,) = cluster.fatal_errors.values()
         return str(error)
 
     def test_a_forged_handshake(self) -> None:
         """Promise 4: a forged `Hello` with the name of a node does not stop that node."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         forged = Handshake(name="node-1", address="9.9.9.9:1", identity="x", started_ms=0)
         for founded in (False, True):
             if founded:
@@ -170,7 +170,7 @@ class FoundingTests(SynchronousTestCase):
     def test_two_nodes_with_one_name_start_together(self) -> None:
         """Exactly one of the two stops, however close together they start."""
         for apart_ms in (0, 1, 2, 50):
-            cluster = SimulatedCluster(size=2)
+            cluster = MemoryCluster(size=2)
             cluster.start_node(1)
             cluster.run(apart_ms / 1000)
             cluster.start_node(2, name="node-1")
@@ -179,7 +179,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_a_shorter_list_after_the_founding(self) -> None:
         """A node that restarts with a shorter ``--peers`` still reaches all members."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.found()
         cluster.crash(3)
         cluster.start_node(3, founders=(cluster.addresses[0], cluster.addresses[2]))
@@ -191,7 +191,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_a_stranger_to_a_founded_cluster(self) -> None:
         """A node that the founded cluster does not include stops, and says why."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.found()
         stranger = Address(ip_of(9), PORT)
         cluster.start_node(9, listen=stranger, founders=(*cluster.addresses, stranger))
@@ -200,7 +200,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_another_name_at_a_members_address(self) -> None:
         """A member that restarts with another ``--id`` stops, and says why."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.found()
         cluster.crash(2)
         cluster.start_node(2, name="nod-2")
@@ -209,7 +209,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_a_node_of_another_cluster(self) -> None:
         """Members of two clusters do not mix, also if their ``--peers`` overlap."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         cluster.found()
         alone = Address(ip_of(3), PORT)
         cluster.start_node(3, listen=alone, founders=(alone,))
@@ -223,7 +223,7 @@ class FoundingTests(SynchronousTestCase):
 
     def test_status_after_the_founding(self) -> None:
         """The `Status` command reports the founded cluster."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.found()
         cluster.network.result_of(cluster.client().put(cluster.key_of(2), "v"))
         status = cluster.network.result_of(cluster.client().status(cluster.addresses[1]))

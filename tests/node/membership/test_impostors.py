@@ -18,7 +18,7 @@ from kvtwist.wire.connection.connection import Arguments, Connection, responders
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
 from kvtwist.wire.values import write_view
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCase
 from tests.simulated import Network
 
@@ -107,7 +107,7 @@ class MemoryTests(SynchronousTestCase):
 
     def test_a_connection_from_before_the_founding(self) -> None:
         """A connection that had no name in its `Hello` does not become a member's later."""
-        cluster = SimulatedCluster(size=2)
+        cluster = MemoryCluster(size=2)
         impostor = Impostor(cluster.network, Handshake())
         me = Member("node-2", "e" * 32, ADDRESS)
         impostor.founding = BootstrapRules(me, cluster.addresses, cluster.settings)

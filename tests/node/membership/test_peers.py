@@ -31,7 +31,7 @@ from kvtwist.wire.connection.limits import DEFAULT_LIMITS
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.simulated import LATENCY_SECONDS, Network
 
 Command = type[amp.Command]
@@ -56,7 +56,7 @@ class TrafficTests(SynchronousTestCase):
             return call(connection, command, arguments, seconds)
 
         self.patch(Connection, "call", noted)
-        self.cluster = SimulatedCluster()
+        self.cluster = MemoryCluster()
         self.cluster.found()
 
     def forward_everything(self) -> None:

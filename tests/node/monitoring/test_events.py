@@ -14,7 +14,7 @@ from kvtwist.core.raft import Cause, Role, RoleChange
 from kvtwist.errors import DiskFull, StoreFailed
 from kvtwist.node.events import EVENTS_MAX, NodeEvents
 from kvtwist.node.limits import Limits
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, replicas_of
 
 
@@ -224,7 +224,7 @@ class MemoryTests(SynchronousTestCase):
     def test_silent(self) -> None:
         """A member that is gone, and one that returns, are events, although there are no
         heartbeats."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.found()
         cluster.run(10.0)
         node = cluster.nodes[1]
@@ -240,7 +240,7 @@ class MemoryTests(SynchronousTestCase):
 
     def test_refused(self) -> None:
         """Requests and connections over a limit are counted."""
-        cluster = SimulatedCluster(1, limits=Limits(requests_in_flight_max=1, connections_max=1))
+        cluster = MemoryCluster(1, limits=Limits(requests_in_flight_max=1, connections_max=1))
         cluster.found()
         clients = [cluster.client() for _ in range(3)]
         for client in clients:

@@ -12,7 +12,7 @@ from kvtwist.core.story import Story
 from kvtwist.wire.codecs.event_codec import EVENTS_BYTES_MAX, read_events, write_events
 from kvtwist.wire.commands import ReadEvents
 from kvtwist.wire.event_reader import HOLD_SECONDS, EventReader
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.durable import DurableCase
 from tests.wire.loopback import Outcome
 
@@ -65,7 +65,7 @@ class ReadEventsTests(SynchronousTestCase):
     """One node in memory."""
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(1)
+        self.cluster = MemoryCluster(1)
         self.cluster.found()
         self.node = self.cluster.nodes[1]
         self.client = self.cluster.client()

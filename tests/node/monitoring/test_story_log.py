@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.node.limits import Limits
-from tests.cluster import SimulatedCluster, ip_of
+from tests.cluster import MemoryCluster, ip_of
 from tests.durable import DurableCluster
 
 ABOUT_ADDRESSES = "INSECURE"
@@ -135,7 +135,7 @@ class StoryLogTests(SynchronousTestCase):
 
     def test_a_cluster_in_memory(self) -> None:
         """Each key has one copy, so a lost member makes its partitions unavailable."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.settings = ClusterSettings(partitions=16)
         cluster.found()
         cluster.run(10.0)

@@ -18,7 +18,7 @@ from kvtwist.errors import DiskFull, ManyFailed, TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import RECORD_BYTES
 from kvtwist.node.replication.proposals import LogTimestamps
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 from tests.wire.properties import examples
 
@@ -268,7 +268,7 @@ class MemoryTests(SynchronousTestCase):
     """Clusters in memory have a limit for their data."""
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(1, limits=Limits(data_bytes_max=10 * (RECORD_BYTES + 100)))
+        self.cluster = MemoryCluster(1, limits=Limits(data_bytes_max=10 * (RECORD_BYTES + 100)))
         self.cluster.found()
         self.client = self.cluster.client()
 
@@ -322,7 +322,7 @@ class MemoryTests(SynchronousTestCase):
 
     def test_many_keys_expire_at_once(self) -> None:
         """A cache may lose many thousands of keys in a second. All of them are removed soon."""
-        cluster = SimulatedCluster(1, partitions=1)
+        cluster = MemoryCluster(1, partitions=1)
         cluster.found()
         client = cluster.client()
         for first in range(0, 6000, 1000):

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import ConfigurationError, Unavailable
 from kvtwist.node.limits import FILES_MIN, Limits
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.node.port.test_limits import warnings
 
 CONNECTIONS_MAX = 40
@@ -26,7 +26,7 @@ class PlacesTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         limits = Limits(connections_max=CONNECTIONS_MAX, connections_per_address_max=20)
-        self.cluster = SimulatedCluster(3, limits)
+        self.cluster = MemoryCluster(3, limits)
         self.cluster.found()
 
     def fill(self, *addresses: str) -> None:

@@ -36,7 +36,7 @@ from kvtwist.wire.connection import link as link_module
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.handshake import Handshake
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.wire.boxes import request_box
 
 TRANSPORT_BYTES_MAX = 1 << 16
@@ -95,7 +95,7 @@ class NodeTestCase(SynchronousTestCase):
     """A cluster of one node, and connections to it."""
 
     def start(self, limits: Limits) -> None:
-        self.cluster = SimulatedCluster(1, limits)
+        self.cluster = MemoryCluster(1, limits)
         self.cluster.found()
 
     def server(self) -> Server:
@@ -187,7 +187,7 @@ class ConnectionsTests(NodeTestCase):
 
     def test_peers_get_in(self) -> None:
         """A cluster is founded also with a low limit."""
-        cluster = SimulatedCluster(3, Limits(connections_max=4, connections_per_address_max=2))
+        cluster = MemoryCluster(3, Limits(connections_max=4, connections_per_address_max=2))
         cluster.found()
 
 
@@ -431,6 +431,6 @@ class OptionTests(SynchronousTestCase):
         self.patch(server_module, "Connection", Noted)
         self.patch(link_module, "Connection", Noted)
         limits = self.options("--value-bytes-max=5000", "--idle-seconds-max=77").config.limits
-        SimulatedCluster(2, limits).found()
+        MemoryCluster(2, limits).found()
         self.assertEqual(len(used), 2 * 2 * 2, "each dials each twice, and both ends are counted")
         self.assertEqual(set(used), {limits.per_connection()})

@@ -23,7 +23,7 @@ from kvtwist.wire.codecs.fragments import cut
 from kvtwist.wire.commands import Get, Hello, Ping, Put
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.rate_limited_log import INTERVAL_SECONDS
-from tests.cluster import SimulatedCluster
+from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster
 from tests.node.port.test_limits import warnings
 from tests.wire.boxes import request_box
@@ -191,7 +191,7 @@ class ConnectionsTests(SynchronousTestCase):
 
     def start(self, held_bytes_max: int, **limits: Any) -> None:
         boxes = {"value_bytes_max": MIB} | limits
-        self.cluster = SimulatedCluster(2, Limits(held_bytes_max=held_bytes_max, **boxes))
+        self.cluster = MemoryCluster(2, Limits(held_bytes_max=held_bytes_max, **boxes))
         self.cluster.found()
         self.key, self.far_key = self.cluster.key_of(1).encode(), self.cluster.key_of(2).encode()
         server = self.cluster.nodes[1].server

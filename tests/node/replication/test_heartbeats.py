@@ -14,7 +14,7 @@ from kvtwist.wire.amp.boxes import BoxLimits, BoxReader, write_box
 from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX
 from kvtwist.wire.commands import Ping
 from kvtwist.wire.connection.link import Link
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.simulated import LATENCY_SECONDS
 
 VALUE = bytes(16 << 20)
@@ -48,7 +48,7 @@ class HeartbeatTests(SynchronousTestCase):
     """
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(size=2)
+        self.cluster = MemoryCluster(size=2)
         self.network = self.cluster.network
         self.boxes = BoxLengths()
         self.network.overhear = self.boxes.overhear

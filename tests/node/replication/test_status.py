@@ -12,7 +12,7 @@ from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import DiskFull, Unavailable
 from kvtwist.wire.codecs.replica_status import read_replicas
 from kvtwist.wire.commands import DESCRIPTIONS_MAX, DescribeReplicas, Status
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCase
 
 MEMBERS = ["node-1", "node-2", "node-3"]
@@ -140,7 +140,7 @@ class StatusTests(DurableCase):
 
     def test_not_founded(self) -> None:
         """Before the founding the answer is an error, not an empty list."""
-        cluster = SimulatedCluster(2)
+        cluster = MemoryCluster(2)
         cluster.start(1)
         cluster.run(1.0)
         asked = cluster.client(1).ask(
@@ -151,7 +151,7 @@ class StatusTests(DurableCase):
 
     def test_in_memory(self) -> None:
         """A node in memory reports no replicas."""
-        cluster = SimulatedCluster(1)
+        cluster = MemoryCluster(1)
         cluster.found()
         address, client = Address(ip_of(1), PORT), cluster.client(1)
         asked = client.ask(address, DescribeReplicas, {"first": 0, "count": 1})

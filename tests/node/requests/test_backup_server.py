@@ -41,7 +41,7 @@ from kvtwist.storage.store import Store
 from kvtwist.testing.disk import DiskQuality, SimulatedWorker
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCase
 from tests.simulated import Network
 from tests.storage.test_rocks import Directories
@@ -357,7 +357,7 @@ class FailureTests(BackupCase):
 class MemoryTests(SynchronousTestCase):
     def test_a_cluster_in_memory(self) -> None:
         """A backup of a cluster in memory fails with a clear error, and writes no file."""
-        cluster = SimulatedCluster(1)
+        cluster = MemoryCluster(1)
         cluster.found()
         client = cluster.client()
         asked = client.ask(Address(ip_of(1), PORT), commands.OpenBackup, {"partition": 0})

@@ -34,7 +34,7 @@ from kvtwist.wire.connection.limits import ConnectionLimits
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 from tests.wire.boxes import request_box
 
 Command = type[amp.Command]
@@ -52,7 +52,7 @@ class BatchTestCase(SynchronousTestCase):
     limits = Limits(key_bytes_max=64, value_bytes_max=2 << 20)
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(limits=self.limits)
+        self.cluster = MemoryCluster(limits=self.limits)
         self.cluster.found()
         host = self.cluster.network.host(CLIENT_IP)
         self.link = Link(
@@ -323,7 +323,7 @@ class ErrorTests(BatchTestCase):
 
     def test_not_founded(self) -> None:
         """Before the founding the error names the missing nodes."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.start(1)
         host = cluster.network.host(CLIENT_IP)
         link = Link(host, Address(ip_of(1), PORT), Handshake, lambda: 0.5, Timeouts(host))
@@ -435,7 +435,7 @@ class VeryManyTests(SynchronousTestCase):
 
     def error(self, limits: Limits, command: Command, keys: list[bytes]) -> KvtwistError | None:
         """The error of a single node. The connection must stay open."""
-        cluster = SimulatedCluster(1, limits)
+        cluster = MemoryCluster(1, limits)
         cluster.found()
         server = cluster.network.host(ip_of(1)).ports[PORT]
         connection = server.buildProtocol(IPv4Address("TCP", "10.0.2.1", 4000))

@@ -34,7 +34,7 @@ from kvtwist.wire.commands import (
     PutMany,
 )
 from kvtwist.wire.request_id import pack_request_id
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCluster
 
 IDLE_MS = 60_000
@@ -45,7 +45,7 @@ Command = type[amp.Command]
 class OperationsCase(SynchronousTestCase):
     """Sends a command once and returns the answer."""
 
-    cluster: SimulatedCluster
+    cluster: MemoryCluster
 
     def ask(self, command: Command, number: int = 1, **arguments: Any) -> Any:
         """The answer of a node, or the error."""
@@ -61,7 +61,7 @@ class OperationsCase(SynchronousTestCase):
     def result(self, deferred: Deferred[Any]) -> Any:
         return self.cluster.network.result_of(deferred)
 
-    def begin(self, cluster: SimulatedCluster) -> None:
+    def begin(self, cluster: MemoryCluster) -> None:
         self.cluster = cluster
         self.cluster.found()
         self.client = self.cluster.client()
@@ -220,7 +220,7 @@ class MemoryTests(OperationsCase):
     """A cluster in memory."""
 
     def setUp(self) -> None:
-        self.begin(SimulatedCluster(1))
+        self.begin(MemoryCluster(1))
 
     def test_sessions(self) -> None:
         """C2: a write in a session is applied once, as on disk, also in a request with many

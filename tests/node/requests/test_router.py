@@ -20,14 +20,14 @@ from kvtwist.wire import commands
 from kvtwist.wire.connection.link import Link
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.handshake import Handshake
-from tests.cluster import CLIENT_IP, PORT, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
 
 
 class RoutingTests(SynchronousTestCase):
     """The test asks one node for keys of another node."""
 
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(limits=Limits(key_bytes_max=64, value_bytes_max=100_000))
+        self.cluster = MemoryCluster(limits=Limits(key_bytes_max=64, value_bytes_max=100_000))
         self.cluster.found()
         host = self.cluster.network.host(CLIENT_IP)
         address = Address(ip_of(1), PORT)

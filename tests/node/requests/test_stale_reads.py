@@ -12,7 +12,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import KvtwistError, ManyFailed, NotLeader, Unavailable
 from kvtwist.node.replication.replica import Replica
 from kvtwist.wire.commands import STALE, Get, GetMany
-from tests.cluster import CLIENT_IP, SimulatedCluster, ip_of
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCase
 from tests.node.controller.test_moves import MoveCase
 
@@ -265,7 +265,7 @@ class MemoryTests(SynchronousTestCase):
 
     def test_normal_read(self) -> None:
         """There a stale read is a normal read."""
-        cluster = SimulatedCluster()
+        cluster = MemoryCluster()
         cluster.found()
         client, result = cluster.client(), cluster.network.result_of
         keys = [cluster.key_of(number) for number in (1, 2, 3)]

@@ -14,7 +14,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.replication import compaction
 from kvtwist.node.requests import watches
 from kvtwist.wire.commands import Watch
-from tests.cluster import PORT, SimulatedCluster, ip_of
+from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCase
 from tests.wire.loopback import Outcome
 
@@ -171,7 +171,7 @@ class OffTests(WatchCase):
 
 class MemoryTests(WatchCase):
     def setUp(self) -> None:
-        self.cluster = SimulatedCluster(1, partitions=1)  # type: ignore[assignment]
+        self.cluster = MemoryCluster(1, partitions=1)  # type: ignore[assignment]
         self.cluster.found()
         self.client = self.cluster.client()
 
