@@ -185,8 +185,8 @@ class NodeConfig:
             return
         if self.founders:
             raise ConfigurationError(
-                "--peers bootstraps a cluster, and --join adds a node to one that exists: use one of "
-                "them"
+                "--peers bootstraps a cluster, and --join adds a node to one that exists: "
+                "use one of them"
             )
         if self.memory:
             raise ConfigurationError(FIXED_IN_MEMORY)

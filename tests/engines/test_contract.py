@@ -9,9 +9,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
-from kvtwist.testing import MemoryCluster
-from tests.cluster import CLIENT_IP
-from tests.cluster import MemoryCluster as MemoryCluster
+from kvtwist.testing import SimulatedCluster
+from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.engines.contract import Contract, Place, Test
 from tests.engines.gateways import Gateways
 
@@ -20,7 +19,7 @@ class DiskTests(Contract, SynchronousTestCase):
     """A cluster with disks."""
 
     def run_test(self, test: Test) -> None:
-        with MemoryCluster(nodes=3) as cluster:
+        with SimulatedCluster(nodes=3) as cluster:
             cluster.run(test(_place(cluster.reactor, cluster.client(), cluster.client())))
 
 
