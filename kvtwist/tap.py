@@ -148,7 +148,7 @@ class Options(usage.Options):
         [
             "zone",
             None,
-            "",
+            None,
             "The node's failure domain, such as its machine or rack. The replicas of a partition "
             "are placed in different zones. [default: its previous zone, or one of its own]",
             check_zone,
@@ -163,7 +163,7 @@ class Options(usage.Options):
         [
             "engine",
             None,
-            "",
+            None,
             "Run as a gateway to this database: etcd://HOST:PORT,... or "
             "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
         ],
@@ -285,12 +285,12 @@ class Options(usage.Options):
             founders=() if self["peers"] is None else parse_addresses(self["peers"]),
             join=() if self["join"] is None else parse_addresses(self["join"]),
             replace=bool(self["replace"]),
-            zone=self["zone"],
+            zone=self["zone"] or "",
             partitions=self["partitions"],
             replicas=self["replicas"],
             memory=bool(self["memory"]),
             data_dir=self["data-dir"],
-            engine=self["engine"],
+            engine=self["engine"] or "",
             cert=self["cert"],
             insecure=bool(self["insecure"]),
             http=None if self["http"] is None else parse_address(self["http"]),

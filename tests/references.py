@@ -145,7 +145,9 @@ def cli_options(command=cli):
         if option.is_flag:
             default = None
         else:
-            flag += "=" + option.make_metavar(click.Context(command)).replace(" RANGE", "")
+            flag += "=" + option.make_metavar(
+                click.Context(command, **cli.context_settings)
+            ).replace(" RANGE", "")
         notes = " Required." * option.required + " Repeatable." * option.multiple
         flag, default, meaning = option_row(flag, default, option.help)
         rows.append((flag, default, meaning + notes))
@@ -165,7 +167,7 @@ def cli_index():
 def cli_commands():
     parts = []
     for path, command in commands():
-        arguments = command.collect_usage_pieces(click.Context(command))[1:]
+        arguments = command.collect_usage_pieces(click.Context(command, **cli.context_settings))[1:]
         has_json = any(option.name == "json" for option in command.params)
         head, rows = cli_options(command)
         usage = [path, *["[OPTIONS]"] * bool(rows), *["[--json]"] * has_json, *arguments]

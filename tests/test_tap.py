@@ -51,7 +51,7 @@ MISTAKES: list[tuple[list[str], list[str]]] = [
     # joining
     (["--join=:8001"], ["--join needs --id"]),
     (["--id=a", "--replace"], ["--replace needs --join"]),
-    (["--id=a", "--join=:8002", "--peers=:8001,:8002"], ["--peers founds", "--join adds"]),
+    (["--id=a", "--join=:8002", "--peers=:8001,:8002"], ["--peers bootstraps", "--join adds"]),
     (["--id=a", "--join=:8002", "--memory"], ["in memory", "members are fixed"]),
     (["--id=a", "--join=:8001"], ["--join=127.0.0.1:8001 is this node itself", "--addr"]),
     (["--id=a", "--join=10.0.0.1:8001"], ["only programs on its own machine", "--advertise"]),

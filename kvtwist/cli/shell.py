@@ -28,10 +28,16 @@ import click
 from click.shell_completion import ShellComplete
 
 from kvtwist import software
-from kvtwist.cli.exit_codes import EXIT_BROKEN_PIPE, EXIT_NOT_FOUND, EXIT_OK, EXIT_USAGE
+from kvtwist.cli.exit_codes import (
+    EXIT_BROKEN_PIPE,
+    EXIT_NOT_FOUND,
+    EXIT_OK,
+    EXIT_UNKNOWN,
+    EXIT_USAGE,
+)
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.show import Printer
-from kvtwist.cli.signals import end_by, hold_signals, raise_at_ctrl_c
+from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
 from kvtwist.cli.usage import report_usage
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 
@@ -60,8 +66,8 @@ def shell(context: click.Context) -> None:
     kvcli> get user:42
     Alice Smith
 
-    `kvcli` alone starts it, too. The tab key completes commands and options. Ctrl-C ends a command,
-    and Ctrl-D the shell. Earlier lines are kept in ~/.kvcli_history.
+    On a terminal, `kvcli` alone starts it, too. The tab key completes commands and options. Ctrl-C
+    ends a command, and Ctrl-D the shell. Earlier lines are kept in ~/.kvcli_history.
 
     `kvcli shell < FILE` carries out the lines of a file. If a key is not found, it goes on, and
     exits with 1 at the end. At any other error it stops, with the exit code of that command. Lines
@@ -70,18 +76,18 @@ def shell(context: click.Context) -> None:
     from kvtwist.cli.run import report
 
     invocation: Invocation = context.obj
-    try:
-        client, wait = _connect(invocation)
-    except KvtwistError as error:
-        sys.exit(report(error, invocation.printer))
-    this_shell = Shell(invocation, _typed_options(context), client, wait)
     stdin = sys.stdin or io.StringIO()
     if isinstance(stdin, io.TextIOWrapper):
         stdin.reconfigure(errors="surrogateescape")  # as for arguments
-    if stdin.isatty():
+    try:
+        this_shell = Shell(invocation, _typed_options(context), *_connect(invocation))
+        if not stdin.isatty():
+            sys.exit(this_shell.carry_out_file(stdin))
         this_shell.converse()
-    else:
-        sys.exit(this_shell.carry_out_file(stdin))
+    except KvtwistError as error:
+        sys.exit(report(error, invocation.printer))
+    except Terminated:  # the terminal is restored by now
+        end_by(signal.SIGTERM)
 
 
 class Shell:
@@ -175,9 +181,16 @@ class Shell:
         has_input = sys.stdin.isatty()
         process = subprocess.Popen(command, stdin=None if has_input else subprocess.DEVNULL)
         while True:
-            with suppress(KeyboardInterrupt):  # the process gets it, too
+            try:
                 status = process.wait()
-                return status if status >= 0 else 128 - status
+            except KeyboardInterrupt:
+                continue  # the process gets it, too
+            except Terminated:
+                process.terminate()
+                if process.wait() == EXIT_UNKNOWN:
+                    raise OutcomeUnknown("interrupted") from None
+                raise
+            return status if status >= 0 else 128 - status
 
 
 class _SharedInvocation(Invocation):
@@ -206,6 +219,10 @@ class _SharedInvocation(Invocation):
             if not is_write:
                 raise
             status = report(OutcomeUnknown("interrupted"), self.printer)
+        except Terminated:
+            if not is_write:
+                raise
+            raise OutcomeUnknown("interrupted") from None  # this ends the shell
         sys.exit(status)
 
 
@@ -221,7 +238,7 @@ class _NoInput:
 
 
 def _connect(invocation: Invocation) -> tuple[Client, Wait]:
-    """Make the client on a thread of its own. From then on, Ctrl-C raises `KeyboardInterrupt`."""
+    """Make the client on a thread of its own. From then on, signals raise exceptions."""
     import asyncio
 
     from twisted.internet.defer import Deferred, succeed
@@ -244,7 +261,7 @@ def _connect(invocation: Invocation) -> tuple[Client, Wait]:
             lambda: succeed(invocation.client(LoopReactor(asyncio.get_running_loop())))
         )
     finally:
-        raise_at_ctrl_c()
+        raise_at_signals()
     return client, wait
 
 

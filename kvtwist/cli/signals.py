@@ -24,10 +24,19 @@ def end_at_signals() -> None:
     _block(False)
 
 
-def raise_at_ctrl_c() -> None:
-    """Let Ctrl-C raise `KeyboardInterrupt`. SIGTERM still ends the process."""
+class Terminated(BaseException):
+    """SIGTERM has arrived, after `raise_at_signals`."""
+
+
+def raise_at_signals() -> None:
+    """Let Ctrl-C raise `KeyboardInterrupt`, and SIGTERM `Terminated`."""
     _handle(signal.default_int_handler, (signal.SIGINT,))
+    _handle(_terminate, (signal.SIGTERM,))
     _block(False)
+
+
+def _terminate(number: int, _: FrameType | None) -> NoReturn:
+    raise Terminated
 
 
 def hold_signals() -> None:

@@ -103,9 +103,9 @@ def _conditional(arguments: Values, answer: Values) -> object:
     if value is not None and not version:  # the answer to a retry may have the version only
         raise OutcomeUnknown("the node's answer contradicts itself: value and version do not fit")
     actual = f"it is at version {version}" if version else "it does not exist"
-    demand = f"version {expected}" if expected else "that it does not exist"
+    demand = f"version {expected}" if expected else "no such key"
     raise VersionMismatch(
-        f"the key was not changed: {demand} was demanded, and {actual}",
+        f"the key was not changed: expected {demand}, but {actual}",
         version=version,
         value=value,
     )

@@ -149,7 +149,7 @@ def _authorities(path: Path, text: str) -> str:
     else:
         return "".join(certificates[1:])
     raise ConfigurationError(
-        f"{path} is no certificate of kvtwist, as it lacks {missing}: add that, or make a file "
+        f"{path} is not a kvtwist certificate, as it lacks {missing}: add that, or make a file "
         "with 'kvcli cert'"
     )
 

@@ -401,7 +401,7 @@ class UsageTests(CommandLineTestCase):
         """If standard input is closed, reading a value from it is one line of error."""
         self.assertEqual(
             self.kvcli("put", "k", "-", closed="stdin"),
-            (2, "", "kvcli: the value cannot be read: standard input is closed\n"),
+            (2, "", "kvcli: cannot read the input: standard input is closed\n"),
         )
 
     def test_timeouts(self) -> None:

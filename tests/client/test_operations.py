@@ -188,9 +188,7 @@ class OnDisk(DurableCase):
         when = [Condition(TOTAL, None), Condition(ITEMS, None)]
         for kind, key in ((NotANumber, TOTAL), (OutOfRange, ITEMS)):
             batch = self.client.batch(Get(TOTAL), Increment(key), when=when)
-            self.assertIn(
-                f"Increment {key.encode()!r}, operation 2", str(self.failure(batch, kind))
-            )
+            self.assertIn(f"Increment {key!r}, operation 2", str(self.failure(batch, kind)))
 
     def test_different_tags(self) -> None:
         """Keys without a common tag are refused, also if they are in the same partition."""

@@ -96,7 +96,7 @@ class LocalTests(SynchronousTestCase):
     def test_ports_of_another_cluster(self) -> None:
         """It says so in one line. It does not take the other cluster for its own."""
         first = self.local("--memory")
-        first.wait_for("See it")  # its last line
+        first.wait_for("Dashboard:")  # its last line
         second = self.local("--memory")
         self.assertEqual((second.wait(), second.output.count("\n")), (2, 1), second.output)
         self.assertIn("choose another --port", second.output)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import pty
 import select
+import signal
 import subprocess
+import termios
 import time
 from collections.abc import Iterable
 from typing import Final
@@ -54,6 +56,12 @@ class Terminal:
             seen += os.read(self._terminal, 4096).decode()
         return seen
 
+    def terminate(self) -> bool:
+        """Send SIGTERM, and wait for the end. Returns whether the terminal echoes again."""
+        self._process.terminate()
+        self._process.wait(SECONDS_MAX)
+        return bool(termios.tcgetattr(self._terminal)[3] & termios.ECHO)
+
     def close(self) -> int:
         """Close the terminal, and return the exit code of the command."""
         try:
@@ -94,6 +102,25 @@ class ShellTests(SynchronousTestCase):
         terminal.type("\n")
         terminal.type(CTRL_D, "\n")
         self.assertEqual(terminal.close(), 0)
+
+    def test_sigterm(self) -> None:
+        """It restores the terminal. The exit code says if a write may have been done."""
+        command = (*KVCLI, f"--peers={self.processes.peers}")
+        terminal = Terminal(command, str(self.processes.directory))
+        terminal.wait_for(PROMPT)
+        terminal.type("put k 1\n")
+        self.assertFalse(terminal.has_output())
+        self.assertTrue(terminal.terminate())
+        self.assertEqual(terminal.close(), -signal.SIGTERM)
+        terminal = Terminal(command, str(self.processes.directory))
+        terminal.wait_for(PROMPT)
+        terminal.type("put k 2\n")
+        self.processes.nodes[1].signal(signal.SIGSTOP)
+        terminal.type("put k 3\n", "\n")
+        self.assertFalse(terminal.has_output())
+        terminal.terminate()
+        terminal.wait_for("the outcome of the write is unknown")
+        self.assertEqual(terminal.close(), 5)
 
     def test_pipe(self) -> None:
         """A hundred commands take hardly longer than one."""

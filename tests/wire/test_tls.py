@@ -52,7 +52,7 @@ class FileTests(TlsTestCase):
         """Each error says what is wrong with the file."""
         authority = self.certificates.directory / "authority.pem"
         authority.write_bytes(self.certificates.authority.pem())
-        self.assert_unusable(authority, "is no certificate of kvtwist", "kvcli cert")
+        self.assert_unusable(authority, "is not a kvtwist certificate", "kvcli cert")
         self.assert_unusable(Path("missing.pem"), "cannot read missing.pem: No such file")
         ended = self.certificates.ended(ANNA)
         self.assert_unusable(ended, "has expired", "the clock of this machine says 20")

@@ -77,7 +77,7 @@ def list_members(invocation: Invocation) -> None:
 def decommission(
     invocation: Invocation, names: tuple[str, ...], is_waiting: bool, wait_seconds: float | None
 ) -> None:
-    """Let members leave the cluster.
+    """Move all replicas off members, and then remove them.
 
     Other members get their replicas first, so no partition has fewer than before. Then the nodes
     end with status 0. Name all members that shall leave in one command. Then none of them gets
@@ -116,7 +116,7 @@ def recommission(invocation: Invocation, names: tuple[str, ...]) -> None:
 @json_too
 @click.pass_obj
 def remove(invocation: Invocation, name: str) -> None:
-    """Give up a member that is gone for good.
+    """Remove a member that is gone for good.
 
     Other members make its replicas again now. Without this command, they do that after the time in
     "kvcli cluster show". The member may not come back, except as a new one.

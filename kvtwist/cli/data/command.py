@@ -69,7 +69,7 @@ def read_stdin() -> bytes:
     try:
         return binary_stdin().read()
     except OSError as error:
-        raise click.ClickException(f"the value cannot be read: {error.strerror}") from error
+        raise click.ClickException(f"cannot read the input: {error.strerror}") from error
 
 
 def key_unless_prefix(

@@ -157,7 +157,7 @@ def salvage(
     "--lost",
     multiple=True,
     metavar="NAME",
-    help="A node whose directory is gone or damaged. May be repeated.",
+    help="A node whose directory is gone or damaged.",
 )
 @json_too
 @click.pass_obj

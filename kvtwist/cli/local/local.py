@@ -361,6 +361,6 @@ def _open_page(
     except ConfigurationError as error:
         printer.error(f"there is no dashboard: {error}")
         return None
-    printer.line(f"See it, and kill a node: {page.url}")
+    printer.line(f"Dashboard: {page.url}")
     open_browser(page.url)
     return page

@@ -307,6 +307,13 @@ class Silences:
             episode.started.add(node)
             episode.away_seconds.setdefault(node, 0.0)
 
+    def joined(self, node: str) -> None:
+        """A new member may have the name of one that was silent. That silence has ended."""
+        for statement in [each for each in self._open if each.member == node]:
+            del self._open[statement]
+        for each in self._breaks:
+            each.returned.add(node)
+
     def stopping(self, node: str) -> None:
         self._stopping.add(node)
 

@@ -99,6 +99,7 @@ class Story:
         if how == "founded":
             self._episodes.grow(Founding(event.at_seconds))
         elif how == "joined":
+            self._silences.joined(event.node)
             joining = self._episodes.grow(Joining(event.at_seconds))
             joining.nodes.add(event.node)
             if event.fields.get("rolled_back"):

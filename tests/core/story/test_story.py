@@ -562,3 +562,16 @@ class StoryLinesTests(SynchronousTestCase):
             said,
             [(20.7, "node-2 is silent."), (22.5, "node-1 now leads partitions 1 and 2.")],
         )
+
+
+class ReplacedTests(SynchronousTestCase):
+    def test_the_next_silence_is_a_new_one(self) -> None:
+        """No node says that the old member is alive, because the new one has another identity."""
+        events = Events()
+        events.silent(10.0, "12", "32")
+        events.add(20.0, "2", "started", how="joined")
+        events.take(30.0)
+        events.silent(100.0, "12", "32")
+        self.assertEqual([each.text for each in events.take(105.0)], ["node-2 is silent."])
+        events.alive(109.0, "12", "32")
+        self.assertEqual([each.text for each in events.take(115.0)], ["node-2 is back after 9 s."])
