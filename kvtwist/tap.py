@@ -13,6 +13,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
+import re
 import signal
 import sys
 import time
@@ -148,7 +149,7 @@ class Options(usage.Options):
         [
             "zone",
             None,
-            None,
+            "",
             "The node's failure domain, such as its machine or rack. The replicas of a partition "
             "are placed in different zones. [default: its previous zone, or one of its own]",
             check_zone,
@@ -163,7 +164,7 @@ class Options(usage.Options):
         [
             "engine",
             None,
-            None,
+            "",
             "Run as a gateway to this database: etcd://HOST:PORT,... or "
             "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
         ],
@@ -263,7 +264,7 @@ class Options(usage.Options):
             _exit(f"{message} (see twistd kvnode --help)", EXIT_USAGE)
 
     def getUsage(self, width: int | None = None) -> str:
-        options: str = super().getUsage(width)
+        options = re.sub(r"\s+\[default:\s+\]", "", super().getUsage(width))
         return f"{options}{_EXPLANATION}"
 
     def opt_version(self) -> None:
@@ -285,12 +286,12 @@ class Options(usage.Options):
             founders=() if self["peers"] is None else parse_addresses(self["peers"]),
             join=() if self["join"] is None else parse_addresses(self["join"]),
             replace=bool(self["replace"]),
-            zone=self["zone"] or "",
+            zone=self["zone"],
             partitions=self["partitions"],
             replicas=self["replicas"],
             memory=bool(self["memory"]),
             data_dir=self["data-dir"],
-            engine=self["engine"] or "",
+            engine=self["engine"],
             cert=self["cert"],
             insecure=bool(self["insecure"]),
             http=None if self["http"] is None else parse_address(self["http"]),

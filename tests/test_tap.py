@@ -306,6 +306,7 @@ class OptionsTests(TapTestCase):
     def test_help(self) -> None:
         """The help shows how to start three nodes."""
         shown = str(Options())
+        self.assertNotIn("[default: ]", shown)
         for part in ("--peers=:8001,:8002,:8003", "--id=", "--addr=", "--advertise=", "kvcli"):
             self.assertIn(part, shown)
         for each in fields(Limits):
