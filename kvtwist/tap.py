@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import gc
 import os
 import re
 import signal
@@ -354,6 +355,7 @@ def makeService(options: Options) -> NodeProcess:
 
     make_monotonic(reactor)
     assert reactor.seconds is time.monotonic
+    reactor.callWhenRunning(gc.freeze)  # full collections need not visit all modules again
     observer = options.log_observer()
     return NodeProcess(reactor, options.config, options.pidfile, options.is_daemon, observer)
 

@@ -68,18 +68,16 @@ class RecordCache:
 
     def put(self, key: bytes, stored: RecordTuple | None) -> None:
         """Remember that the database has this record; ``None`` if it has none."""
-        if key in self._newer:
-            self._newer_bytes -= _size_bytes(key, self._newer.pop(key))
+        newer, key_bytes = self._newer, OVERHEAD_BYTES + len(key)
+        if key in newer:
+            before = newer.pop(key)
+            self._newer_bytes -= key_bytes if before is None else key_bytes + len(before[0])
         elif key in self._older:
             del self._older[key]
-        size_bytes = _size_bytes(key, stored)
+        size_bytes = key_bytes if stored is None else key_bytes + len(stored[0])
         if size_bytes > RECORD_BYTES_MAX or 2 * size_bytes > self.bytes_max:
             return
         if 2 * (self._newer_bytes + size_bytes) > self.bytes_max:
-            self._older, self._newer, self._newer_bytes = self._newer, {}, 0
+            self._older, self._newer, self._newer_bytes = newer, {}, 0
         self._newer[key] = stored
         self._newer_bytes += size_bytes
-
-
-def _size_bytes(key: bytes, stored: RecordTuple | None) -> int:
-    return OVERHEAD_BYTES + len(key) + (0 if stored is None else len(stored[0]))

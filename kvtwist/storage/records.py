@@ -41,9 +41,8 @@ Cached = Callable[[bytes], bytes | NotCached | None]
 
 _RECORDS_PER_TURN: Final = 64
 
-_Uncommitted: TypeAlias = "tuple[RecordTuple | None, int]"
-"""A record that is not committed yet (``None`` if it was removed), and the number of its batch. A
-plain tuple, because each write creates one."""
+_Changes: TypeAlias = "dict[bytes, RecordTuple | None]"
+"""The records that one batch changes; ``None`` for those that it removes."""
 
 
 class RecordWrite:
@@ -88,11 +87,11 @@ class StoredRecords:
         self._prefix = data_prefix(RECORD, group, data_version)
         self._end = data_prefix(RECORD, group, data_version + 1)
         self._count = count
-        self._uncommitted: dict[bytes, _Uncommitted] = {}
+        self._uncommitted: dict[bytes, _Changes] = {}  # for each key, its latest batch
         self._fetched: dict[bytes, RecordTuple | None] = {}
         self._cache = RecordCache(cache_bytes_max)
-        self._changed_keys: list[bytes] = []
-        self._closed_batches: deque[tuple[int, list[bytes]]] = deque()
+        self._changes: _Changes = {}
+        self._closed_batches: deque[tuple[int, _Changes]] = deque()
 
     def __len__(self) -> int:
         return self._count
@@ -105,9 +104,8 @@ class StoredRecords:
 
     def get(self, key: bytes) -> RecordTuple | None:
         """Return the record, or ``None``. *key* must not be `missing`."""
-        changed = self._uncommitted.get(key)
-        if changed is not None:
-            return changed[0]
+        if key in self._uncommitted:
+            return self._uncommitted[key][key]
         try:
             return self._fetched[key]
         except KeyError:
@@ -115,11 +113,9 @@ class StoredRecords:
 
     def put(self, key: bytes, value: RecordTuple) -> RecordTuple | None:
         """Store a record, and return the previous one."""
-        before, write = self.get(key), self._write
-        self._uncommitted[key] = value, write.number
-        self._changed_keys.append(key)
-        db_key = self._prefix + key
-        write.batch.put(db_key, encode_frame(db_key, encode_record(value)))
+        before = self.get(key)
+        self._changes[key] = value
+        self._uncommitted[key] = self._changes
         if before is None:
             self._count += 1
         return before
@@ -132,9 +128,8 @@ class StoredRecords:
         before = self.get(key)
         if before is None:
             raise KeyError(key)
-        self._uncommitted[key] = None, self._write.number
-        self._changed_keys.append(key)
-        self._write.batch.delete(self._prefix + key)
+        self._changes[key] = None
+        self._uncommitted[key] = self._changes
         self._count -= 1
         return before
 
@@ -144,8 +139,8 @@ class StoredRecords:
         """Return keys and records from *start* up to, but not including, *end*. Each is read when
         the caller asks for it, so change no record meanwhile. May wait for the disk."""
         changed = sorted(
-            (key, record)
-            for key, (record, _) in self._uncommitted.items()
+            (key, changes[key])
+            for key, changes in self._uncommitted.items()
             if start <= key and (end is None or key < end)
         )
         merged = merge(self._unchanged(start, end), changed, key=_key_of)
@@ -185,20 +180,21 @@ class StoredRecords:
         Records that the cache or the engine has in memory are copied now, because they can leave
         that memory at any time.
         """
-        missing: list[bytes] = []
-        for key in keys:
-            if key in self._uncommitted or key in self._fetched:
-                continue
-            stored = self._cache.find(key)
-            if isinstance(stored, NotCached):
-                frame = self._get_cached(self._prefix + key)
-                if isinstance(frame, NotCached):
-                    missing.append(key)
-                    continue
-                stored = self._read(key, frame)
-                self._cache.put(key, stored)
-            self._fetched[key] = stored
-        return missing
+        return [key for key in keys if self.is_missing(key)]
+
+    def is_missing(self, key: bytes) -> bool:
+        """`missing` for one key."""
+        if key in self._uncommitted or key in self._fetched:
+            return False
+        stored = self._cache.find(key)
+        if isinstance(stored, NotCached):
+            frame = self._get_cached(self._prefix + key)
+            if isinstance(frame, NotCached):
+                return True
+            stored = self._read(key, frame)
+            self._cache.put(key, stored)
+        self._fetched[key] = stored
+        return False
 
     def fetch(self, engine: Engine, keys: Sequence[bytes]) -> dict[bytes, RecordTuple | None]:
         """Read *keys* from the database. Waits for the disk; any thread may call it.
@@ -220,25 +216,31 @@ class StoredRecords:
         self._fetched.clear()
 
     def close_batch(self) -> int:
-        """Call this when the batch is taken for its commit. Returns the batch's number, for
-        `committed`."""
-        number = self._write.number
-        self._closed_batches.append((number, self._changed_keys))
-        self._changed_keys = []
-        return number
+        """Put the last change of each record into the batch, before it is taken for its commit.
+        Returns the batch's number, for `committed`."""
+        changes, self._changes = self._changes, {}
+        batch, prefix = self._write.batch, self._prefix
+        for key, record in changes.items():
+            db_key = prefix + key
+            if record is None:
+                batch.delete(db_key)
+            else:
+                batch.put(db_key, encode_frame(db_key, encode_record(record)))
+        self._closed_batches.append((self._write.number, changes))
+        return self._write.number
 
     def committed(self, number: int) -> None:
         """All batches up to *number* are committed, so their records can be read from the
         database."""
+        uncommitted, fetched, cache = self._uncommitted, self._fetched, self._cache
         while self._closed_batches and self._closed_batches[0][0] <= number:
-            _, keys = self._closed_batches.popleft()
-            for key in keys:
-                changed = self._uncommitted.get(key)
-                if changed is not None and changed[1] <= number:
-                    del self._uncommitted[key]
-                    self._cache.put(key, changed[0])
-                    # The copy from before this change is out of date.
-                    self._fetched.pop(key, None)
+            _, changes = self._closed_batches.popleft()
+            for key, record in changes.items():
+                if uncommitted[key] is changes:
+                    del uncommitted[key]
+                    cache.put(key, record)
+                    if key in fetched:
+                        del fetched[key]  # the copy from before this change is out of date
 
     def _read(self, key: bytes, frame: bytes | None) -> RecordTuple | None:
         return None if frame is None else read_record(self._prefix + key, frame)

@@ -193,20 +193,23 @@ class RocksEngine:
             self._wait(batch.size_bytes, pause_seconds)
             pause_seconds = min(2 * pause_seconds, STALL_SECONDS_MAX)
         if sync:
-            with _translated(self._directory):
+            try:
                 self._database.flush_wal(True)
                 flush_drive(self._lock.fileno())
+            except Exception:
+                with _translated(self._directory):  # around each call it would be slow
+                    raise
 
     def _write(self, batch: Batch) -> bool:
         """Write *batch* without sync. ``False`` if RocksDB would have to wait; then nothing was
         written."""
         try:
-            with _translated(self._directory):
-                self._database.write(_writes(batch), self._no_wait)
-        except StoreFailed as error:
+            self._database.write(_writes(batch), self._no_wait)
+        except Exception as error:
             if _STALLED in str(error):
                 return False
-            raise
+            with _translated(self._directory):
+                raise
         return True
 
     def _wait(self, size_bytes: int, seconds: float) -> None:

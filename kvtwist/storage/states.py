@@ -90,7 +90,7 @@ class StoredState:
         self._group = group
         self._contents = contents
         self._write = write
-        self._touched: dict[int, set[int]] = {}
+        self._touched: dict[int, None] = {}  # the sessions that commands have named
         self._saved = {session.id: set(session.answers) for session in contents.sessions.freeze()}
         self._others_ended = False  # whether sessions may have ended that no command named
 
@@ -98,9 +98,9 @@ class StoredState:
         """The machine has applied *command*, the log entry at *index*."""
         if isinstance(command, (SinglePut, WriteCommand)):  # `match` is much slower
             if command.session:
-                self._touched.setdefault(command.session, set()).add(command.seq)
+                self._touched[command.session] = None
         elif isinstance(command, OpenSession):
-            self._touched.setdefault(index, set())
+            self._touched[index] = None
             self._others_ended = True  # a full partition drops an old session
         elif isinstance(command, Expire):
             self._others_ended = True
@@ -111,9 +111,9 @@ class StoredState:
 
     def take_batch(self) -> tuple[Batch, int]:
         """Return a batch with all changes since the last call, and its number for `committed`."""
+        number = self.records.close_batch()
         self._save_sessions()
         self._save_state()
-        number = self.records.close_batch()
         return self._write.take(), number
 
     def committed(self, number: int) -> None:
@@ -140,14 +140,13 @@ class StoredState:
         touched, self._touched = self._touched, {}
         if self._others_ended:
             self._others_ended = False
-            for id in self._saved.keys() - set(sessions.ids()):
-                touched.setdefault(id, set())
-        for id, seqs in touched.items():
+            touched.update(dict.fromkeys(self._saved.keys() - set(sessions.ids())))
+        for id in touched:
             session = sessions.find(id)
             if session is None:
                 self._forget(id)
             else:
-                self._save(session, seqs)
+                self._save(session)
 
     def _forget(self, id: int) -> None:
         saved = self._saved.pop(id, None)
@@ -157,18 +156,16 @@ class StoredState:
             for seq in saved:
                 self._write.batch.delete(answers + seq.to_bytes(8, "big"))
 
-    def _save(self, session: Session, seqs: set[int]) -> None:
-        batch, saved = self._write.batch, self._saved.setdefault(session.id, set())
+    def _save(self, session: Session) -> None:
+        """An answer never changes, so only those that have come or gone are written."""
+        batch, saved = self._write.batch, self._saved.get(session.id, set())
+        self._saved[session.id] = kept = set(session.answers)
         answers = answers_prefix(self._group, self.data_version, session.id)
         _put_session(batch, self._session_key(session.id), session)
-        for seq in [seq for seq in saved if seq < session.lowest_unanswered]:
-            saved.discard(seq)
+        for seq in saved - kept:
             batch.delete(answers + seq.to_bytes(8, "big"))
-        for seq in sorted(seqs):
-            answer = session.answers.get(seq)
-            if answer is not None and seq not in saved:
-                saved.add(seq)
-                _put_answer(batch, answers + seq.to_bytes(8, "big"), answer)
+        for seq in kept - saved:
+            _put_answer(batch, answers + seq.to_bytes(8, "big"), session.answers[seq])
 
     def _session_key(self, id: int) -> bytes:
         return session_key(self._group, self.data_version, id)

@@ -79,8 +79,9 @@ class Support(NamedTuple):
 
 
 def needed_by(command: commands.Command | commands.SinglePut) -> int:
-    parts = command.operations if isinstance(command, commands.Write) else ()
-    return max(SINCE[type(each)] for each in (command, *parts))
+    if not isinstance(command, commands.Write):
+        return SINCE[type(command)]
+    return max(SINCE[type(each)] for each in (command, *command.operations))
 
 
 def common_version(members: Mapping[str, Support | None]) -> int:

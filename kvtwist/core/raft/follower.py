@@ -17,7 +17,8 @@ from kvtwist.core.raft.state import State
 
 def tick(state: State) -> None:
     state.elapsed_ticks += 1
-    reads.drop_unanswered(state)
+    if state.forwarded_reads:
+        reads.drop_unanswered(state)
     if state.elapsed_ticks >= state.timeout_ticks:
         elections.campaign(state)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from kvtwist.core.raft import elections, reads, replication
 from kvtwist.core.raft.configuration import Change, Promote, changed
@@ -15,7 +16,7 @@ from kvtwist.core.raft.messages import (
     SnapshotMetadata,
     TimeoutNow,
 )
-from kvtwist.core.raft.progress import SendMode
+from kvtwist.core.raft.progress import PROBE, REPLICATE, SNAPSHOT
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.raft.state import (
     NO_REPLICA,
@@ -27,6 +28,8 @@ from kvtwist.core.raft.state import (
     State,
     WaitingRead,
 )
+
+_DATA: Final = EntryKind.DATA  # faster than a look-up in the enum
 
 # -- time -------------------------------------------------------------------------------------
 
@@ -123,7 +126,7 @@ def has_caught_up(state: State, leading: Leading, replica: int) -> bool:
     progress = leading.progress.get(replica)
     return (
         progress is not None
-        and progress.sending is SendMode.REPLICATE
+        and progress.sending is REPLICATE
         and progress.match >= leading.caught_up_index
     )
 
@@ -143,17 +146,19 @@ def on_append_response(state: State, leading: Leading, response: AppendResponse)
         if progress.rejected(response.index, hint):
             replication.replicate(state, leading, response.sender, probe=True)
         return
-    was_blocked = not progress.may_send
+    was_blocked = progress.sent_commit < leading.sent_commit and not progress.may_send
     is_new = progress.accepted(response.index)
-    if was_blocked and progress.sent_commit < leading.sent_commit:
+    if was_blocked:
         leading.sent_commit = progress.sent_commit  # it missed the last broadcast: send again
-    if progress.sending is SendMode.SNAPSHOT and progress.match >= state.log.compacted_index:
+    if progress.sending is SNAPSHOT and progress.match >= state.log.compacted_index:
         progress.probe()
-    if is_new and response.sender in state.configuration.voters:
+    if is_new and response.sender in state.log.configuration.voters:
         committed(state, leading)
     if state.leading is leading:
-        replication.replicate(state, leading, response.sender)
-        _hand_over_if_close(state, leading, response.sender)
+        if progress.next <= state.log.last_index:
+            replication.replicate(state, leading, response.sender)
+        if leading.transfer_to != NO_REPLICA:
+            _hand_over_if_close(state, leading, response.sender)
 
 
 def committed(state: State, leading: Leading) -> None:
@@ -176,7 +181,7 @@ def on_heartbeat_response(state: State, leading: Leading, response: HeartbeatRes
     progress.round = max(progress.round, response.round)
     if response.sender in state.configuration.voters:
         reads.confirm_rounds(state, leading)
-    if progress.match < state.log.last_index or progress.sending is SendMode.PROBE:
+    if progress.match < state.log.last_index or progress.sending is PROBE:
         replication.replicate(state, leading, response.sender, probe=True)
     _hand_over_if_close(state, leading, response.sender)
 
@@ -202,7 +207,7 @@ def propose(state: State, leading: Leading, payloads: Sequence[bytes]) -> Propos
     is_over = leading.uncommitted_bytes + size_bytes > state.settings.uncommitted_bytes_max
     if is_over and state.log.commit_index < state.log.last_index:
         return Dropped(Reason.UNCOMMITTED_BYTES, state.replica)
-    return Proposed(state.term, replication.append(state, leading, EntryKind.DATA, payloads))
+    return Proposed(state.term, replication.append(state, leading, _DATA, payloads))
 
 
 def propose_membership(state: State, leading: Leading, change: Change) -> Proposed | Dropped:
@@ -250,7 +255,7 @@ def _hand_over_if_close(state: State, leading: Leading, replica: int) -> None:
 def send_snapshot(state: State, leading: Leading, to: int, snapshot: SnapshotMetadata) -> None:
     """Send the snapshot to *to*, if it still needs one."""
     progress = leading.progress.get(to)
-    if progress is not None and progress.sending is SendMode.SNAPSHOT:
+    if progress is not None and progress.sending is SNAPSHOT:
         progress.pending_snapshot_index = snapshot.index
         leading.idle_ticks = 0
         state.send(InstallSnapshot(state.replica, to, state.term, snapshot))
@@ -259,7 +264,7 @@ def send_snapshot(state: State, leading: Leading, to: int, snapshot: SnapshotMet
 def snapshot_sent(state: State, leading: Leading, to: int, delivered: bool) -> None:
     """The snapshot was delivered to *to*, or has failed: find out where its log ends."""
     progress = leading.progress.get(to)
-    if progress is not None and progress.sending is SendMode.SNAPSHOT:
+    if progress is not None and progress.sending is SNAPSHOT:
         if delivered:
             progress.probe()
         else:

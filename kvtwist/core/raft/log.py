@@ -118,6 +118,7 @@ class Log:
         "compacted_index",
         "compacted_term",
         "durable_index",
+        "has_unwritten",
         "is_replaced",
         "last_index",
     )
@@ -129,21 +130,22 @@ class Log:
         compacted_term: int = 0,
         entries: Sequence[Entry] = (),
     ) -> None:
-        _check_order(entries, compacted_index, compacted_term)
         self.compacted_index = compacted_index
         self.compacted_term = compacted_term
-        self._entries = list(entries)
-        self.last_index = compacted_index + len(entries)
+        self._entries: list[Entry] = []
+        self.last_index = compacted_index
         """The last entry; ``compacted_index`` when none is here."""
         self._configurations = [(compacted_index, configuration)]
-        self._note_configurations(entries)
         self.applying_index = compacted_index
         self.commit_index = compacted_index
-        self.durable_index = self.last_index
-        self._unwritten = self.last_index + 1
+        self.durable_index = compacted_index + len(entries)
+        self._unwritten = self.durable_index + 1
         self._writes: deque[_Write] = deque()
         self.is_replaced = False
-        """A snapshot has taken the at of the log, and that has not been handed out yet."""
+        """A snapshot has taken the place of the log, and that has not been handed out yet."""
+        self.has_unwritten = False
+        """Whether there is anything to write to disk: new entries, or such a snapshot."""
+        self.append(entries)
 
     # -- queries ------------------------------------------------------------------------------
 
@@ -177,16 +179,16 @@ class Log:
         """
         if first > last:
             return ()
-        if first < self.first_index or last > self.last_index:
+        base = self.compacted_index
+        if first <= base or last > self.last_index:
             raise IndexError(
                 f"entries {first} to {last} are not all in {self.first_index} to {self.last_index}"
             )
-        if bytes_max is not None:
-            # More entries cannot fit. This avoids a copy of a million entries for a slow follower.
-            last = min(last, first + bytes_max // ENTRY_OVERHEAD_BYTES)
-        found = self._entries[first - self.first_index : last - self.compacted_index]
-        if bytes_max is None:
-            return tuple(found)
+        if bytes_max is None or first == last:
+            return tuple(self._entries[first - base - 1 : last - base])
+        # More entries cannot fit. This avoids a copy of a million entries for a slow follower.
+        last = min(last, first + bytes_max // ENTRY_OVERHEAD_BYTES)
+        found = self._entries[first - base - 1 : last - base]
         total = 0
         for at, entry in enumerate(found):
             total += ENTRY_OVERHEAD_BYTES + len(entry.data)
@@ -224,10 +226,23 @@ class Log:
     # -- changes ------------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        _check_order(entries, self.last_index, self.last_term)
-        self._note_configurations(entries)  # first, because it can raise
-        self._entries.extend(entries)
-        self.last_index += len(entries)
+        """:raises ValueError: when they do not follow the last entry. Then nothing has changed."""
+        known, index = self._entries, self.last_index
+        term = known[-1].term if known else self.compacted_term
+        configurations: list[tuple[int, Configuration]] = []
+        for entry in entries:
+            index += 1
+            if entry.index != index:
+                raise ValueError(f"entry {entry.index} is in the place of entry {index}")
+            if entry.term < term:
+                raise ValueError(f"entry {index} is of term {entry.term}, after one of term {term}")
+            term = entry.term
+            if entry.kind is _CONFIGURATION:
+                configurations.append((index, Configuration.decode(entry.data)))
+        self._configurations += configurations
+        known += entries
+        self.last_index = index
+        self.has_unwritten = self._unwritten <= index or self.is_replaced
 
     def merge(self, entries: Sequence[Entry]) -> None:
         """Add the *entries* of a leader. The log has the entry before them already.
@@ -273,7 +288,7 @@ class Log:
         self._configurations = [(index, configuration)]
         self.durable_index = 0
         self._unwritten = index + 1
-        self.is_replaced = True
+        self.is_replaced = self.has_unwritten = True
 
     def compact(self, index: int) -> None:
         """Delete all entries up to *index*. They must have been given out to be applied."""
@@ -299,22 +314,13 @@ class Log:
             at -= 1
         return at, self.term_at(at) or 0
 
-    def _note_configurations(self, entries: Sequence[Entry]) -> None:
-        self._configurations += [
-            (entry.index, Configuration.decode(entry.data))
-            for entry in entries
-            if entry.kind is _CONFIGURATION
-        ]
-
     # -- writes and applying ------------------------------------------------------------------
-
-    @property
-    def has_unwritten(self) -> bool:
-        """Whether there is anything to write to disk."""
-        return self._unwritten <= self.last_index or self.is_replaced
 
     def take_unwritten(self, number: int) -> tuple[Entry, ...]:
         """The entries to write to disk. They belong to write *number* from now on."""
+        if not self.has_unwritten:
+            return ()
+        self.has_unwritten = False
         found = self.entries(self._unwritten, self.last_index)
         if self.is_replaced:
             self._writes.append(_Write(number, 0, self.last_index))
@@ -337,7 +343,10 @@ class Log:
             return
         for write in self._writes:
             durable = min(durable, write.first - 1)
-        self.durable_index = max(self.durable_index, min(durable, self._unwritten - 1))
+        if durable >= self._unwritten:
+            durable = self._unwritten - 1
+        if durable > self.durable_index:
+            self.durable_index = durable
 
     @property
     def appliable_index(self) -> int:
@@ -347,17 +356,9 @@ class Log:
 
     def take_appliable(self, bytes_max: int) -> tuple[Entry, ...]:
         """The next entries to apply. There is at least one if any can be applied."""
+        if self.applying_index == self.commit_index:
+            return ()
         found = self.entries(self.applying_index + 1, self.appliable_index, bytes_max)
         if found:
             self.applying_index = found[-1].index
         return found
-
-
-def _check_order(entries: Sequence[Entry], index: int, term: int) -> None:
-    for entry in entries:
-        index += 1
-        if entry.index != index:
-            raise ValueError(f"entry {entry.index} is in the place of entry {index}")
-        if entry.term < term:
-            raise ValueError(f"entry {index} is of term {entry.term}, after one of term {term}")
-        term = entry.term

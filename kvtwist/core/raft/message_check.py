@@ -74,7 +74,8 @@ def _check_append(state: State, request: AppendRequest) -> None:
     entries must follow each other."""
     index, term = request.prev_index, request.prev_term
     log = state.log
-    _check_committed(state, index, term)
+    if index <= log.commit_index:
+        _check_committed(state, index, term)
     for entry in request.entries:
         index += 1
         if entry.index != index or entry.term < term:

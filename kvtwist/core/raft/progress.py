@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum
+from typing import Final
 
 
 class SendMode(Enum):
@@ -29,6 +30,12 @@ class SendMode(Enum):
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
+
+
+# Python 3.11 needs 0.1 us to look up a member of an enum.
+PROBE: Final = SendMode.PROBE
+REPLICATE: Final = SendMode.REPLICATE
+SNAPSHOT: Final = SendMode.SNAPSHOT
 
 
 class Progress:
@@ -65,7 +72,7 @@ class Progress:
     def __init__(self, next_index: int, messages_max: int, bytes_max: int) -> None:
         self.match = 0
         self.next = next_index
-        self.sending = SendMode.PROBE
+        self.sending = PROBE
         self.is_waiting = False
         self.is_active = True
         self.was_active = True
@@ -86,15 +93,15 @@ class Progress:
     @property
     def may_send(self) -> bool:
         """Whether an `AppendRequest` can be sent now."""
-        if self.sending is SendMode.REPLICATE:
+        if self.sending is REPLICATE:
             return not self.is_full
-        return self.sending is SendMode.PROBE and not self.is_waiting
+        return self.sending is PROBE and not self.is_waiting
 
     @property
     def is_full(self) -> bool:
         """In `SendMode.REPLICATE`: whether the limit for messages in flight is reached (R16)."""
         full = len(self._inflight) >= self._messages_max or self._inflight_bytes >= self._bytes_max
-        return self.sending is SendMode.REPLICATE and full
+        return self.sending is REPLICATE and full
 
     @property
     def inflight(self) -> tuple[int, int]:
@@ -104,7 +111,7 @@ class Progress:
     def sent(self, last_index: int, size_bytes: int) -> None:
         """Note that entries up to *last_index* were sent. It is lower than ``next`` for a message
         without entries."""
-        if self.sending is SendMode.PROBE:
+        if self.sending is PROBE:
             self.is_waiting = True
         elif last_index >= self.next:
             self.next = last_index + 1
@@ -114,15 +121,15 @@ class Progress:
     def accepted(self, index: int) -> bool:
         """Note that the replica has all entries up to *index*. Returns whether that is new."""
         while self._inflight and self._inflight[0][0] <= index:
-            self._drop_first()
+            self._inflight_bytes -= self._inflight.popleft()[1]
         is_new = index > self.match
         if is_new:
             self.match = index
-        if self.sending is SendMode.PROBE:
-            self._become(SendMode.REPLICATE)
+        if self.sending is PROBE:
+            self._become(REPLICATE)
             self.next = self.match + 1
-        else:
-            self.next = max(self.next, self.match + 1)
+        elif self.next <= self.match:
+            self.next = self.match + 1
         return is_new
 
     def rejected(self, index: int, hint_index: int) -> bool:
@@ -134,11 +141,11 @@ class Progress:
         """
         if index <= self.match:
             return False
-        if self.sending is SendMode.REPLICATE:
-            self._become(SendMode.PROBE)
+        if self.sending is REPLICATE:
+            self._become(PROBE)
             self.next = self.match + 1
             return True
-        if self.sending is SendMode.SNAPSHOT or index != self.next - 1:
+        if self.sending is SNAPSHOT or index != self.next - 1:
             return False
         self.next = max(min(index, hint_index + 1), self.match + 1)
         self.is_waiting = False
@@ -147,7 +154,7 @@ class Progress:
     def probe(self) -> None:
         """Find out where its log ends."""
         self.next = max(self.match, self.pending_snapshot_index) + 1
-        self._become(SendMode.PROBE)
+        self._become(PROBE)
 
     def snapshot_failed(self) -> None:
         """The snapshot did not arrive: find out where its log ends without it."""
@@ -156,7 +163,7 @@ class Progress:
 
     def need_snapshot(self) -> None:
         """The next entry that it needs is compacted."""
-        self._become(SendMode.SNAPSHOT)
+        self._become(SNAPSHOT)
 
     def note_response(self) -> None:
         """It has answered a heartbeat. A lost probe can be sent again."""
@@ -169,7 +176,3 @@ class Progress:
         self.pending_snapshot_index = 0
         self._inflight.clear()
         self._inflight_bytes = 0
-
-    def _drop_first(self) -> None:
-        _, size_bytes = self._inflight.popleft()
-        self._inflight_bytes -= size_bytes

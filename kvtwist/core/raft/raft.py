@@ -28,6 +28,7 @@ from kvtwist.core.raft.messages import (
     PreVoteResponse,
     ReadIndexRequest,
     ReadIndexResponse,
+    ReadState,
     Ready,
     Restored,
     SnapshotMetadata,
@@ -53,7 +54,7 @@ _LEADER_MESSAGES: Final = (AppendRequest, Heartbeat, InstallSnapshot)
 _REQUESTS: Final = (*_LEADER_MESSAGES, PreVoteRequest, VoteRequest)
 TURN_TICKS: Final = 3
 """How long a follower waits for each one that stands for election before it."""
-_CANDIDACIES: Final = (Role.PRE_CANDIDATE, Role.CANDIDATE)
+_FOLLOWER: Final = Role.FOLLOWER  # faster than a look-up in the enum
 
 
 class Raft:
@@ -165,7 +166,7 @@ class Raft:
         state.now += 1
         if state.leading is not None:
             leader.tick(state, state.leading)
-        elif state.role is Role.FOLLOWER:
+        elif state.role is _FOLLOWER:
             follower.tick(state)
         else:
             candidate.tick(state)
@@ -188,7 +189,8 @@ class Raft:
             elections.become_follower(state, term, NO_REPLICA, Cause.TERM)
             return
         message_check.check(state, message)
-        self._wake_for(message)
+        if state.is_quiescent:
+            self._wake_for(message)
         if message.term == state.term or _enter_later_term(state, message):
             _dispatch(state, message)
 
@@ -203,8 +205,6 @@ class Raft:
     def _wake_for(self, message: Message) -> None:
         """Any message ends the quiescence, except those that belong to it."""
         state = self._state
-        if not state.is_quiescent:
-            return
         if state.leading is not None:
             if not isinstance(message, HeartbeatResponse):
                 leader.wake(state, state.leading)
@@ -220,7 +220,8 @@ class Raft:
         state = self._state
         if state.leading is None:
             return self._not_leader()
-        self._wake_to_act()
+        if state.is_quiescent:
+            self._wake_to_act()
         return leader.propose(state, state.leading, payloads)
 
     def propose_membership(self, change: Change) -> Proposed | Dropped:
@@ -317,20 +318,14 @@ class Raft:
     def has_ready(self) -> bool:
         """Whether there is work for the caller."""
         state = self._state
+        if state.has_output() or state.reads_to_forward:
+            return True
         leading = state.leading
-        return (
-            state.has_output()
-            or bool(state.reads_to_forward)
-            or (
-                leading is not None
-                and (
-                    reads.may_begin_round(state, leading)
-                    or (
-                        state.settings.eager_commit and state.log.commit_index > leading.sent_commit
-                    )
-                )
-            )
-        )
+        if leading is None:
+            return False
+        if state.settings.eager_commit and state.log.commit_index > leading.sent_commit:
+            return True
+        return reads.may_begin_round(state, leading)
 
     def ready(self) -> Ready:
         """All work for the caller. The package's docstring says what to do with it."""
@@ -339,21 +334,26 @@ class Raft:
         number, hard_state, must_sync = state.begin_write()
         snapshot, state.snapshot = state.snapshot, None
         entries = state.log.take_unwritten(number)
-        messages, state.outbox = state.outbox, []
-        read_states, state.reads = state.reads, []
-        reads_lost, state.reads_lost = state.reads_lost, []
-        wanted, state.snapshots_wanted = state.snapshots_wanted, []
+        messages = tuple(state.outbox)
+        state.outbox = []
+        read_states: tuple[ReadState, ...] = ()
+        reads_lost: tuple[bytes, ...] = ()
+        wanted: tuple[int, ...] = ()
+        if state.reads or state.reads_lost or state.snapshots_wanted:
+            read_states, state.reads = tuple(state.reads), []
+            reads_lost, state.reads_lost = tuple(state.reads_lost), []
+            wanted, state.snapshots_wanted = tuple(state.snapshots_wanted), []
         return Ready(  # without keywords, which would double the time of this call
             number,
             hard_state,
             snapshot,
             entries,
             must_sync,
-            tuple(messages),
+            messages,
             state.log.take_appliable(state.settings.apply_bytes_max),
-            tuple(read_states),
-            tuple(reads_lost),
-            tuple(wanted),
+            read_states,
+            reads_lost,
+            wanted,
         )
 
     def _gather(self) -> None:
@@ -361,7 +361,7 @@ class Raft:
         state = self._state
         if state.leading is not None:
             replication.broadcast(state, state.leading, state.settings.eager_commit)
-            if reads.may_begin_round(state, state.leading):
+            if state.leading.waiting_reads and reads.may_begin_round(state, state.leading):
                 reads.begin_round(state, state.leading)
         elif state.reads_to_forward:
             reads.forward(state)
@@ -453,7 +453,8 @@ def _answer_earlier_term(state: State, message: Message) -> None:
 
 
 def _dispatch(state: State, message: Message) -> None:
-    if state.role in _CANDIDACIES and isinstance(message, _LEADER_MESSAGES):
+    is_candidate = state.role is not _FOLLOWER and state.leading is None
+    if is_candidate and isinstance(message, _LEADER_MESSAGES):
         candidate.on_leader(state, message)
     kind = type(message)
     if (handler := _HANDLERS.get(kind)) is not None:

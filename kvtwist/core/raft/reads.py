@@ -94,8 +94,10 @@ def confirm_rounds(state: State, leading: Leading) -> None:
     (R6).
     """
     confirmed = reached_by_majority(
-        leading.round if voter == state.replica else leading.progress[voter].round
-        for voter in state.configuration.voters
+        [
+            leading.round if voter == state.replica else leading.progress[voter].round
+            for voter in state.log.configuration.voters
+        ]
     )
     while leading.rounds and leading.rounds[0].number <= confirmed:
         answered = leading.rounds.popleft()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvtwist.core.raft.configuration import Configuration
-from kvtwist.core.raft.log import Entry, EntryKind, total_bytes
+from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES, Entry, EntryKind, total_bytes
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.raft.progress import Progress, SendMode
 from kvtwist.core.raft.quorum import reached_by_majority
@@ -17,10 +17,13 @@ from kvtwist.core.raft.state import Leading, State
 
 def append(state: State, leading: Leading, kind: EntryKind, payloads: Sequence[bytes]) -> int:
     """Append entries of the leader's own term. Returns the index of the first one."""
-    first = state.log.last_index + 1
-    entries = [Entry(first + at, state.term, kind, data) for at, data in enumerate(payloads)]
+    first = index = state.log.last_index + 1
+    entries: list[Entry] = []
+    for data in payloads:
+        entries.append(Entry(index, state.term, kind, data))
+        leading.uncommitted_bytes += ENTRY_OVERHEAD_BYTES + len(data)
+        index += 1
     state.log.append(entries)
-    leading.uncommitted_bytes += total_bytes(entries)
     leading.idle_ticks = 0
     return first
 
@@ -54,7 +57,8 @@ def broadcast(state: State, leading: Leading, send_commit: bool = True) -> None:
     if send_commit:
         leading.sent_commit = commit
     for replica, progress in leading.progress.items():
-        is_current = replicate(state, leading, replica) or progress.sent_commit >= commit
+        is_sent = progress.next <= state.log.last_index and replicate(state, leading, replica)
+        is_current = is_sent or progress.sent_commit >= commit
         if send_commit and not is_current and progress.may_send:
             _send_append(state, replica, progress, ())
 
@@ -72,8 +76,8 @@ def replicate(state: State, leading: Leading, replica: int, probe: bool = False)
         return False  # it has everything
     is_full = progress.is_full
     sent = False
-    while (progress.may_send or (is_full and probe)) and (
-        probe or progress.next <= state.log.last_index
+    while (probe or progress.next <= state.log.last_index) and (
+        progress.may_send or (is_full and probe)
     ):
         if progress.next <= state.log.compacted_index:
             progress.need_snapshot()
@@ -107,15 +111,18 @@ def maybe_commit(state: State, leading: Leading) -> bool:
     together with them (paper, 5.4.2; R3). The leader counts itself up to the entries on its own
     disk, and only if it is a voter.
     """
-    reached = reached_by_majority(
-        state.log.durable_index if voter == state.replica else leading.progress[voter].match
-        for voter in state.configuration.voters
-    )
-    if reached <= state.log.commit_index or not state.log.has(reached, state.term):
+    log = state.log
+    if log.commit_index == log.last_index:
         return False
-    committed = state.log.entries(state.log.commit_index + 1, reached)
-    leading.uncommitted_bytes -= total_bytes(committed)
-    return state.log.commit(reached)
+    me, progress = state.replica, leading.progress
+    voters = log.configuration.voters
+    reached = reached_by_majority(
+        [log.durable_index if voter == me else progress[voter].match for voter in voters]
+    )
+    if reached <= log.commit_index or log.term_at(reached) != state.term:
+        return False
+    leading.uncommitted_bytes -= total_bytes(log.entries(log.commit_index + 1, reached))
+    return log.commit(reached)
 
 
 def is_replicated(state: State, leading: Leading) -> bool:

@@ -241,7 +241,7 @@ class State:
         self._voted_number = 0
         self._written_number = 0
         self._durable_number = 0
-        self._held: deque[tuple[int, Message]] = deque()
+        self._held: list[tuple[int, Message]] = []
         self._write_began: deque[tuple[int, int]] = deque()
 
     # -- configuration ------------------------------------------------------------------------
@@ -253,7 +253,7 @@ class State:
 
     @property
     def is_voter(self) -> bool:
-        return self.replica in self.configuration.voters
+        return self.replica in self.log.configuration.voters
 
     @property
     def others(self) -> tuple[int, ...]:
@@ -287,7 +287,8 @@ class State:
         """Send when the current term, vote and log are on disk (R1, R2)."""
         if self.log.has_unwritten:
             self._written_number = self._next_number
-        self._hold(message, max(self._voted_number, self._written_number))
+        voted, written = self._voted_number, self._written_number
+        self._hold(message, written if written > voted else voted)
 
     def _hold(self, message: Message, number: int) -> None:
         if number <= self._durable_number:
@@ -303,14 +304,13 @@ class State:
 
     def has_output(self) -> bool:
         """Whether there is work for the caller."""
-        return bool(
-            self.outbox
-            or self.log.has_unwritten
-            or self._has_new_hard_state()
-            or self.log.applying_index < self.log.appliable_index
-            or self.reads
-            or self.reads_lost
-            or self.snapshots_wanted
+        log = self.log
+        if self.outbox or log.has_unwritten or self.reads or self.reads_lost:
+            return True
+        return (
+            self._has_new_hard_state()
+            or log.applying_index < log.appliable_index
+            or bool(self.snapshots_wanted)
         )
 
     def _has_new_hard_state(self) -> bool:
@@ -326,7 +326,10 @@ class State:
         if must_sync:
             self._written_number = number
         if self._has_new_hard_state():
-            hard, last = self.hard_state, self._last_hard_state
+            hard, last = (
+                HardState(self.term, self.vote, self.log.commit_index),
+                self._last_hard_state,
+            )
             must_sync = must_sync or hard.term != last.term or hard.vote != last.vote
             self._last_hard_state = hard
         if must_sync:
@@ -348,7 +351,7 @@ class State:
         own_messages: list[Message] = []
         if not self._held:
             return own_messages
-        later: deque[tuple[int, Message]] = deque()
+        later: list[tuple[int, Message]] = []
         for needed, message in self._held:
             if needed > number:
                 later.append((needed, message))

@@ -70,7 +70,7 @@ def encode_header(record: RecordTuple) -> bytes:
 
 
 def encode_record(record: RecordTuple) -> bytes:
-    return encode_header(record) + record[0]
+    return _HEADER.pack(RECORD_FORMAT, record[1], record[2]) + record[0]
 
 
 def decode_record(data: bytes, at: int = 0) -> RecordTuple:

@@ -149,7 +149,7 @@ class Sessions:
             by_use = sorted(self._sessions.values(), key=_use)
             self.remove(by_use[: max(1, SESSIONS_MAX // 16)])
         idle_ms = min(idle_ms, IDLE_MS_MAX)
-        self._sessions[id] = Session(id, idle_ms, _end(now_ms, idle_ms), 0, self._epoch)
+        self._sessions[id] = Session(id, idle_ms, min(now_ms + idle_ms, U64_MAX), 0, self._epoch)
 
     def admit(
         self, id: int, seq: int, lowest_unanswered: int, now_ms: int
@@ -165,12 +165,14 @@ class Sessions:
             return UnknownSession(id)
         if session.epoch != self._epoch:
             session = self._sessions[id] = session.copy(self._epoch)
-        session.expires_at_ms = _end(now_ms, session.idle_ms)
-        self._answer_total -= session.discard_below(lowest_unanswered)
+        end_ms = now_ms + session.idle_ms
+        session.expires_at_ms = end_ms if end_ms < U64_MAX else U64_MAX
+        if lowest_unanswered > session.lowest_unanswered:
+            self._answer_total -= session.discard_below(lowest_unanswered)
         if seq < session.lowest_unanswered:
             return BelowWindow(seq, session.lowest_unanswered)
-        if answer := session.answers.get(seq):
-            return answer
+        if seq in session.answers:
+            return session.answers[seq]
         if seq >= session.lowest_unanswered + ANSWERS_MAX:
             return BeyondWindow(seq, session.lowest_unanswered)
         if (
@@ -222,8 +224,3 @@ def _use(session: Session) -> tuple[bool, int, int]:
     longest."""
     is_written = session.lowest_unanswered > 0 or bool(session.answers)
     return is_written, session.expires_at_ms - session.idle_ms, session.id
-
-
-def _end(now_ms: int, idle_ms: int) -> int:
-    end_ms = now_ms + idle_ms
-    return end_ms if end_ms < U64_MAX else U64_MAX  # faster than `min`

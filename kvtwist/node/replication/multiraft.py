@@ -22,8 +22,9 @@ next batch together.
 
 **What is not synced**, and why that is safe:
 
-* The changes of applied entries are written once per tick, without sync, together with the index of
-  the last entry (`_collect_changes`). After a crash the replica applies the log again from there.
+* The changes of applied entries are written every `SAVE_TICKS`, without sync, together with the
+  index of the last entry (`_collect_changes`). After a crash the replica applies the log again from
+  there.
 * Compaction removes old entries in a later batch than the one that has their changes. The store
   never has a later batch without the earlier ones.
 * A new commit index is written only with the next entry, term or vote. After a crash the next
@@ -80,6 +81,10 @@ from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 WATERMARK_TICKS: Final = 20
 COMMIT_WAIT_TICKS: Final = 2
+SAVE_TICKS: Final = 4
+"""A group saves the changes of its applied entries so often, each group at another tick."""
+UNSAVED_BYTES_MAX: Final = 1 << 15
+"""It saves them at the next tick if these entries have more bytes: bursts would delay syncs."""
 UNSYNCED_BYTES_MAX: Final = 1 << 18
 """Data that needs no sync is written at once if there is more than this, else at the next tick."""
 REASON_CHARACTERS_MAX: Final = 200
@@ -91,6 +96,10 @@ _log = Logger(namespace="kvtwist.node")
 
 class Transport(Protocol):
     """Sends messages to other nodes: `kvtwist.node.replication.transport.RaftTransport`."""
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether `flush` has anything to do."""
 
     def flush(self) -> None:
         """Send all messages of this turn."""
@@ -257,7 +266,15 @@ class MultiRaft:
             for change in replica.raft.take_role_changes():
                 self._events.replica_changed_role(replica.group, change)
         self._apply_delayed()
-        self._is_save_due = True
+        self._collect_changes(
+            [
+                group
+                for group, replica in self._unsaved.items()
+                if (self._ticks + group) % SAVE_TICKS == 0
+                or replica.unsaved_bytes > UNSAVED_BYTES_MAX
+            ]
+        )
+        self._lineages.collect(self._batch)
         self._commit()
         self._on_tick(self._ticks)
         if self._leaderless and self._ticks % BALANCE_TICKS == 0:
@@ -279,13 +296,15 @@ class MultiRaft:
         steps."""
         self._turn_is_due = False
         changed, self._changed = self._changed, {}
+        if not changed:
+            return
         is_urgent, must_wait = False, self._must_wait_for_commit
         batch = Batch()
-        for replica in changed.values():
-            if self._replicas.get(replica.group) is not replica:
+        for group, replica in changed.items():
+            if self._replicas.get(group) is not replica:
                 continue  # it has stopped
             if must_wait and replica.has_unsaved_entries:
-                self._changed[replica.group] = replica
+                self._changed[group] = replica
                 continue
             try:
                 receipt = replica.collect_writes(batch)
@@ -301,10 +320,11 @@ class MultiRaft:
                 is_urgent = is_urgent or receipt.sync
             self._is_save_due = self._is_save_due or replica.must_save_now
         # Messages leave now, and do not wait for the answers to clients.
-        self._write_batch.run(self._transport.flush)
+        if self._transport.has_unsent:
+            self._write_batch.run(self._transport.flush)
         if is_urgent or self._is_save_due or self._batch.size_bytes >= UNSYNCED_BYTES_MAX:
             self._commit()
-        self._write_batch.run(lambda: self._apply_all(changed.values()))
+        self._apply_all(changed.values())
 
     @property
     def _must_wait_for_commit(self) -> bool:
@@ -320,38 +340,33 @@ class MultiRaft:
         """Commit everything that was collected.
 
         Data that needs no sync waits for the next sync or the next tick, because each commit costs
-        a trip to the store's thread and back. Changes of applied entries wait for the tick. By then
-        several entries may have changed the same record or session, and only the last change is
-        written.
+        a trip to the store's thread and back. Changes of applied entries wait for some ticks. By
+        then several entries may have changed the same record or session, and only the last change
+        is written.
         """
         if self._is_save_due:
             self._is_save_due = False
-            self._collect_changes()
+            self._collect_changes([*self._unsaved])
             self._lineages.collect(self._batch)
         if not self._batch:
             return
         batch, self._batch = self._batch, Batch()
         written, self._receipts = self._receipts, []
-        marks = self._due_watermarks()
-        marks |= {
-            each.group: receipt.watermark
-            for each, receipt in written
-            if receipt.watermark is not None
-        }
-        sync = any(receipt.sync for _, receipt in written)
+        marks, sync = self._due_watermarks(), False
+        for replica, receipt in written:
+            sync = sync or receipt.sync
+            if receipt.watermark is not None:
+                marks[replica.group] = receipt.watermark
         if sync and not self._is_committing:
             self._is_committing, self._commit_tick = True, self._ticks
         number = self._lineages.number_sync(batch) if sync else 0
         committed = self._store.write(batch, sync=sync, watermarks=marks, at_once=True)
         committed.addCallbacks(
-            lambda _: self._written(written, number),
-            self._not_written,
-            errbackArgs=(written, sync),
+            self._written, self._not_written, (written, number), errbackArgs=(written, sync)
         )
 
-    def _collect_changes(self) -> None:
-        unsaved, self._unsaved = self._unsaved, {}
-        for replica in unsaved.values():
+    def _collect_changes(self, groups: list[int]) -> None:
+        for replica in [self._unsaved.pop(group) for group in groups]:
             if self._replicas.get(replica.group) is replica:
                 batch = Batch()
                 try:
@@ -363,19 +378,21 @@ class MultiRaft:
                 if receipt is not None:
                     self._receipts.append((replica, receipt))
 
-    def _written(self, written: list[tuple[Replica, BatchReceipt]], sync_number: int) -> None:
+    def _written(
+        self, _: None, written: list[tuple[Replica, BatchReceipt]], sync_number: int
+    ) -> None:
         """:param sync_number: 0 if the batch was not synced."""
         if sync_number:
             self._is_committing = False
             self._lineages.synced(sync_number)
+        self._turn_is_due = True  # at once: a timer would only cost time
         for replica, receipt in written:
             if self._replicas.get(replica.group) is replica:
                 try:
                     replica.batch_written(receipt)
                 except Exception:
                     self._stop_replica(replica, Failure())
-        if self._changed:
-            self._turn()  # at once: another turn of the reactor would only cost time
+        self._turn()
 
     def _not_written(
         self, failure: Failure, written: list[tuple[Replica, BatchReceipt]], sync: bool
@@ -397,11 +414,17 @@ class MultiRaft:
 
     def _apply_all(self, replicas: Iterable[Replica]) -> None:
         """Apply committed entries: at once if a request waits for them, else at the next tick."""
-        for replica in replicas:
-            if replica.must_apply_now:
-                self._apply(replica)
-            else:
-                self._delayed[replica.group] = replica
+        is_opener = False
+        try:
+            for replica in replicas:
+                if replica.must_apply_now:
+                    is_opener = is_opener or self._write_batch.open()
+                    self._apply(replica)
+                else:
+                    self._delayed[replica.group] = replica
+        finally:
+            if is_opener:
+                self._write_batch.close()
 
     def _apply_delayed(self) -> None:
         delayed, self._delayed = self._delayed, {}
@@ -417,7 +440,7 @@ class MultiRaft:
         except Exception:
             self._stop_replica(replica, Failure())
             return
-        if replica.has_changes:
+        if replica.unsaved_bytes:
             self._unsaved[group] = replica
         if missing is not None:
             self._fetching.add(replica)

@@ -50,6 +50,7 @@ from kvtwist.wire.connection.write_batch import WriteBatch
 HAND_OVER_SECONDS_MAX: Final = 1.0
 """How long a node that stops waits until other nodes lead its groups."""
 _POLL_SECONDS: Final = 0.02
+_OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum
 
 
 class RaftPartitions:
@@ -175,19 +176,16 @@ class RaftPartitions:
         :raises NotLeader: when another node leads the partition.
         :raises KvtwistError: when nothing was done for another reason.
         """
-        replica = self._leading_replica(number, or_voter=request.is_stale)
+        replica = self._leading_replica(number, request.is_stale)
         if request.is_read:
             error = replica.submit_read(request)
         else:
-            self._check_room()
+            if self._store.condition is not _OPEN:
+                raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
             entry = request.entry(replica.stamp_ms(), replica.generation)
             error = replica.submit_write(entry, request)
         if error is not None:
             raise error
-
-    def _check_room(self) -> None:
-        if self._store.condition is not StoreCondition.OPEN:
-            raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
 
     def _leading_replica(self, number: int, or_voter: bool = False) -> Replica:
         """This node's replica of the partition, which must be the leader.
@@ -216,7 +214,7 @@ class RaftPartitions:
     def open_reader(self, number: int) -> Deferred[PartitionReader]:
         """A reader of the partition as it is now, with all changes that were answered before."""
         replica = self._leading_replica(number)
-        if self._store.condition is not StoreCondition.OPEN:
+        if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
         return replica.when_saved().addCallback(
             lambda _: open_partition(self._store, replica.group)
@@ -266,13 +264,13 @@ class RaftPartitions:
 
     def figures(self) -> PartitionFigures:
         replicas = {**self._multiraft.all(), **self._multiraft.stopped()}
-        can_write = self._store.condition is StoreCondition.OPEN
+        can_write = self._store.condition is _OPEN
         return partition_figures(replicas, self._groups, self._can_store, can_write, self._stalls)
 
     def trouble(self) -> str:
         """The disk accepts no writes, or this node does not hear a majority of the members that
         have replicas."""
-        if self._store.condition is not StoreCondition.OPEN:
+        if self._store.condition is not _OPEN:
             return f"{self._name} cannot write: {self._store.trouble}"
         members = {name for group in self._groups.values() for name in group.members}
         others = members - {self._name}

@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import count, islice
+from itertools import islice
 from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -39,6 +39,7 @@ from kvtwist.core.raft import (
     Ready,
     Role,
 )
+from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES
 from kvtwist.core.raft.messages import AppendRequest, InstallSnapshot, TimeoutNow
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
@@ -96,7 +97,8 @@ class Replica:
 
     :ivar followers: the leader's view of followers that need a snapshot.
     :ivar parked_reads: the leader's reads that wait until their keys change.
-    :ivar over: why the replica has stopped; ``None`` while it runs.
+    :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
+    :ivar stop_reason: why the replica has stopped; ``None`` while it runs.
     """
 
     def __init__(
@@ -114,6 +116,7 @@ class Replica:
     ) -> None:
         self.group = group
         self.raft = raft
+        self._log = raft.log
         self._state = state
         self._on_change = on_change
         self._send = send
@@ -133,7 +136,7 @@ class Replica:
         self._generation_entry = _latest_generation(
             raft.log.entries(raft.applied_index + 1, last_written)
         )
-        self.has_changes = False
+        self.unsaved_bytes = 0
         self.stop_reason: KvtwistError | None = None
         self._expiry = Expiry(self)
         self._may_write = True
@@ -192,7 +195,7 @@ class Replica:
 
     def stamp_ms(self) -> int:
         """The current log time, as the leader counts it."""
-        return self._timestamps.stamp_ms(self.applied_ms)
+        return self._timestamps.stamp_ms(self._state.machine.log_time_ms)
 
     @property
     def applied_ms(self) -> int:
@@ -236,18 +239,14 @@ class Replica:
         That is so for a leader, because clients wait. It is also so when reads, a caller of
         `when_saved` or a snapshot wait.
         """
-        return bool(
-            self._reads.confirmed
-            or self._proposals.waiting
-            or self._persistence.waiting
-            or self.leads
-            or self._snapshot_install.is_switching
-        )
+        if self._proposals.waiting or self._reads.confirmed or self._persistence.waiting:
+            return True
+        return self._snapshot_install.is_switching or self.raft.role is _LEADER
 
     @property
     def has_unsaved_entries(self) -> bool:
         """Whether the log has entries that were neither sent nor saved yet."""
-        return self.raft.log.has_unwritten
+        return self._log.has_unwritten
 
     @property
     def leads(self) -> bool:
@@ -268,7 +267,7 @@ class Replica:
     def generation(self) -> int:
         """The version of the partition's membership after the last entry of the log, applied or
         not. A write that the leader proposes now has this one."""
-        log = self.raft.log
+        log = self._log
         while self._generation_entry is not None:
             entry, generation = self._generation_entry
             if entry.index <= self.applied_index:
@@ -339,7 +338,9 @@ class Replica:
         if isinstance(message, AppendRequest) and message.entries:
             self._append(message)
         else:
-            self._step(message)
+            self.raft.step(message)
+        if self.raft.has_ready():
+            self._on_change(self)
 
     def _append(self, request: AppendRequest) -> None:
         """Decode the commands in new entries before the entries get into the log.
@@ -348,18 +349,22 @@ class Replica:
         would stop, also after a restart. The decoded commands are kept until the entries are
         committed, so that each is decoded only once.
         """
-        decoded = _decode_all(request.entries)
-        last_index = self.raft.last_index
-        self._step(request)
-        if request.prev_index == last_index < self.raft.last_index:
+        decoded: list[_DecodedEntry] = []
+        generation_entry = None
+        for entry in request.entries:
+            command = _decode_received(entry)
+            if isinstance(command, SetGeneration):
+                generation_entry = entry, command.new_generation
+            decoded.append((entry, command))
+        last_index = self._log.last_index
+        self.raft.step(request)
+        if request.prev_index == last_index < self._log.last_index:
             # The log has grown by exactly these entries. In other, rare cases they are decoded
             # again later.
-            self._uncommitted.update(zip(count(last_index + 1), decoded))
-        self._generation_entry = _latest_generation(request.entries) or self._generation_entry
-
-    def _step(self, message: Message) -> None:
-        self.raft.step(message)
-        self._report_ready()
+            for each in decoded:
+                self._uncommitted[each[0].index] = each
+        if generation_entry is not None:
+            self._generation_entry = generation_entry
 
     def _report_ready(self) -> None:
         if self.raft.has_ready():
@@ -420,7 +425,8 @@ class Replica:
         with suppress(InvalidMessage):
             if self._snapshot_install.is_wanted(message):
                 return True
-            self._step(message)
+            self.raft.step(message)
+            self._report_ready()
         return False
 
     def install(self, message: InstallSnapshot, incoming: SnapshotWriter) -> Deferred[bool]:
@@ -453,7 +459,7 @@ class Replica:
         is_switch = last_installed is not None
         if ready is not None and (ready.must_sync or is_switch):
             watermark, sync = self._persistence.new_watermark(), ready.must_sync
-            return BatchReceipt(ready.number, sync=sync, watermark=watermark, is_switch=is_switch)
+            return BatchReceipt(ready.number, None, 0, sync, watermark, is_switch)
         # No receipt for a Ready that saves nothing: its number would also confirm earlier ones,
         # which may still be on their way to the disk.
         return None
@@ -463,9 +469,9 @@ class Replica:
 
         This is never urgent, because the log has these changes too.
         """
-        if not self.has_changes:
+        if not self.unsaved_bytes:
             return None
-        self.has_changes = False
+        self.unsaved_bytes = 0
         changes, number = self._state.take_batch()
         batch.extend(changes)
         return BatchReceipt(state=number, applied=self.applied_index)
@@ -500,7 +506,7 @@ class Replica:
 
     def _discard_state(self, last_written: int) -> None:
         """A snapshot replaces log and state: discard everything that belongs to the old ones."""
-        self.has_changes = False
+        self.unsaved_bytes = 0
         self._uncommitted.clear()
         self._to_apply.clear()
         self._persistence.log_replaced(last_written)
@@ -530,11 +536,15 @@ class Replica:
         if self._snapshot_install.is_switching:
             return MissingRecords(is_state=True) if self._snapshot_install.is_durable else None
         machine, records = self._state.machine, self._state.records
-        while self._to_apply:
-            entry, command = self._to_apply[0]
-            if command is not None and records.missing(machine.needed_keys(command)):
+        to_apply = self._to_apply
+        while to_apply:
+            entry, command = to_apply[0]
+            if isinstance(command, SinglePut):
+                if records.is_missing(command.key):
+                    break
+            elif command is not None and records.missing(machine.needed_keys(command)):
                 break
-            self._to_apply.popleft()
+            to_apply.popleft()
             self._carry_out(entry, command)
         # Also if entries are left: there may always be some that wait for the disk.
         missing = self._answer_reads()
@@ -560,7 +570,7 @@ class Replica:
     def _carry_out(self, entry: Entry, command: Command | SinglePut | None) -> None:
         machine, parked = self._state.machine, self.parked_reads
         answer: Answer | None = None
-        woken_keys: list[bytes] = []
+        woken_keys: list[bytes] | None = None
         if command is None:
             machine.skip(entry.index)
         else:
@@ -568,9 +578,10 @@ class Replica:
                 woken_keys = parked.keys_of(command, machine)
             answer = machine.apply_command(entry.index, command)
             self._state.note(entry.index, command)
-        self.has_changes = True
+        self.unsaved_bytes += ENTRY_OVERHEAD_BYTES + len(entry.data)
         self.raft.applied(entry.index)
-        self._proposals.applied(entry, answer)
+        if self._proposals.waiting:
+            self._proposals.applied(entry, answer)
         if woken_keys:
             parked.wake(woken_keys, machine, self.stamp_ms)
 
@@ -632,15 +643,12 @@ def _decode(entry: Entry) -> Command | SinglePut | None:
     return decode_entry(entry.data) if entry.kind is _DATA else None
 
 
-def _decode_all(entries: Sequence[Entry]) -> list[_DecodedEntry]:
-    """The commands in entries from another node.
+def _decode_received(entry: Entry) -> Command | SinglePut | None:
+    """`_decode` for an entry from another node.
 
-    :raises InvalidMessage: when an entry cannot be decoded.
+    :raises InvalidMessage: when it cannot be decoded.
     """
-    decoded: list[_DecodedEntry] = []
     try:
-        for entry in entries:
-            decoded.append((entry, _decode(entry)))
+        return decode_entry(entry.data) if entry.kind is _DATA else None
     except (MalformedBytes, UnknownKind) as problem:
         raise InvalidMessage(f"entry {entry.index} cannot be decoded: {problem}") from None
-    return decoded

@@ -29,33 +29,30 @@ class _Pending:
     """A snapshot whose data is completely in the store.
 
     :ivar accepted: fires with whether the core has accepted it. If not, the data must be removed.
-    :ivar is_switching: the core has accepted it.
     :ivar is_durable: the batch that makes it the state of the group is durable. The state is not
         loaded yet.
     """
 
     incoming: SnapshotWriter
     accepted: Deferred[bool]
-    is_switching: bool = False
     is_durable: bool = False
 
 
 class SnapshotInstall:
-    """The snapshot of one replica."""
+    """The snapshot of one replica.
+
+    :ivar is_switching: the core has accepted it, so the state in memory is outdated.
+    """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._pending: _Pending | None = None
+        self.is_switching = False
 
     @property
     def is_free(self) -> bool:
         """Whether there is no snapshot to install."""
         return self._pending is None
-
-    @property
-    def is_switching(self) -> bool:
-        """Whether the state in memory is outdated."""
-        return self._pending is not None and self._pending.is_switching
 
     @property
     def is_durable(self) -> bool:
@@ -95,10 +92,10 @@ class SnapshotInstall:
         """
         pending = self._pending
         if ready is not None and ready.snapshot is not None:
-            assert pending is not None and not pending.is_switching, "a snapshot without its data"
-            pending.is_switching = True
+            assert pending is not None and not self.is_switching, "a snapshot without its data"
+            self.is_switching = True
             return pending.incoming.install(batch, ready, replaced)
-        if pending is not None and not pending.is_switching:
+        if pending is not None and not self.is_switching:
             self._pending = None
             pending.accepted.callback(False)
         return None
@@ -110,13 +107,13 @@ class SnapshotInstall:
 
     def state_loaded(self) -> None:
         """The new state has replaced the old one in memory."""
-        pending, self._pending = self._pending, None
+        pending, self._pending, self.is_switching = self._pending, None, False
         assert pending is not None and pending.is_durable
         pending.accepted.callback(True)
 
     def give_up(self, error: KvtwistError) -> None:
         """The replica has stopped. The next start shows whether the snapshot has become its
         state."""
-        pending, self._pending = self._pending, None
+        pending, self._pending, self.is_switching = self._pending, None, False
         if pending is not None:
             pending.accepted.errback(Unavailable(str(error)))

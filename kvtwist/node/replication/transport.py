@@ -90,6 +90,7 @@ class RaftTransport:
 
     :ivar is_willing: whether this node is willing to lead. It is not when its disk is full, or when
         it is stopping.
+    :ivar has_unsent: whether messages wait for `flush`.
     :ivar has_tried_all: whether this node has tried to reach each member since its start.
     :ivar dropped_message_count: messages for a replica that is not here, or from one that the
         sender does not have.
@@ -124,6 +125,7 @@ class RaftTransport:
         self._on_return: Callable[[str], None] = lambda name: None
         self._on_unwilling: Callable[[str], None] = lambda name: None
         self.is_willing = True
+        self.has_unsent = False
         self.dropped_message_count = 0
 
     def start(
@@ -193,16 +195,18 @@ class RaftTransport:
         peer = self._peers.get(self._groups[group].member_of(message.to) or "")
         if peer is None:
             return
-        if self._needs_bulk_link(group, message):
+        self.has_unsent = True
+        if isinstance(message, AppendRequest) and self._needs_bulk_link(group, message):
             peer.large.append((group, message))
         else:
             peer.small.append((group, message))
 
-    def _needs_bulk_link(self, group: int, message: Message) -> bool:
-        if not isinstance(message, AppendRequest):
-            return False
+    def _needs_bulk_link(self, group: int, message: AppendRequest) -> bool:
+        size_bytes = 0
+        for entry in message.entries:
+            size_bytes += len(entry.data)
         to = (group, message.to)
-        if _size_bytes(message) > LARGE_BYTES:
+        if size_bytes > LARGE_BYTES:
             self._bulk_until[to] = self._tick + BULK_TICKS
             return True
         if self._bulk_until and to in self._bulk_until:
@@ -213,6 +217,7 @@ class RaftTransport:
 
     def flush(self) -> None:
         """Send all messages that are waiting."""
+        self.has_unsent = False
         for peer in self._peers.values():
             if peer.small:
                 small, peer.small = peer.small, []
@@ -455,7 +460,3 @@ class RaftTransport:
                 peer.failed_dials += 1
                 if peer.failed_dials == 2:
                     self._liveness.refused(peer.member.name)
-
-
-def _size_bytes(append: AppendRequest) -> int:
-    return sum(len(entry.data) for entry in append.entries)

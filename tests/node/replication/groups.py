@@ -117,6 +117,8 @@ class Link:
 class FakeTransport:
     """Sends no pulses: `kvtwist.node.replication.multiraft.Transport`."""
 
+    has_unsent = False
+
     def flush(self) -> None:
         pass
 

@@ -12,6 +12,8 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Configuration, Role
 from kvtwist.node.replication import compaction
+from kvtwist.node.replication.multiraft import SAVE_TICKS
+from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.snapshots import read_snapshot
 from kvtwist.wire import commands
 from kvtwist.wire.connection.link import Link
@@ -48,6 +50,7 @@ class LaggingCase(DurableCase):
         self.write()
         self.cluster.run(3.0)  # till they are not waited for
         wanted = self.write()
+        self.cluster.run((SAVE_TICKS + 1) * TICK_SECONDS)  # a log is cut when the state is saved
         for partition in range(self.partitions):
             self.assertGreater(self.log_begin(partition), ENTRIES_MAX)
         return {"before": "1", **wanted}

@@ -23,6 +23,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.node.replication.compaction import LOG_BYTES_MAX, LOG_ENTRIES_MAX
+from kvtwist.node.replication.multiraft import SAVE_TICKS, UNSAVED_BYTES_MAX
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import (
@@ -209,13 +210,13 @@ class SavingTests(DurableCase):
         ticks = (self.cluster.network.clock.now - start) / TICK_SECONDS
         self.assertLessEqual(store.commits - before, 200 + ticks + 1)
         applied = self.replicas().replica(group_of(0)).applied_index
-        self.assertGreaterEqual(self.saved_index(), applied - 200 / ticks - 1, "saved at each tick")
+        self.assertGreaterEqual(self.saved_index(), applied - SAVE_TICKS * 200 / ticks - 1)
 
     def test_the_state_is_saved_when_no_write_follows(self) -> None:
         """The state is saved soon, also when no other write follows."""
         self.put("k", "v")
         self.assertLess(self.saved_index(), self.replicas().replica(group_of(0)).applied_index)
-        self.cluster.run(2 * TICK_SECONDS)
+        self.cluster.run((SAVE_TICKS + 1) * TICK_SECONDS)
         commits = self.cluster.nodes[1]._partitions._store.commits  # type: ignore[attr-defined]
         disk = self.cluster.disks[1]
         disk.crash(kept=len(disk.unsynced))
@@ -224,6 +225,22 @@ class SavingTests(DurableCase):
         self.cluster.run(20 * TICK_SECONDS)
         after = self.cluster.nodes[1]._partitions._store.commits  # type: ignore[attr-defined]
         self.assertEqual(after, commits, "and once is enough")
+
+    def saves(self, value: str) -> int:
+        """How often the state is saved while a key is written at each of 20 ticks."""
+        indexes = set()
+        for _ in range(20):
+            self.client.put("k", value)
+            self.cluster.run(TICK_SECONDS)
+            indexes.add(self.saved_index())
+        return len(indexes)
+
+    def test_small_changes_share_a_save(self) -> None:
+        self.assertLessEqual(self.saves("v"), 20 // 4 + 2)
+
+    def test_large_changes_do_not_wait(self) -> None:
+        """They would reach the disk in bursts, and delay the syncs of the log."""
+        self.assertGreaterEqual(self.saves("v" * UNSAVED_BYTES_MAX), 18)
 
     def test_killed_before_it_is_saved(self) -> None:
         """R1: after a crash before the state is saved, each answered write comes back from

@@ -765,7 +765,7 @@ class StoppedTests(ReplicationCase):
     def test_an_unreadable_entry_that_is_on_the_disk_already(self) -> None:
         """A node starts although one of its logs has an entry that cannot be decoded. The replica
         stops again, and gets a new replica without this entry."""
-        self.patch(Replica, "_append", Replica._step)  # which reads nothing before
+        self.patch(Replica, "_append", lambda self, request: self.raft.step(request))  # unread
         leader = self.leader_of("key-1")
         here = next(each for each in (1, 2, 3) if each != leader)
         group = self.replica(here, "key-1").group

@@ -895,7 +895,7 @@ class TransferTests(SnapshotCase):
         def install_and_change(
             message: InstallSnapshot, incoming: SnapshotWriter
         ) -> Deferred[bool]:
-            replica.has_changes, replica._persistence._log_start = True, base
+            replica.unsaved_bytes, replica._persistence._log_start = 1, base
             self.node.replicas._unsaved[GROUP] = replica
             return install(message, incoming)
 
