@@ -23,7 +23,7 @@ FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
 UNIX_ONLY := storage/(lock|migrate|rocks)|cli/data/(job|job_guard)
 
-.PHONY: help run test test-all check references bench compiled test-compiled fuzz simulate chaos lessons clean
+.PHONY: help run test test-all check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -55,11 +55,16 @@ bench: $(INSTALLED) ## run every benchmark
 		$(BIN)/python "$$script"; \
 	done
 
-compiled: ## install it compiled, in .venv-compiled: two minutes and a C compiler
-	rm -rf $(COMPILED) build
+# From a source distribution, so the checkout gets no build files.
+wheel: $(INSTALLED) ## build the compiled wheel in dist/; needs a C compiler
+	rm -f dist/kvtwist-*
+	KVTWIST_COMPILE=1 $(BIN)/python -m build --quiet
+
+compiled: wheel ## install that wheel in .venv-compiled, as on a machine without a compiler
+	rm -rf $(COMPILED)
 	$(PYTHON) -m venv $(COMPILED)
-	KVTWIST_COMPILE=1 $(COMPILED)/bin/pip install --quiet --disable-pip-version-check '.[test]'
-	rm -rf build
+	CC=false $(COMPILED)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: \
+		"$$(echo dist/kvtwist-*.whl)[test]"
 
 # A copy: beside the sources, they would find those first.
 test-compiled: ## run tests of what `make compiled` has made

@@ -9,16 +9,18 @@ it or above it: that file would replace Twisted's own, and an uninstall would de
 does not use that, and ``twistd`` has no ``kvnode`` outside of the checkout.
 
 With ``KVTWIST_COMPILE=1`` in the environment, mypyc compiles the modules that every request uses.
-They are installed beside the Python files. This needs a C compiler and two minutes. Editable
-installs are never compiled, because there the edited files must run.
+They are installed beside the Python files. This needs a C compiler; ``make wheel`` does it.
+Editable installs are never compiled, because there the edited files must run.
 """
 
 import os
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from setuptools import find_packages, setup
+from setuptools.command.build_ext import build_ext
 
 BUILDS = {"bdist_wheel", "build", "build_ext", "install"}
 COMPILER = ["mypy>=1.18"]
@@ -74,9 +76,29 @@ def extensions() -> list[Any]:
         settings.write(TYPES)
         settings.flush()
         made: list[Any] = mypycify(
-            [f"--config-file={settings.name}", *files], opt_level="3", debug_level="0"
+            [f"--config-file={settings.name}", *files],
+            opt_level="3",
+            debug_level="0",
+            multi_file=True,
         )
     return made
+
+
+class ParallelBuild(build_ext):
+    """Compiles on all cores. Setuptools can only build whole extensions in parallel, and nearly all
+    of mypyc's C files belong to one."""
+
+    def build_extensions(self) -> None:
+        compile_files = self.compiler.compile
+
+        def compile_each(sources: list[str], **options: Any) -> list[str]:
+            largest_first = sorted(sources, key=os.path.getsize, reverse=True)
+            with ThreadPoolExecutor(os.cpu_count()) as pool:
+                made = pool.map(lambda source: compile_files([source], **options), largest_first)
+                return [each for objects in made for each in objects]
+
+        self.compiler.compile = compile_each
+        super().build_extensions()
 
 
 setup(
@@ -84,4 +106,5 @@ setup(
     package_dir={"": "."},
     setup_requires=COMPILER if is_wanted else [],
     ext_modules=extensions(),
+    cmdclass={"build_ext": ParallelBuild},
 )

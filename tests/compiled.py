@@ -29,7 +29,7 @@ MODULES = {
     "node.controller": "meta_group",
     "node.membership": "bootstrap peers",
     "node.monitoring": "read_events",
-    "node.partitions": "expiry time_to_live",
+    "node.partitions": "expiry",
     "node.port": "limits memory_limit",
     "node.replication": "heartbeats status transport",
     "node.requests": "backup_server bulk_requests leader_cache operations router",
@@ -44,6 +44,11 @@ MODULES = {
     "wire.connection": "connection direct_write fast_requests flow_control large_boxes link "
     "one_way parked_requests send_queue timeouts unsent write_batch",
 }
+SINGLE = [
+    f"tests.node.partitions.test_time_to_live.{name}Tests"
+    for name in ("Replicated", "CleanStop", "CleanStopAlone", "FullDisk", "Memory")
+]
+"""Of modules whose other tests use doubles."""
 
 
 def main() -> None:
@@ -53,7 +58,7 @@ def main() -> None:
     names = [
         f"tests.{folder}.test_{name}" for folder, names in MODULES.items() for name in names.split()
     ]
-    os.execv(sys.executable, (sys.executable, "-m", "twisted.trial", *names))
+    os.execv(sys.executable, (sys.executable, "-m", "twisted.trial", *names, *SINGLE))
 
 
 if __name__ == "__main__":

@@ -131,7 +131,7 @@ class ChaosTests(SynchronousTestCase):
             processes = Processes(nodes=0)
             self.addCleanup(processes.close)
             command = (sys.executable, "-m", "tests.chaos", "--no-netns", "--nodes=3")
-            campaign = processes.run(command, "campaign")
+            campaign = processes.run(("env", "-C", str(CHECKOUT), *command), "campaign")
             where = Path(campaign.wait_for("data in ").split()[-1])
             campaign.wait_for("faults in")
             pids = [int(path.read_text()) for path in where.glob("*.kvtwist/lock")]
