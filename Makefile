@@ -57,8 +57,9 @@ bench: $(INSTALLED) ## run every benchmark
 
 # From a source distribution, so the checkout gets no build files.
 wheel: $(INSTALLED) ## build the compiled wheel in dist/; needs a C compiler
-	rm -f dist/kvtwist-*
-	KVTWIST_COMPILE=1 $(BIN)/python -m build --quiet
+	rm -rf dist/new
+	KVTWIST_COMPILE=1 $(BIN)/python -m build --quiet --outdir dist/new
+	rm -f dist/kvtwist-* && mv dist/new/* dist/ && rmdir dist/new
 
 compiled: wheel ## install that wheel in .venv-compiled, as on a machine without a compiler
 	rm -rf $(COMPILED)

@@ -16,7 +16,7 @@ from kvtwist import is_compiled
 MODULES = {
     "cli": "commands show",
     "cli.cluster": "replicated_status status",
-    "client": "bulk_requests exactly_once operations results sessions",
+    "client": "bulk_requests exactly_once operations results scan sessions",
     "core": "address ring",
     "core.cluster": "bootstrap groups meta placement topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "

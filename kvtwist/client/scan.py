@@ -17,6 +17,7 @@ from collections.abc import (
 )
 from functools import partial
 from heapq import heapify, heappop, heapreplace
+from math import inf
 from typing import Any, Final, NamedTuple, Self
 
 from twisted.internet.defer import Deferred, DeferredSemaphore
@@ -90,7 +91,10 @@ def checked_scan(
         last = given if last is None else min(last, given)
     if limit is not None and limit < 0:
         raise ValueError(f"limit is {limit}: it must not be negative")
-    return ScanArguments(checked_bytes("prefix", prefix), first, last, limit, keys_only)
+    count = None if limit is None or limit == inf else int(limit)
+    if count is not None and count != limit:
+        raise ValueError(f"limit is {limit}: it must be a whole number")
+    return ScanArguments(checked_bytes("prefix", prefix), first, last, count, bool(keys_only))
 
 
 class Scan(AsyncIterator[Item]):

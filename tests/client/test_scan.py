@@ -64,6 +64,8 @@ class MemoryTests(ScanCase):
             self.keys(b"a", start=b"ab", end=b"x", limit=2), self.keys(b"a", start=b"ab")[:2]
         )
         self.assertEqual(self.scan(limit=0), [])
+        self.assertEqual(self.scan(limit=1.0, keys_only=1), self.scan(limit=1, keys_only=True))
+        self.assertEqual(self.keys(b"a", limit=float("inf")), self.keys(b"a"))
 
     def test_values(self) -> None:
         """An item has its version and the time that is left. Without values, it has the rest."""
@@ -105,7 +107,8 @@ class MemoryTests(ScanCase):
     def test_arguments(self) -> None:
         """Wrong arguments are errors at once, and not when the scan begins."""
         self.assertRaises(TypeError, self.client.scan, 42)
-        self.assertRaises(ValueError, self.client.scan, limit=-1)
+        for limit in (-1, 1.5, float("nan")):
+            self.assertRaises(ValueError, self.client.scan, limit=limit)
 
     def test_abandoned(self) -> None:
         """A program may stop in the middle. Nothing is left over."""

@@ -156,13 +156,14 @@ async def _read(stream: BinaryIO, before: int) -> dict[bytes, tuple[bytes, float
     from twisted.internet.threads import deferToThread
 
     lines = await deferToThread(lambda: [*islice(stream, AT_ONCE)])
+    from kvtwist.client.operations import checked_ttl
+
     records = {}
     for number, line in enumerate(lines, before + 1):
         try:
             fields = json.loads(line)
             ttl_seconds = fields.get("ttl_seconds")
-            if ttl_seconds is not None and not ttl_seconds > 0:
-                raise ValueError("its time to live is not positive")
+            checked_ttl(ttl_seconds)
             key, value = _bytes_of(fields, "key"), _bytes_of(fields, "value")
             records[key] = value, ttl_seconds
         except (ValueError, TypeError, AttributeError, RecursionError) as error:

@@ -62,8 +62,10 @@ class ManyKeysTests(CommandTestCase):
             (b"{}", "it has no key"),
             (b'{"key": "a"}', "it has no value"),
             (b'{"key": "a", "value_base64": "?"}', "its value_base64 is damaged"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": -1}', "its time to live is not positive"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": "x"}', "not supported"),
+            (b'{"key": "a", "value": "1", "ttl_seconds": -1}', "more than 0"),
+            (b'{"key": "a", "value": "1", "ttl_seconds": 1e999}', "at most"),
+            (b'{"key": "a", "value": "1", "ttl_seconds": true}', "not bool"),
+            (b'{"key": "a", "value": "1", "ttl_seconds": "x"}', "not str"),
             (b'{"key": "\xff"}', "can't decode"),
         ):
             error = self.assertRaises(ConfigurationError, self.import_, good * 3 + line)
