@@ -16,7 +16,7 @@ from kvtwist import is_compiled
 MODULES = {
     "cli": "commands show",
     "cli.cluster": "replicated_status status",
-    "client": "bulk_requests exactly_once operations results scan sessions",
+    "client": "bulk_requests exactly_once operations results sessions",
     "core": "address ring",
     "core.cluster": "bootstrap groups meta placement topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
@@ -47,6 +47,9 @@ MODULES = {
 SINGLE = [
     f"tests.node.partitions.test_time_to_live.{name}Tests"
     for name in ("Replicated", "CleanStop", "CleanStopAlone", "FullDisk", "Memory")
+] + [
+    f"tests.client.test_scan.DiskTests.test_{name}"
+    for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
 ]
 """Of modules whose other tests use doubles."""
 

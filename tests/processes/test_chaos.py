@@ -22,6 +22,7 @@ PER_SECOND_MIN = 10
 
 EARLY = """
 import os, signal, sys, threading, time
+sys.path.append(sys.argv[2])
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from tests.chaos.__main__ import _interrupted
@@ -149,7 +150,8 @@ class ChaosTests(SynchronousTestCase):
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             processes = Processes(nodes=0)
             self.addCleanup(processes.close)
-            program = processes.run((sys.executable, "-c", EARLY, str(number.value)), "early")
+            command = (sys.executable, "-c", EARLY, str(number.value), str(CHECKOUT))
+            program = processes.run(command, "early")
             program.wait()
             self.assertEqual(program.output, "interrupted\n", number)
 

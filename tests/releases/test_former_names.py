@@ -13,7 +13,7 @@ from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
-from kvtwist.core import topology
+from kvtwist.core import partition_map, topology
 from kvtwist.core.address import parse_address
 from kvtwist.core.topology import ClusterSettings
 from kvtwist.node.limits import Limits
@@ -107,6 +107,9 @@ class WireTests(DurableCase):
         opening = self.connect(1).callRemote(commands.OpenSession, key=b"key", idle_ms=60_000)
         opened = self.result(opening)
         return pack_request_id(opened["generation"], opened["session"], 0, 0)
+
+    def test_class_of_the_topology(self):
+        self.assertIsInstance(self.result(self.client.topology()), partition_map.PartitionMap)
 
     def test_once_on_the_wire(self):
         """A write with ``once`` is done once, whichever nodes get it."""
