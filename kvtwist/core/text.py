@@ -16,3 +16,11 @@ def quoted(data: bytes | str) -> str:
         return repr(data if isinstance(data, str) else data.decode())
     except UnicodeDecodeError:
         return repr(data)[1:]
+
+
+def excerpt(data: bytes | str, letters_max: int = 60) -> str:
+    """Like `quoted`, but only the start of a long input."""
+    if len(data) <= letters_max:
+        return quoted(data)
+    start = data[:letters_max]
+    return f"{quoted(start if isinstance(start, str) else start.decode(errors='replace'))}..."
