@@ -299,6 +299,7 @@ class Node(Service):
                 self.events,
                 None if storage is None else storage.store,
                 self.trouble,
+                self._tls,
             )
         self.cluster.when_founded(partial(self._add_started, bool(self.cluster.rolled_back)))
         self.cluster.when_founded(self._reach_members)
@@ -531,9 +532,10 @@ class Node(Service):
             self._http.listen()
         if self._port is not None:
             return
-        accept = self._accept
         factory = (
-            PlainPort(accept) if self._tls is None else SecurePort(self._reactor, self._tls, accept)
+            PlainPort(self._accept)
+            if self._tls is None
+            else SecurePort(self._reactor, self._tls, self._accept, self._on_refused)
         )
         self._port = listen(self._reactor, self._config.listen, factory, "--addr")
 
@@ -541,6 +543,10 @@ class Node(Service):
         """Pass a connection on to the server, which does not exist yet when the node starts to
         listen."""
         return self.server.buildProtocol(address, principal) if self._has_parts else None
+
+    def _on_refused(self, host: str, why: str) -> None:
+        if self._has_parts and self.running:
+            self.events.security("refused", host, why)
 
     def _log_warnings(self) -> None:
         listen = self._config.listen

@@ -11,6 +11,7 @@ import ast
 import inspect
 import pkgutil
 import re
+import shutil
 import sys
 from dataclasses import fields
 from pathlib import Path
@@ -26,6 +27,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
 from kvtwist.core.controller.members import SETTINGS
 from kvtwist.node.limits import Limits
+from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
 from tests.web.test_contrib import ALERTS, dashboard
@@ -294,12 +296,14 @@ def http_paths():
 
 
 def metrics():
-    """As a node with a disk, another member and a client serves them."""
+    """As a node with a disk, a certificate, another member and a client serves them."""
     cluster = DurableCluster(2, 4)
+    cluster.certificates = Certificates()
     for number in (1, 2):
         cluster.start_node(number, http=Address(ip_of(number), HTTP_PORT))
     cluster.run(8.0)
     _, text = get(cluster, 1, "/metrics")
+    shutil.rmtree(cluster.certificates.directory)
     rows = []
     for section in text.split("# HELP ")[1:]:
         help_line, type_line, sample, *_ = section.splitlines()

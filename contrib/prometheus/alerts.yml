@@ -1,5 +1,5 @@
 # Alerts for kvtwist. Scrape the nodes every 5 s, as the job "kvtwist": see docs/monitoring.md.
-# `promtool test rules alerts.test.yml` shows when each alert fires.
+# `promtool test rules *.test.yml` shows when each alert fires.
 groups:
   - name: kvtwist
     rules:
@@ -93,3 +93,21 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full in less than 4 hours."
           description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
+
+      # A node forgets the time when it restarts, so look back. Gateways and nodes in memory lack this metric.
+      - alert: BackupTooOld
+        expr: time() - max by (job) (max_over_time(kvtwist_backup_timestamp_seconds[26h])) > 26 * 3600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "No backup was completed in the last 26 hours."
+          description: "Look at the job that runs `kvcli backup`."
+
+      - alert: CertificateExpires
+        expr: kvtwist_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in less than 30 days."
+          description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."

@@ -45,6 +45,13 @@ has no events.
     ``limit``, such as "connections_max".
 ``dropped``
     The node has dropped ``count`` messages or connections in the last second, for one ``reason``.
+``security``
+    ``who``, the holder of a certificate or an IP address, has caused this ``count`` times in the
+    last second. ``what``: "refused" (a connection, because of its certificate), "forbidden" (a
+    request) or "asked" (for a change of the cluster, or a backup). ``detail`` names no key. Clients
+    without the rights of an admin get these events without kind and fields.
+``backup``
+    A backup of ``keys`` keys is complete.
 ``missed``
     The node does not have the ``count`` events before the next one any more.
 """
@@ -70,6 +77,8 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "disk": {"condition": str},
     "refused": {"limit": str, "count": int},
     "dropped": {"reason": str, "count": int},
+    "security": {"what": str, "who": str, "detail": str, "count": int},
+    "backup": {"keys": int},
     "missed": {"count": int},
 }
 """The fields on which programs rely."""

@@ -60,6 +60,9 @@ class KeyRights:
         self._prefixes = prefixes
         self.has_all = b"" in prefixes
 
+    def has(self, key: bytes) -> bool:
+        return key.startswith(self._prefixes)
+
     def check(self, key: bytes) -> None:
         """:raises Forbidden: when *key* is none of them."""
         if not key.startswith(self._prefixes):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -16,9 +16,13 @@ from twisted.logger import Logger
 from kvtwist.core.cluster.groups import Group, partition_of_group
 from kvtwist.core.events import Event
 from kvtwist.core.raft import AddLearner, Change, Demote, Promote, Remove, RoleChange
+from kvtwist.core.text import printable
 
 EVENTS_MAX: Final = 4000
 COUNT_SECONDS: Final = 1.0
+CALLERS_MAX: Final = 3
+"""So many security events of one sort have their own details in a second."""
+DETAIL_CHARACTERS_MAX: Final = 200
 
 _CHANGES: Final[Mapping[type[Change], str]] = {
     AddLearner: "add",
@@ -26,6 +30,8 @@ _CHANGES: Final[Mapping[type[Change], str]] = {
     Demote: "demote",
     Remove: "remove",
 }
+
+_Fields: TypeAlias = tuple[tuple[str, str], ...]
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -47,7 +53,7 @@ class NodeEvents:
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._listeners: dict[Callable[[Event], None], None] = {}
         self._silent_since: dict[str, float] = {}
-        self._counts: Counter[tuple[str, str, str]] = Counter()
+        self._counts: Counter[tuple[str, _Fields]] = Counter()
         self._counting: Any = None
         self._waiting: dict[Deferred[None], None] = {}
         self._waking: Any = None
@@ -181,23 +187,31 @@ class NodeEvents:
 
     def refused(self, limit: str) -> None:
         """The node has refused a request or a connection: over *limit*."""
-        self._count("refused", "limit", limit)
+        self._count("refused", ("limit", limit))
 
     def dropped(self, reason: str) -> None:
         """The node has dropped a message or a connection. *reason* is one of a few texts."""
-        self._count("dropped", "reason", reason)
+        self._count("dropped", ("reason", reason))
 
-    def _count(self, *what: str) -> None:
-        kind, name, value = what
-        self._counts[kind, name, value] += 1
+    def security(self, what: str, who: object, detail: str) -> None:
+        """A flood from many addresses must not push the other events out of the list."""
+        sort = "what", what
+        fields = sort, ("who", str(who)), ("detail", printable(detail[:DETAIL_CHARACTERS_MAX]))
+        is_many = sum(each[0] == sort for _, each in self._counts) >= CALLERS_MAX
+        if is_many and ("security", fields) not in self._counts:
+            fields = sort, ("who", "others"), ("detail", "")
+        self._count("security", *fields)
+
+    def _count(self, kind: str, *fields: tuple[str, str]) -> None:
+        self._counts[kind, fields] += 1
         if self._counting is None:
             self._counting = self._reactor.callLater(COUNT_SECONDS, self._add_counts)
 
     def _add_counts(self) -> None:
         self._counting = None
         counts, self._counts = self._counts, Counter()
-        for (kind, name, value), count in counts.items():
-            self.add(kind, **{name: value}, count=count)
+        for (kind, fields), count in counts.items():
+            self.add(kind, **dict(fields), count=count)
 
     def stop(self) -> None:
         if self._counting is not None:

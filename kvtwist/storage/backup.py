@@ -16,19 +16,15 @@ The digest also identifies the backup: founders compare it (S6).
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from dataclasses import asdict, astuple, dataclass
 from hashlib import blake2b
-from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Protocol
 from zlib import crc32
 
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
-from kvtwist.storage.sync import sync
 
 FORMAT = 2
 OLD_FORMAT = 1
@@ -75,10 +71,11 @@ class BackupWriter:
     """Writes a backup: first the header, then all partitions in order from 0, then `finish`.
 
     :ivar stream_bytes: the size of all partitions so far.
+    :ivar written_bytes: all that was written so far.
     """
 
     def __init__(self, stream: BinaryIO, header: BackupHeader) -> None:
-        self.stream_bytes = 0
+        self.stream_bytes = self.written_bytes = 0
         self._stream = stream
         self._header = header
         self._digest = _digest()
@@ -123,7 +120,7 @@ class BackupWriter:
         except Exception:
             self._stream.seek(place)
             self._stream.truncate()
-            self._digest = digest
+            self._digest, self.written_bytes = digest, place
             raise
 
     def finish(self) -> str:
@@ -139,6 +136,7 @@ class BackupWriter:
     def _write(self, data: bytes) -> None:
         self._digest.update(data)
         self._stream.write(data)
+        self.written_bytes += len(data)
 
 
 class Readable(Protocol):
@@ -162,9 +160,11 @@ class BackupReader:
         self._stream = stream
         self._stream_bytes = 0
         self._hash = _digest()
-        start = self._read(len(_MAGIC) + 1)
-        if start[:-1] != _MAGIC:
-            raise ConfigurationError("this file is not a kvtwist backup")
+        start = stream.read(len(_MAGIC) + 1)
+        if not start or not _MAGIC.startswith(start[: len(_MAGIC)]):
+            raise ConfigurationError(f"this file is {'not a kvtwist backup' if start else 'empty'}")
+        self._hash.update(start)
+        start += self._read(len(_MAGIC) + 1 - len(start))
         self.format = start[-1]
         if self.format not in (OLD_FORMAT, FORMAT):
             which = "a later kvtwist" if start[-1] > FORMAT else "the kvtwist that made it"
@@ -230,18 +230,6 @@ class BackupReader:
         return form.unpack(payload)
 
 
-def verify(stream: Readable) -> tuple[BackupHeader, str]:
-    """Read a whole backup. Return its header and digest.
-
-    :raises ConfigurationError, StoreDamaged: as `BackupReader` does.
-    """
-    reader = BackupReader(stream)
-    for _, _, chunks in reader.partitions():
-        for _ in chunks:
-            pass
-    return reader.header, reader.digest
-
-
 class _StreamCheck:
     """Verifies the stream of a partition, which ends in its own checksum.
 
@@ -287,56 +275,3 @@ def _crc(kind: bytes, payload: bytes) -> int:
 
 def _digest() -> blake2b:
     return blake2b(digest_size=_CHECKSUM_BYTES)
-
-
-# -- the file -------------------------------------------------------------------------------------
-
-
-@contextmanager
-def new_file(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
-    """Write a file that appears, whole and durable, when the context ends without an exception
-    (S4).
-
-    :raises ConfigurationError: the file exists and must not be overwritten, or another backup
-        writes it.
-    :raises OSError: the file cannot be written.
-    """
-    _check_place(path, overwrite)
-    part = path.with_name(f"{path.name}.part")
-    with _create_part(part) as stream:
-        try:
-            yield stream
-            stream.flush()
-            sync(stream.fileno())
-            _check_place(path, overwrite)
-            part.replace(path)
-        except BaseException:
-            part.unlink(missing_ok=True)
-            raise
-    sync_directory(path.parent)
-
-
-def _create_part(part: Path) -> BinaryIO:
-    try:
-        descriptor = os.open(part, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
-    except FileExistsError:
-        raise ConfigurationError(
-            f"{part} exists: another backup is running, or one was interrupted; then remove it"
-        ) from None
-    return open(descriptor, "wb")
-
-
-def _check_place(path: Path, overwrite: bool) -> None:
-    if path.is_dir():
-        raise ConfigurationError(f"{path} is a directory: use the name of a file")
-    if not overwrite and os.path.lexists(path):
-        raise ConfigurationError(f"{path} exists: use another name, or --force to overwrite it")
-
-
-def sync_directory(path: Path) -> None:
-    """Make all files durable that were created, renamed or removed in *path*."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        sync(directory)
-    finally:
-        os.close(directory)

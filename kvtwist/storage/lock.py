@@ -1,7 +1,8 @@
-"""The lock of a data directory: only one process writes there, and no other user can.
+"""The lock of a data directory: only one process writes there, and no stranger can.
 
 The directory has everything that a node knows about itself. A user who can change it could exchange
-the whole store, or add a link that makes the node overwrite another file.
+the whole store, or add a link that makes the node overwrite another file. Root and the
+groups of this process are trusted: volumes belong to them, as after Kubernetes' ``fsGroup``.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from kvtwist.errors import ConfigurationError, StoreLocked
 
 NAME = "lock"
 """The first file that a node creates in its directory. It has the process id of the writer."""
+_OF_THE_VOLUME = "lost+found"
 
 
 class DirectoryLock:
     """Keeps other processes out of a data directory until it is closed.
 
     :param read_only: change nothing, and let other processes read too. Otherwise the directory is
-        created if it is missing, and closed to other users.
+        created if it is missing, and closed to other users if it is ours.
     :raises StoreLocked: another process has the lock.
     :raises ConfigurationError: it is a file, it has other files than a node's, or other users can
         write there.
@@ -33,10 +35,10 @@ class DirectoryLock:
     def __init__(self, directory: Path, *, read_only: bool) -> None:
         if not read_only:
             _make(directory)
-            _check_users(directory)
+            check_users(directory)
             _check_is_ours(directory)
         _check_entries(directory)
-        if not read_only:
+        if not read_only and directory.stat().st_uid == os.geteuid():
             directory.chmod(0o700)
         self._read_only = read_only
         self._file = _open_locked(directory, read_only)
@@ -63,24 +65,33 @@ def _make(directory: Path) -> None:
         ) from None
 
 
-def _check_users(directory: Path) -> None:
+def check_users(directory: Path) -> None:
+    """:raises ConfigurationError: a stranger can write in *directory*."""
     status, me = directory.stat(), os.geteuid()
-    if status.st_uid != me:
+    is_our_group = status.st_gid in (os.getegid(), *os.getgroups())
+    is_volume = status.st_uid == 0 and is_our_group and status.st_mode & 0o070 == 0o070
+    if status.st_uid != me and not is_volume:
         raise ConfigurationError(
             f"{directory} belongs to user {status.st_uid}, but this process runs as user {me}: "
-            "start it as that user, or use another directory"
+            "start it as that user, or use another directory, such as a new one inside of it"
         )
-    if status.st_mode & 0o022:
+    if status.st_mode & (0o002 if is_our_group else 0o022):
+        remedy = f"chmod {700 if status.st_uid == me else 770} {directory}"
         raise ConfigurationError(
             f"other users can write in {directory}: check that they have changed nothing, "
-            f"then run: chmod 700 {directory}"
+            f"then run: {remedy}"
         )
+
+
+def names_in(directory: Path) -> set[str]:
+    """The entries of *directory*, without those of an empty volume."""
+    return {*os.listdir(directory)} - {_OF_THE_VOLUME}
 
 
 def _check_is_ours(directory: Path) -> None:
     """Refuse a directory with foreign files. A killed first start left the lock file and any number
     of RocksDB's files; that is no error."""
-    names = os.listdir(directory)
+    names = names_in(directory)
     if names and NAME not in names:
         raise ConfigurationError(
             f"{directory} has files in it, but no node's data: use an empty directory, or a new one"

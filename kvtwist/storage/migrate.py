@@ -27,7 +27,7 @@ from typing import NamedTuple
 from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.errors import ConfigurationError, DiskFull, StoreLocked
 from kvtwist.storage import layout
-from kvtwist.storage.backup import BackupHeader, new_file, sync_directory
+from kvtwist.storage.backup import BackupHeader
 from kvtwist.storage.directory import (
     MIGRATING,
     OLD_FORMAT,
@@ -41,7 +41,8 @@ from kvtwist.storage.directory import (
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.legacy.directory import cluster_of, read_directory, reading, write_backup
 from kvtwist.storage.lock import DirectoryLock
-from kvtwist.storage.restore import write_partitions
+from kvtwist.storage.new_file import new_file, sync_directory
+from kvtwist.storage.restore import read_partitions
 from kvtwist.storage.rocks import RECOVERY_BYTES, RocksEngine
 from kvtwist.storage.watermarks import Watermarks
 
@@ -247,7 +248,7 @@ def _convert(
         engine.compact(b"\0", layout.END)
         (path / "marks").unlink(missing_ok=True)
         Watermarks(path / "marks").close()
-        restored = write_partitions(engine, stream, digest, floor_of([identity]))
+        restored = read_partitions(stream, engine, digest, floor_of([identity])).restored_from
         batch = Batch()
         put_node(batch, NodeRecord(name, identity, restored=restored))
         engine.commit(batch, sync=True)

@@ -3,17 +3,22 @@
 Each founder gets all partitions, because the owners are not known yet. When the cluster is founded,
 each node deletes the partitions that it does not own (`kvtwist.node.replication.raft_partitions`).
 
-The directory has a new identity, and belongs to no cluster. It is written under a temporary name,
-and renamed when everything is on the disk. So no cluster can start with incomplete data (S4, S6).
+The directory has a new identity, and belongs to no cluster. It may be a mount point, so it cannot
+be renamed. Its files are written in a subdirectory, and moved up when the whole backup is verified
+and on the disk. The lock file comes last: every release refuses a directory with files and without
+it. So no cluster can start with incomplete data (S4, S6).
 """
 
 from __future__ import annotations
 
+import fcntl
+import os
 import re
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from shutil import rmtree
-from typing import BinaryIO, TypeAlias
+from typing import NamedTuple
 
 from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
 from kvtwist.core.cluster.topology import check_name
@@ -21,18 +26,17 @@ from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.core.raft import Configuration, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.errors import ConfigurationError, StoreDamaged
-from kvtwist.storage import logs
+from kvtwist.storage import lock, logs
 from kvtwist.storage.backup import (
     OLD_FORMAT,
     BackupHeader,
     BackupReader,
     Readable,
-    sync_directory,
-    verify,
 )
 from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch, Engine
 from kvtwist.storage.legacy.records import convert_snapshot
+from kvtwist.storage.new_file import sync_directory
 from kvtwist.storage.snapshots import SnapshotWriter
 
 TERM = 1
@@ -41,95 +45,107 @@ _NO_MEMBERS = Configuration()
 """The members of the groups are known only when the cluster is founded."""
 _DIGEST = re.compile(r"[0-9A-Fa-f]{64}")
 
-Watch: TypeAlias = Callable[[int], None]
-"""Called with the number of bytes read so far. The file is read twice."""
+_PART = "restore.part"
+
+
+class Contents(NamedTuple):
+    """What a verified backup has."""
+
+    header: BackupHeader
+    digest: str
+    keys: int
+
+    @property
+    def restored_from(self) -> RestoredFrom:
+        return RestoredFrom(self.digest, self.header.partitions)
 
 
 def restore(
-    file: Path,
+    stream: Readable,
     directory: Path,
     name: str,
     identity: str,
     make_engine: Callable[[Path], Engine],
-    watch: Watch = lambda _: None,
     known_digest: str | None = None,
-) -> tuple[BackupHeader, str]:
-    """Create *directory* from *file*, for the node *name*. Return the backup's header and digest.
+) -> Contents:
+    """Create *directory* from a backup, for the node *name*. After an error it is as before.
 
     :param identity: a new identity for the node, with its `kvtwist.core.cluster.version_floor`.
-    :param known_digest: refuse a file with another digest.
-    :raises ConfigurationError: the directory is not empty, this release cannot read the file, or
-        the file has versions above the floor.
-    :raises StoreDamaged: the file is damaged. Nothing is created then.
-    :raises OSError, StorageError: the file cannot be read, or the directory cannot be written.
+    :param known_digest: refuse a backup with another digest.
+    :raises ConfigurationError: the directory is not empty, this release cannot read the backup, or
+        it has versions above the floor.
+    :raises StoreDamaged: the backup is damaged.
+    :raises OSError, StorageError: the backup cannot be read, or the directory cannot be written.
     """
     check_name(name)
+    with _new_files(directory.resolve()) as part:
+        new_directory = DataDirectory(part, make_engine, name, identity)
+        try:
+            return fill(new_directory, stream, known_digest)
+        finally:
+            new_directory.close()
+
+
+def fill(directory: DataDirectory, stream: Readable, known_digest: str | None) -> Contents:
+    """Write a whole backup into an empty directory, then save durably that it is complete.
+
+    :raises StoreDamaged: the directory must not be used.
+    """
+    floor = floor_of([directory.record.identity])
+    contents = read_partitions(stream, directory.engine, known_digest, floor)
+    directory.save_restored(contents.restored_from)
+    return contents
+
+
+def read_partitions(
+    stream: Readable, engine: Engine | None, known_digest: str | None, floor: int = 0
+) -> Contents:
+    """Verify a backup, and write its partitions into *engine*, without a sync.
+
+    The errors are those of `restore`.
+    """
     if known_digest is not None and not _DIGEST.fullmatch(known_digest):
         raise ConfigurationError(
             f"--digest={known_digest} is not a digest, which has 64 hexadecimal digits: "
             "use the one that `kvcli backup` printed"
         )
-    _check_place(directory)
-    with file.open("rb") as stream:
-        header, digest = verify(_WatchedFile(stream, watch, 0))
-        if known_digest is not None and digest != known_digest.lower():
-            raise StoreDamaged(f"the digest of the backup is {digest}, not {known_digest.lower()}")
-        size_bytes = stream.tell()
-        stream.seek(0)
-        directory = directory.resolve()
-        part = directory.with_name(f"{directory.name}.part")
-        _create_part(part)
-        try:
-            new_directory = DataDirectory(part, make_engine, name, identity)
-            try:
-                fill(new_directory, _WatchedFile(stream, watch, size_bytes), digest)
-            finally:
-                new_directory.close()
-            sync_directory(part)
-            part.replace(directory)
-        except BaseException:
-            rmtree(part, ignore_errors=True)
-            raise
-    sync_directory(directory.parent)
-    return header, digest
 
+    def commit(batch: Batch) -> None:
+        if engine is not None:
+            engine.commit(batch, sync=False)
 
-def fill(directory: DataDirectory, stream: Readable, digest: str) -> None:
-    """Write a whole backup into an empty directory, then save durably that it is complete.
-
-    :param digest: the digest of the backup when it was verified.
-    :raises StoreDamaged: the backup is another one now. The directory must not be used then.
-    """
-    floor = floor_of([directory.record.identity])
-    directory.save_restored(write_partitions(directory.engine, stream, digest, floor))
-
-
-def write_partitions(engine: Engine, stream: Readable, digest: str, floor: int) -> RestoredFrom:
-    """Write all partitions of a backup, without a sync. The errors are those of `fill`."""
-    reader = BackupReader(stream)
+    reader, keys = BackupReader(stream), 0
     for number, applied_index, chunks in reader.partitions():
         try:
             current = convert_snapshot(chunks) if reader.format == OLD_FORMAT else chunks
-            for batch in _batches(group_of(number), applied_index, current, floor):
-                engine.commit(batch, sync=False)
+            keys += _write_group(group_of(number), applied_index, current, floor, commit)
         except (MalformedBytes, UnknownKind) as error:
             raise StoreDamaged(f"partition {number} of the backup: {error}") from error
-    if reader.digest != digest:
-        raise StoreDamaged("the backup changed while it was read")
-    return RestoredFrom(digest, reader.header.partitions)
+    if known_digest is not None and reader.digest != known_digest.lower():
+        raise StoreDamaged(
+            f"the digest of the backup is {reader.digest}, not {known_digest.lower()}"
+        )
+    return Contents(reader.header, reader.digest, keys)
 
 
-def _batches(
-    group: int, applied_index: int, chunks: Iterator[bytes], floor: int
-) -> Iterator[Batch]:
-    """Return the batches that create a group: its state, and a log that continues after it.
+def _write_group(
+    group: int,
+    applied_index: int,
+    chunks: Iterator[bytes],
+    floor: int,
+    commit: Callable[[Batch], None],
+) -> int:
+    """Create a group: its state, and a log that continues after it. Return its number of keys.
     Sessions are left out, because they belong to clients of the old cluster."""
     writer = SnapshotWriter(group, 0, applied_index)
     for chunk in chunks:
-        yield from writer.feed(chunk)
-    yield from writer.finish(with_sessions=False)
+        for batch in writer.feed(chunk):
+            commit(batch)
+    for batch in writer.finish(with_sessions=False):
+        commit(batch)
     batch = Batch()
-    revision = writer.begin(batch, FIRST_GENERATION).revision
+    header = writer.begin(batch, FIRST_GENERATION)
+    revision = header.revision
     if 0 < floor <= revision:
         raise ConfigurationError(
             f"the backup has version {revision}, and new versions would begin at {floor}: correct "
@@ -138,37 +154,62 @@ def _batches(
         )
     logs.save_base(batch, group, SnapshotMetadata(applied_index, TERM, _NO_MEMBERS))
     logs.save(batch, group, Ready(1, HardState(TERM, 0, applied_index)), applied_index)
-    yield batch
+    commit(batch)
+    return header.key_count
 
 
-def _check_place(directory: Path) -> None:
-    if directory.is_dir():
-        if any(directory.iterdir()):
-            raise ConfigurationError(
-                f"{directory} is not empty: use a new --data-dir. A restore overwrites no data"
-            )
-    elif directory.exists():
+@contextmanager
+def _new_files(directory: Path) -> Iterator[Path]:
+    """Yield a directory whose files become those of *directory*, unless there is an exception."""
+    is_new = not directory.exists()
+    if is_new:
+        directory.mkdir(mode=0o700)
+    elif not directory.is_dir():
         raise ConfigurationError(f"{directory} is not a directory: use a new --data-dir")
+    part = directory / _PART
+    with _alone_in(directory):
+        lock.check_users(directory)
+        _check_empty(directory)
+        rmtree(part, ignore_errors=True)  # of a restore that was killed
+        moved = []
+        try:
+            part.mkdir(mode=0o700)
+            yield part
+            _check_empty(directory)
+            for name in sorted(os.listdir(part), key=lambda name: name == lock.NAME):
+                if name == lock.NAME:
+                    sync_directory(directory)
+                moved.append(directory / name)
+                (part / name).rename(directory / name)
+            part.rmdir()
+        except BaseException:
+            with suppress(OSError):
+                for path in reversed(moved):
+                    path.unlink(missing_ok=True)
+                rmtree(part, ignore_errors=True)
+                if is_new:
+                    directory.rmdir()
+            raise
+    sync_directory(directory)
+    if is_new:
+        sync_directory(directory.parent)
 
 
-def _create_part(part: Path) -> None:
+@contextmanager
+def _alone_in(directory: Path) -> Iterator[None]:
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
-        part.mkdir(mode=0o700)
-    except FileExistsError:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ConfigurationError(f"another restore is writing {directory}") from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _check_empty(directory: Path) -> None:
+    if lock.names_in(directory) - {_PART}:
         raise ConfigurationError(
-            f"{part} exists: another restore is running, or one was interrupted; then remove it"
-        ) from None
-
-
-class _WatchedFile:
-    """A file that reports how much of it has been read."""
-
-    def __init__(self, stream: BinaryIO, watch: Watch, before_bytes: int) -> None:
-        self._stream = stream
-        self._watch = watch
-        self._before_bytes = before_bytes
-
-    def read(self, count: int) -> bytes:
-        data = self._stream.read(count)
-        self._watch(self._before_bytes + self._stream.tell())
-        return data
+            f"{directory} is not empty: use a new --data-dir. A restore overwrites no data"
+        )

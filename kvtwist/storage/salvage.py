@@ -36,7 +36,7 @@ from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, Unavailable
 from kvtwist.storage import logs
-from kvtwist.storage.backup import BackupHeader, BackupWriter, new_file
+from kvtwist.storage.backup import BackupHeader, BackupWriter
 from kvtwist.storage.directory import (
     check_format,
     read_lineages,
@@ -46,6 +46,7 @@ from kvtwist.storage.directory import (
     watermark_of,
 )
 from kvtwist.storage.engine import Engine
+from kvtwist.storage.new_file import new_file
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import StoredState, load_state
 from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks

@@ -868,6 +868,17 @@ class CloseBackup(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
 
 
+class BackupDone(amp.Command):
+    """Report that a backup with ``key_count`` keys is complete. The answer is empty.
+
+    The node notes the time, for its metrics. Release 0.1.0 does not know this command.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"key_count", Natural())]
+    response: ClassVar[_Pairs] = []
+    errors: ClassVar[_Errors] = _ANY_ERRORS
+
+
 class RaftMessages(amp.Command):
     """Send Raft messages from the replicas of one node to those of another one. It has no answer.
 
@@ -976,16 +987,18 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     Scan: Kind.CLIENT,
     Watch: Kind.CLIENT,
     Wait: Kind.CLIENT,
-    OpenBackup: Kind.ADMIN,
-    ReadBackup: Kind.ADMIN,
-    CloseBackup: Kind.ADMIN,
+    OpenBackup: Kind.CLIENT,
+    ReadBackup: Kind.CLIENT,
+    CloseBackup: Kind.CLIENT,
+    BackupDone: Kind.CLIENT,
     RaftMessages: Kind.NODE,
     OfferSnapshot: Kind.NODE,
     SnapshotPiece: Kind.NODE,
 }
 """The least kind of certificate that may send a command. Each command needs an entry.
 
-Clients also need the right for each key (`kvtwist.core.rights`). Only nodes may use ``forwarded``.
+Clients also need the right for each key (`kvtwist.core.rights`), and to read all keys for a backup.
+Only nodes may use ``forwarded``.
 """
 
 COMMANDS: tuple[type[amp.Command], ...] = tuple(NEEDS)

@@ -19,7 +19,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import errors, software
 from kvtwist.cli import run
-from kvtwist.cli.files import backup
 from kvtwist.cli.local import local
 from kvtwist.cli.main import main
 from kvtwist.cli.program import EXIT_CODES, Invocation, cli
@@ -325,11 +324,6 @@ class UsageTests(CommandLineTestCase):
     def test_unknown_command(self) -> None:
         """An unknown command is one line of error."""
         self.assert_usage_error("gte", "k", says="gte")
-
-    def test_backup_to_standard_output(self) -> None:
-        """``kvcli backup -`` is refused, and writes no file with that name."""
-        self.patch(backup, "run_backup", self.fail)
-        self.assert_usage_error("backup", "-", says="use the name of a file")
 
     def test_commands_of_other_programs(self) -> None:
         """For a command of another store, such as ``set``, the error names ours."""

@@ -24,18 +24,16 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.storage import restore as restore_module
-from kvtwist.storage.backup import verify
 from kvtwist.storage.check import check, check_view
 from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import NODE, RECORD, SESSION, groups_range
 from kvtwist.storage.layout import group_of as group_of_key
-from kvtwist.storage.restore import fill, restore
+from kvtwist.storage.restore import fill, read_partitions, restore
 from kvtwist.storage.rocks import RocksEngine
 from tests.cluster import ip_of
 from tests.durable import DurableCluster, SteadyDisk
 from tests.node.requests.test_backup_server import BackupCase
-from tests.storage.test_backup import written
 
 
 class RestoreCase(BackupCase):
@@ -64,9 +62,7 @@ class RestoreCase(BackupCase):
             identity = with_floor(identity, self.clock_us)
         directory = disk.open_directory(f"node-{number}", identity)
         with file.open("rb") as stream:
-            _, digest = verify(stream)
-            stream.seek(0)
-            fill(directory, stream, digest)
+            fill(directory, stream, None)
         directory.close()
         disk.crash()
         return disk
@@ -356,8 +352,11 @@ class DirectoryTests(BackupCase):
         self.result(self.begin_backup())
         self.directory = self.top / "node-1.kvtwist"
 
-    def restore(self, directory: Path | None = None, name: str = "node-1") -> None:
-        restore(self.file, directory or self.directory, name, "1" * 32, RocksEngine)
+    def restore(
+        self, directory: Path | None = None, name: str = "node-1", engine: Any = RocksEngine
+    ) -> None:
+        with self.file.open("rb") as stream:
+            restore(stream, directory or self.directory, name, "1" * 32, engine)
 
     def assert_nothing_is_made(self) -> None:
         self.assertEqual(os.listdir(self.top), ["backup"])
@@ -372,7 +371,7 @@ class DirectoryTests(BackupCase):
             self.assertEqual((report.problems, len(report.groups)), ([], 4))
             self.assertEqual(sum(group.current.records for group in report.groups.values()), 40)
             with self.file.open("rb") as stream:
-                digest = verify(stream)[1]
+                digest = read_partitions(stream, None, None).digest
             directory = DataDirectory(self.directory, RocksEngine, "node-1", "2" * 32)
             directory.close()
             self.assertEqual(directory.record.restored, RestoredFrom(digest, 4))
@@ -393,32 +392,46 @@ class DirectoryTests(BackupCase):
                 self.assertRaises(StoreDamaged, self.restore)
                 self.assert_nothing_is_made()
 
-    def test_a_file_that_changes(self) -> None:
-        """If the file changes after it was verified, nothing is left of the restore."""
-        data = self.file.read_bytes()
-        for changed in (data[:-1], written([{b"k": b"v"}] * 4)):
+    def test_no_node_starts_before_the_end(self) -> None:
+        """S4: wherever the restore is killed, a node refuses the directory or gets all data."""
+        steps: list[str] = []
+        rename = Path.rename
 
-            def verified(stream: Any, changed: bytes = changed) -> Any:
-                result = verify(stream)
-                self.file.write_bytes(changed)
-                return result
+        def move(path: Path, target: Path) -> None:
+            refused = self.assertRaises(ConfigurationError, RocksEngine, self.directory)
+            self.assertIn("no node's data", str(refused))
+            steps.append(path.name)
+            rename(path, target)
 
-            self.file.write_bytes(data)
-            self.patch(restore_module, "verify", verified)
-            self.assertRaises(StoreDamaged, self.restore)
-            self.assert_nothing_is_made()
-
-    def test_its_name_is_durable(self) -> None:
-        """S4: the directory gets its name only when it is complete and synced."""
-        synced: list[tuple[Path, bool]] = []
-
-        def sync(path: Path) -> None:
-            synced.append((path, self.directory.exists()))
-
-        self.patch(restore_module, "sync_directory", sync)
+        self.patch(Path, "rename", move)
+        self.patch(restore_module, "sync_directory", lambda path: steps.append(f"sync {path.name}"))
         self.restore()
-        part = self.top / "node-1.kvtwist.part"
-        self.assertEqual(synced, [(part, False), (self.top, True)])
+        synced = f"sync {self.directory.name}"
+        self.assertEqual(steps[-4:], [synced, "lock", synced, f"sync {self.top.name}"])
+        self.assertEqual(check(self.directory).problems, [])
+
+    def test_a_volume(self) -> None:
+        """A mount point cannot be replaced, and has ``lost+found``. A failure changes nothing."""
+        (self.directory / "lost+found").mkdir(parents=True)
+        self.directory.chmod(0o2770)
+        inode, data = self.directory.stat().st_ino, self.file.read_bytes()
+        self.file.write_bytes(data[:-1])
+        self.assertRaises(StoreDamaged, self.restore)
+        self.assertEqual(os.listdir(self.directory), ["lost+found"])
+        self.file.write_bytes(data)
+        self.restore()
+        self.assertEqual(
+            (self.directory.stat().st_ino, check(self.directory).problems), (inode, [])
+        )
+
+    def test_two_at_once(self) -> None:
+        def engine(path: Path) -> RocksEngine:
+            refused = self.assertRaises(ConfigurationError, self.restore)
+            self.assertIn("another restore", str(refused))
+            return RocksEngine(path)
+
+        self.restore(engine=engine)
+        self.assertEqual(check(self.directory).problems, [])
 
     def test_a_disk_that_fails(self) -> None:
         """If the disk fails, the incomplete directory is removed."""
@@ -432,9 +445,7 @@ class DirectoryTests(BackupCase):
                     raise StoreFailed("Input/output error")
                 super().commit(batch, sync=sync)
 
-        self.assertRaises(
-            StoreFailed, restore, self.file, self.directory, "node-1", "1" * 32, Failing
-        )
+        self.assertRaises(StoreFailed, self.restore, engine=Failing)
         self.assert_nothing_is_made()
 
     def test_existing_data_stays(self) -> None:
@@ -447,13 +458,13 @@ class DirectoryTests(BackupCase):
         self.assertEqual(check(self.directory).problems, [])
 
     def test_a_killed_restore(self) -> None:
-        """The directory of a killed restore is not used. The error says what to do with it."""
-        part = self.top / "node-1.kvtwist.part"
-        part.mkdir()
-        refused = self.assertRaises(ConfigurationError, self.restore)
-        self.assertIn("then remove it", str(refused))
-        self.assertTrue(part.is_dir())
-        self.assertFalse(self.directory.exists())
+        """Its remains keep a node out, but not the next restore."""
+        part = self.directory / "restore.part"
+        self.directory.mkdir(mode=0o700)
+        DataDirectory(part, RocksEngine, "other", "2" * 32).close()
+        self.assertRaises(ConfigurationError, RocksEngine, self.directory)
+        self.restore()
+        self.assertEqual((part.exists(), check(self.directory).problems), (False, []))
 
     def test_impossible_names(self) -> None:
         """A name that no node can have is refused before the restore."""

@@ -13,9 +13,9 @@ from random import Random
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
-from kvtwist.storage.backup import new_file
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import HARD, RECORD, data_range, group_key
+from kvtwist.storage.new_file import new_file
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.salvage import Disk, Salvage, Salvaged, read_disk, salvage
 from kvtwist.storage.watermarks import Watermarks

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -117,6 +118,24 @@ class BackupTests(SynchronousTestCase):
         data = bytearray(largest.read_bytes())
         data[len(data) // 2] ^= 0x20
         largest.write_bytes(data)
+
+    def test_through_a_pipe(self) -> None:
+        """Only the backup goes to standard output, also with ``--json``."""
+        self.processes.found()
+        self.processes.kvcli("put", "k", "v")
+        done = self.processes.kvcli("backup", "-", "--json")
+        said = json.loads(done.stderr)
+        self.assertEqual((done.returncode, said["bytes"], said["keys"]), (0, len(done.stdout), 1))
+        command = (*KVCLI, "restore", "-", "--id=new", f"--digest={said['digest']}")
+        subprocess.run(
+            command,
+            input=done.stdout,
+            cwd=self.processes.directory,
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
+        self.assert_sound("new.kvtwist")
+        self.assertIn(b"A backup of 1 key is complete.", self.processes.kvcli("events").stdout)
 
     def test_interrupted(self) -> None:
         """After Ctrl-C, the exit code is not 0, and there is no file."""

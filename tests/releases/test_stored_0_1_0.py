@@ -140,7 +140,8 @@ class BackupTests(StoredCase):
     def test_restore(self):
         file, data_dir = self.folder / "backup", self.folder / "restored"
         file.write_bytes(stored("backup"))
-        restore(file, data_dir, "new", "1" * 32, RocksEngine, lambda _: None, None)
+        with file.open("rb") as stream:
+            restore(stream, data_dir, "new", "1" * 32, RocksEngine)
         self.start(NodeConfig("new", parse_address(":8001"), partitions=2, data_dir=data_dir))
         self.assert_whole("backup")
         self.assert_goes_on("backup")

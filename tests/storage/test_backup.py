@@ -21,7 +21,9 @@ from kvtwist.core.state.records import NEVER
 from kvtwist.core.state.snapshot import Snapshot, restore
 from kvtwist.errors import ConfigurationError, KvtwistError, StoreDamaged
 from kvtwist.storage import backup
-from kvtwist.storage.backup import BackupHeader, BackupReader, BackupWriter, new_file, verify
+from kvtwist.storage.backup import BackupHeader, BackupReader, BackupWriter
+from kvtwist.storage.new_file import new_file
+from kvtwist.storage.restore import read_partitions
 
 Pairs = dict[bytes, bytes]
 
@@ -75,7 +77,7 @@ def read(data: bytes) -> tuple[str, list[tuple[int, Pairs]]]:
 
 def verified(data: bytes) -> str:
     """Return the digest of a sound file."""
-    header, digest = verify(io.BytesIO(data))
+    header, digest, _ = read_partitions(io.BytesIO(data), None, None)
     assert header == BackupReader(io.BytesIO(data)).header
     return digest
 
@@ -262,14 +264,31 @@ class FileTests(SynchronousTestCase):
         self.assertEqual((self.path.read_bytes(), self.names()), (b"other", ["backup"]))
 
     def test_two_at_once(self) -> None:
-        """Two backups cannot write the same file, and the remains of a killed one are not
-        touched."""
-        part = self.top / "backup.part"
-        part.write_bytes(b"another's")
-        with self.assertRaises(ConfigurationError) as refused:
-            new_file(self.path, overwrite=True).__enter__()
-        self.assertIn("then remove it", str(refused.exception))
-        self.assertEqual((part.read_bytes(), self.names()), (b"another's", ["backup.part"]))
+        """Two backups cannot write the same file."""
+        with new_file(self.path, overwrite=True) as first:
+            first.write(b"first")
+            second = new_file(self.path, overwrite=True)
+            refused = self.assertRaises(ConfigurationError, second.__enter__)
+        self.assertIn("another backup is writing", str(refused))
+        self.assertEqual((self.path.read_bytes(), self.names()), (b"first", ["backup"]))
+
+    def test_remains_of_a_killed_backup(self) -> None:
+        """They are replaced by a new file: others may be able to read the old one."""
+        (self.top / "backup.part").write_bytes(b"longer remains")
+        (self.top / "backup.part").chmod(0o644)
+        with new_file(self.path, overwrite=False) as stream:
+            stream.write(b"all")
+        self.assertEqual((self.path.read_bytes(), self.names()), (b"all", ["backup"]))
+        self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
+
+    def test_a_pipe(self) -> None:
+        """``--force`` does not replace what is no file, such as /dev/stdout."""
+        os.mkfifo(self.path)
+        refused = self.assertRaises(
+            ConfigurationError, new_file(self.path, overwrite=True).__enter__
+        )
+        self.assertIn("kvcli backup -", str(refused))
+        self.assertTrue(self.path.is_fifo())
 
     def test_a_directory(self) -> None:
         """The name of a directory is refused before the backup begins."""

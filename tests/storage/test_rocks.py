@@ -356,6 +356,8 @@ class DirectoryTests(Directories):
 
     def test_other_users_can_write(self) -> None:
         """A directory in which other users can write is refused, and not changed."""
+        self.patch(os, "getgroups", list)
+        self.patch(os, "getegid", lambda: -1)
         for mode in (0o777, 0o770, 0o702):
             directory = self.new_directory()
             RocksEngine(directory).close()
@@ -372,6 +374,26 @@ class DirectoryTests(Directories):
         directory.chmod(0o755)
         self.opened(directory)
         self.assertEqual(stat.S_IMODE(directory.stat().st_mode), 0o700)
+
+    def test_a_volume(self) -> None:
+        """It has ``lost+found``, and Kubernetes' ``fsGroup`` opens all of it to our group."""
+        directory = self.new_directory()
+        (directory / "lost+found").mkdir(parents=True)
+        RocksEngine(directory).close()
+        for path in (directory, *directory.iterdir()):
+            path.chmod(0o2770 if path.is_dir() else 0o660)
+        self.opened(directory)
+
+    def test_a_volume_of_root(self) -> None:
+        """Its mode stays, because only its owner may change that."""
+        if os.geteuid():
+            self.skipTest("only root can make one")
+        directory = self.new_directory()
+        directory.mkdir()
+        directory.chmod(0o2775)
+        self.patch(os, "geteuid", lambda: 1000)
+        self.opened(directory)
+        self.assertEqual(stat.S_IMODE(directory.stat().st_mode), 0o2775)
 
     def test_a_directory_of_another_user(self) -> None:
         """A directory of another user is refused."""

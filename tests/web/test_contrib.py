@@ -13,6 +13,7 @@ from typing import Any
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.core.address import Address
+from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
 from tests.web.metrics import names_in
@@ -50,6 +51,7 @@ class ContribTests(SynchronousTestCase):
     def existing(self) -> set[str]:
         """All metrics of a node."""
         cluster = DurableCluster(1, 4)
+        cluster.certificates = Certificates()
         cluster.start_node(1, http=Address(ip_of(1), HTTP_PORT))
         cluster.run(2.0)
         _, text = get(cluster, 1, "/metrics")
@@ -84,4 +86,4 @@ class ContribTests(SynchronousTestCase):
     def test_alerts(self) -> None:
         """Each alert fires when it should, and only then."""
         promtool("check", "rules", ALERTS.name)
-        promtool("test", "rules", "alerts.test.yml")
+        promtool("test", "rules", "alerts.test.yml", "alerts.hours.test.yml")

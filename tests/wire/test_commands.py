@@ -199,6 +199,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenBackup": ["partition"],
                 "ReadBackup": ["backup", "number"],
                 "CloseBackup": ["backup"],
+                "BackupDone": ["key_count"],
                 "RaftMessages": ["cluster", "messages", "willing", "lineages"],
                 "OfferSnapshot": [
                     "group", "sender", "to", "term", "index", "snapshot_term", "configuration",
@@ -260,6 +261,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenBackup": ["backup", "applied_index", "key_count", "data_bytes"],
                 "ReadBackup": ["piece", "last"],
                 "CloseBackup": [],
+                "BackupDone": [],
                 "RaftMessages": [],
                 "OfferSnapshot": ["transfer"],
                 "SnapshotPiece": [],

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import nullcontext, redirect_stdout
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from kvtwist import __version__
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
+from kvtwist.cli.files.backup_input import STANDARD_STREAM
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
 from kvtwist.cli.show import Printer, counted
@@ -19,9 +21,12 @@ from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import KvtwistError, StorageError, Unavailable
-from kvtwist.storage.backup import BackupHeader, BackupWriter, new_file
+from kvtwist.storage.backup import BackupHeader, BackupWriter
+from kvtwist.storage.new_file import new_file
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
+
+REPORT_SECONDS = 1.0
 
 
 async def backup(
@@ -31,8 +36,12 @@ async def backup(
     overwrite: bool,
     created_ms: int,
     progress: ProgressLine,
+    output: BinaryIO | None = None,
 ) -> int:
-    """Write *file*, print a summary, and return the exit code."""
+    """Write *file*, print a summary, and return the exit code.
+
+    :param output: takes the place of the file.
+    """
     table = await client.topology()
     settings = table.settings
     header = BackupHeader(
@@ -44,15 +53,17 @@ async def backup(
         __version__,
     )
     try:
-        with new_file(file, overwrite=overwrite) as stream:
+        with nullcontext(output) if output else new_file(file, overwrite=overwrite) as stream:
             writer = BackupWriter(stream, header)
             copy = _Copy(client, table, writer, progress)
             for number in range(settings.partitions):
                 await copy.partition(number)
             digest = writer.finish()
-            file_bytes = stream.tell()
+            stream.flush()
     finally:
         progress.clear()
+    file_bytes = writer.written_bytes
+    await _report(client, table, copy.keys)
     if printer.as_json:
         printer.object(
             {
@@ -66,8 +77,18 @@ async def backup(
         )
     else:
         what = f"{counted(copy.keys, 'key')} of {counted(settings.partitions, 'partition')}"
-        printer.line(f"{file}: {what}, {counted(file_bytes, 'byte')}, digest {digest}")
+        name = "standard output" if output else file
+        printer.line(f"{name}: {what}, {counted(file_bytes, 'byte')}, digest {digest}")
     return EXIT_OK
+
+
+def _report(client: Client, table: PartitionMap, keys: int) -> Deferred[Any]:
+    """Tell the nodes, for their metrics. Some may be down, or too old to know the command."""
+    asked = [
+        client.ask(member.address, commands.BackupDone, {"key_count": keys}, REPORT_SECONDS)
+        for member in table.members
+    ]
+    return DeferredList(asked, consumeErrors=True)
 
 
 class _Copy:
@@ -129,18 +150,23 @@ async def _run(
     reactor: Any, make_client: MakeClient, printer: Printer, file: Path, overwrite: bool
 ) -> int:
     progress = ProgressLine(sys.stderr)
-    try:
-        client = make_client(reactor)
-        created_ms = int(time.time() * 1000)
-        work = Deferred.fromCoroutine(
-            backup(client, printer, file, overwrite, created_ms, progress)
-        )
-        interruption = Interruption(lambda: reactor.callFromThread(work.cancel))
-        return await work
-    except CancelledError:
-        end_by(interruption.number)
-    except (KvtwistError, OSError) as error:
-        return failed(printer, error)
+    output = sys.stdout.buffer if file == STANDARD_STREAM else None
+    with redirect_stdout(sys.stderr if output else sys.stdout):
+        try:
+            client = make_client(reactor)
+            created_ms = int(time.time() * 1000)
+            work = Deferred.fromCoroutine(
+                backup(client, printer, file, overwrite, created_ms, progress, output)
+            )
+            if output is None:  # a write to a pipe can block, and there is nothing to remove
+                interruption = Interruption(lambda: reactor.callFromThread(work.cancel))
+            return await work
+        except CancelledError:
+            end_by(interruption.number)
+        except BrokenPipeError:
+            raise
+        except (KvtwistError, OSError) as error:
+            return failed(printer, error)
 
 
 def failed(printer: Printer, error: KvtwistError | OSError) -> int:

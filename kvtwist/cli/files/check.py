@@ -1,16 +1,19 @@
-"""``kvcli check``: verifies the data directory of a stopped node."""
+"""``kvcli check``: verifies a backup, or the data directory of a stopped node."""
 
 from __future__ import annotations
 
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE, EXIT_USAGE
+from kvtwist.cli.files.backup_input import name_of, open_backup
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted, text_of
-from kvtwist.errors import KvtwistError, StoreLocked
+from kvtwist.errors import KvtwistError, StoreDamaged, StoreLocked
 from kvtwist.storage.check import Problem, Report, check
+from kvtwist.storage.restore import read_partitions
 
 EXIT_PROBLEMS = 1
 
@@ -34,6 +37,45 @@ def run_check(directory: Path, printer: Printer) -> int:
         for line in _lines(directory, report):
             printer.line(line)
     return EXIT_PROBLEMS if report.problem_count else EXIT_OK
+
+
+def check_backup(file: Path, known_digest: str | None, printer: Printer) -> int:
+    """Read *file* as a restore would, print the result, and return the exit code."""
+    try:
+        with open_backup(file, "checked") as stream:
+            header, digest, keys = read_partitions(stream, None, known_digest)
+    except StoreDamaged as error:
+        if printer.as_json:
+            printer.object({"file": str(file), "sound": False, "problem": str(error)})
+        else:
+            printer.line(f"{name_of(file)} is damaged: {error}")
+        return EXIT_PROBLEMS
+    except KvtwistError as error:
+        return failed(printer, error, EXIT_USAGE, file)
+    if printer.as_json:
+        printer.object(
+            {
+                "file": str(file),
+                "sound": True,
+                "keys": keys,
+                "partitions": header.partitions,
+                "cluster_id": header.cluster_id,
+                "created_ms": header.created_ms,
+                "digest": digest,
+            }
+        )
+    else:
+        what = f"{counted(keys, 'key')} of {counted(header.partitions, 'partition')}"
+        source = f"cluster {header.cluster_id[:8]}, {_time(header.created_ms)}"
+        printer.line(f"{name_of(file)} is sound: {what}, from {source}, digest {digest}")
+    return EXIT_OK
+
+
+def _time(ms: int) -> str:
+    try:
+        return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(ms // 1000))
+    except (OverflowError, OSError, ValueError):
+        return "an impossible time"
 
 
 def failed(printer: Printer, error: KvtwistError | OSError, status: int, directory: Path) -> int:

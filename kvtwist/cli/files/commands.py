@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 
@@ -9,22 +10,34 @@ import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
 
+_digest = click.option(
+    "--digest",
+    metavar="HEX",
+    help="Refuse FILE unless it has this digest, which `kvcli backup` printed.",
+)
+
 
 @cli.command()
-@click.argument("directory", type=click.Path(path_type=Path), metavar="DIR")
+@click.argument("directory", type=click.Path(path_type=Path), metavar="DIR|FILE")
+@_digest
 @json_too
 @click.pass_obj
-def check(invocation: Invocation, directory: Path) -> None:
-    """Verify all data in the data directory DIR of a stopped node.
+def check(invocation: Invocation, directory: Path, digest: str | None) -> None:
+    """Verify a backup, or a stopped node's data directory.
 
     Reads every record, verifies its checksum, and checks that all parts fit together. Changes
-    nothing. Prints how much was checked of each kind, and the first problems, one on each line.
+    nothing. For DIR, prints how much was checked of each kind, and the first problems. For FILE,
+    prints its number of keys, time and digest. With - as FILE, reads standard input.
 
-    Exits with 0 if there are no problems, and with 1 if there are some. Exits with 2 if DIR is not
-    a readable data directory. Exits with 3 if a running node uses it.
+    Exits with 0 if there are no problems, and with 1 if there are some. Exits with 2 if it is
+    neither a readable data directory nor a backup. Exits with 3 if a running node uses DIR.
     """
-    from kvtwist.cli.files.check import run_check
+    from kvtwist.cli.files.check import check_backup, run_check
 
+    if str(directory) == "-" or not os.path.isdir(directory):
+        sys.exit(check_backup(directory, digest, invocation.printer))
+    if digest is not None:
+        raise click.UsageError(f"--digest is for a backup, and {directory} is a directory")
     sys.exit(run_check(directory, invocation.printer))
 
 
@@ -42,15 +55,17 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
 
     FILE has checksums of everything. It appears only when it is complete and on the disk. Nodes may
     be down while every partition is available (see `kvcli status`). A cluster in memory (--memory)
-    has no backups. `kvcli restore` makes a new cluster from FILE.
+    has no backups. `kvcli restore` makes a new cluster from FILE, and `kvcli check` verifies it.
+
+    With - as FILE, the backup goes to standard output, and the summary to standard error.
 
     Exits with 3, and writes no file, if a partition cannot be read. Exits with 74 if FILE cannot be
     written.
     """
     from kvtwist.cli.files.backup import run_backup
 
-    if str(file) == "-":
-        raise click.UsageError("a backup cannot go to standard output: use the name of a file")
+    if str(file) == "-" and sys.stdout.isatty():
+        raise click.UsageError("standard output is a terminal: redirect it, or name a file")
     run_backup(invocation.client, invocation.printer, file, force)
 
 
@@ -63,11 +78,7 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
     metavar="DIR",
     help="The new data directory; must be empty or missing.  [default: NAME.kvtwist]",
 )
-@click.option(
-    "--digest",
-    metavar="HEX",
-    help="Refuse FILE unless it has this digest, which `kvcli backup` printed.",
-)
+@_digest
 @click.option(
     "--versions-above",
     type=click.IntRange(min=0),
@@ -100,8 +111,8 @@ def restore(
     twistd -n kvnode --id=node-1 --addr=:8001 --peers=:8001,:8002,:8003
 
     Each directory has all data until the cluster is bootstrapped; then each node keeps its part.
-    The whole FILE is verified before anything is written. Its checksums find damage. Only --digest
-    finds a file that somebody changed on purpose.
+    DIR stays empty unless the whole FILE is sound. Its checksums find damage. Only --digest finds a
+    file that somebody changed on purpose. With - as FILE, the backup comes from standard input.
 
     Exits with 1 if FILE is damaged or has another digest. Exits with 2 if FILE is not a readable
     backup, or DIR is not empty. Exits with 74 if DIR cannot be written.
@@ -146,6 +157,8 @@ def salvage(
     """
     from kvtwist.cli.files.salvage import run_salvage
 
+    if str(file) == "-":
+        raise click.UsageError("salvage cannot write to standard output: use the name of a file")
     sys.exit(run_salvage(file, directories, force, without_missing, invocation.printer))
 
 

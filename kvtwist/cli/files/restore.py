@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import secrets
-import sys
 import time
 from pathlib import Path
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_USAGE
-from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.files.backup_input import name_of, open_backup
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by, interrupt
 from kvtwist.core.cluster.version_floor import with_floor
@@ -28,25 +28,21 @@ def run_restore(
     versions_above: int = 0,
 ) -> int:
     """Make *directory* from *file*, print the next step, and return the exit code."""
-    progress = ProgressLine(sys.stderr)
     interruption = Interruption(interrupt)
+    umask = os.umask(0o077)  # others may be able to enter a volume
     try:
-        twice_bytes = 2 * file.stat().st_size
-
-        def watch(done_bytes: int) -> None:
-            doing = "verified" if 2 * done_bytes <= twice_bytes else "restored"
-            progress.show_share(done_bytes, twice_bytes, doing)
-
         floor = max(time.time_ns() // 1000, versions_above)
         identity = with_floor(secrets.token_hex(16), floor)
-        header, digest = restore(file, directory, name, identity, RocksEngine, watch, known_digest)
+        with open_backup(file, "restored") as stream:
+            header, digest, _ = restore(
+                stream, directory, name, identity, RocksEngine, known_digest
+            )
     except KeyboardInterrupt:
-        progress.clear()
         end_by(interruption.number)
     except (KvtwistError, OSError) as error:
-        progress.clear()
         return _failed(file, directory, printer, error)
-    progress.clear()
+    finally:
+        os.umask(umask)
     if printer.as_json:
         printer.object(
             {
@@ -71,11 +67,9 @@ def run_restore(
 
 def _failed(file: Path, directory: Path, printer: Printer, error: KvtwistError | OSError) -> int:
     if isinstance(error, OSError):
-        is_the_file = error.filename is not None and Path(error.filename) == file
-        where, status = (file, EXIT_USAGE) if is_the_file else (directory, EXIT_OUTPUT)
-        message = f"{where}: {error.strerror}"
+        message, status = f"{directory}: {error.strerror}", EXIT_OUTPUT
     elif isinstance(error, StoreDamaged):
-        message, status = f"{file}: {error}: nothing was restored", EXIT_DAMAGED
+        message, status = f"{name_of(file)}: {error}: nothing was restored", EXIT_DAMAGED
     elif isinstance(error, ConfigurationError):
         message, status = str(error), EXIT_USAGE
     else:

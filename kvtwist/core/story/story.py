@@ -7,6 +7,7 @@ from typing import Final
 
 from kvtwist.core.events import Event
 from kvtwist.core.story.accusations import Accusations
+from kvtwist.core.story.callers import BackupEpisode, SecurityEpisode
 from kvtwist.core.story.episodes import Episodes, StoryItem
 from kvtwist.core.story.leaders import Leaders
 from kvtwist.core.story.moves import Memberships
@@ -58,6 +59,8 @@ class Story:
             "disk": self._disk,
             "refused": self._refused,
             "dropped": self._dropped,
+            "security": self._security,
+            "backup": self._backup,
             "missed": self._missed,
         }
 
@@ -152,6 +155,14 @@ class Story:
     def _dropped(self, event: Event) -> None:
         dropped = DroppedEpisode(event.at_seconds, event.node, event.fields["reason"])
         self._episodes.grow(dropped).count += event.fields["count"]
+
+    def _security(self, event: Event) -> None:
+        subject = (event.fields[name] for name in ("what", "who", "detail"))
+        episode = SecurityEpisode(event.at_seconds, event.node, *subject)
+        self._episodes.grow(episode).count += event.fields["count"]
+
+    def _backup(self, event: Event) -> None:
+        self._episodes.grow(BackupEpisode(event.at_seconds, f"{event.fields['keys']:,}"))
 
     def _missed(self, event: Event) -> None:
         missed = Missed(event.at_seconds, event.node)

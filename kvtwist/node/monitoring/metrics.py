@@ -29,6 +29,7 @@ from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.port.server import Server
 from kvtwist.node.requests.router import Router
 from kvtwist.storage.store import DiskUse, Store
+from kvtwist.wire.tls import Tls
 
 TIMER_SECONDS: Final = 0.1
 LEADER: Final = "leader"
@@ -68,7 +69,9 @@ class NodeMetrics:
         events: NodeEvents,
         store: Store | None,
         trouble: Callable[[], str],
+        tls: Tls | None,
     ) -> None:
+        self._tls = tls
         self._cluster = cluster
         self._partitions = partitions
         self._peers = peers
@@ -117,6 +120,10 @@ class NodeMetrics:
             "Members that this node refuses, because each may have writes that the other lacks."
         )
         yield gauge("kvtwist_diverged_members", meaning, len(self._witness.diverged_members()))
+        if self._tls is not None:
+            meaning = "Unix time at which this node's certificate expires."
+            end_seconds = self._tls.credentials().own.end_seconds
+            yield gauge("kvtwist_certificate_expiry_timestamp_seconds", meaning, end_seconds)
         yield from self._partition_metrics()
         yield from self._member_metrics()
         yield from self._request_metrics()
@@ -267,6 +274,8 @@ class NodeMetrics:
             return
         meaning = "Latency of disk syncs; each covers a batch of log entries."
         yield Metric("kvtwist_sync_seconds", HISTOGRAM, meaning, {(): self._store.syncs})
+        meaning = "Unix time of the latest complete backup; 0 if there was none since the start."
+        yield gauge("kvtwist_backup_timestamp_seconds", meaning, self._server.backup_seconds)
         if self._disk_use is not None:
             data_bytes, free_bytes = self._disk_use
             yield gauge("kvtwist_data_bytes", "Disk space that the database uses.", data_bytes)

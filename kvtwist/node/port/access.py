@@ -8,7 +8,7 @@ check. The rights for keys are checked where a key gets its partition
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from twisted.logger import Logger
 from twisted.protocols import amp
@@ -16,18 +16,16 @@ from twisted.protocols import amp
 from kvtwist.core.rights import Kind
 from kvtwist.core.text import printable
 from kvtwist.errors import Forbidden
-from kvtwist.wire.commands import NEEDS, ChangeMap, OpenBackup
+from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
+from kvtwist.wire.commands import NEEDS, BackupDone, ChangeMap, CloseBackup, OpenBackup, ReadBackup
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, Responders
 from kvtwist.wire.connection.requests import responders
-
-_LENGTH_MAX: Final = 200
-"""Of a line in the log, in characters."""
 
 _log = Logger(namespace="kvtwist.node")
 
 
 def responders_by_kind(
-    all_of_them: Mapping[type[amp.Command], Responder],
+    all_of_them: Mapping[type[amp.Command], Responder], events: NodeEvents
 ) -> dict[Kind, Responders]:
     """The responders for each kind of caller.
 
@@ -36,7 +34,7 @@ def responders_by_kind(
     return {
         kind: responders(
             {
-                command: _for_kind(kind, command, responder)
+                command: _for_kind(kind, command, responder, events)
                 for command, responder in all_of_them.items()
             }
         )
@@ -44,11 +42,15 @@ def responders_by_kind(
     }
 
 
-def _for_kind(kind: Kind, command: type[amp.Command], responder: Responder) -> Responder:
+def _for_kind(
+    kind: Kind, command: type[amp.Command], responder: Responder, events: NodeEvents
+) -> Responder:
     if kind < NEEDS[command]:
         return _refuse(command)
-    if NEEDS[command] is Kind.ADMIN and kind is Kind.ADMIN:
-        responder = _logged(command, responder)
+    if kind < Kind.NODE and command in (ChangeMap, OpenBackup):
+        responder = _audited(command, responder, events)
+    if command in (OpenBackup, ReadBackup, CloseBackup, BackupDone) and kind < Kind.ADMIN:
+        responder = _reading_all_keys(responder)
     has_forwarded = any(name == b"forwarded" for name, _ in command.arguments)
     return _at_first_hand(responder) if kind < Kind.NODE and has_forwarded else responder
 
@@ -65,20 +67,30 @@ def _refuse(command: type[amp.Command]) -> Responder:
     return refuse
 
 
-def _logged(command: type[amp.Command], responder: Responder) -> Responder:
-    """Let the log name the admins who change or copy the cluster."""
-    if command not in (ChangeMap, OpenBackup):
-        return responder
+def _reading_all_keys(responder: Responder) -> Responder:
+    def respond(connection: Connection, arguments: Arguments) -> Any:
+        if not connection.principal.reading.has_all:
+            raise Forbidden(
+                f"a backup needs the right to read all keys, and {connection.principal} lacks it: "
+                "use a certificate of `kvcli cert client NAME --read=`"
+            )
+        return responder(connection, arguments)
+
+    return respond
+
+
+def _audited(command: type[amp.Command], responder: Responder, events: NodeEvents) -> Responder:
+    """Let the log and the events name who changes or copies the cluster."""
 
     def respond(connection: Connection, arguments: Arguments) -> Any:
-        what = (
-            " ".join((arguments["change"], *arguments["subjects"][:8]))
-            if command is ChangeMap
-            else f"backup of partition {arguments['partition']}"
-        )
-        _log.info(
-            "{who} asks for: {what}", who=connection.principal, what=printable(what[:_LENGTH_MAX])
-        )
+        who = connection.principal
+        if command is ChangeMap:
+            what = " ".join((arguments["change"], *arguments["subjects"][:8]))
+            events.security("asked", who, what)
+        else:
+            what = f"backup of partition {arguments['partition']}"
+            events.security("asked", who, "backup")
+        _log.info("{who} asks for: {what}", who=who, what=printable(what[:DETAIL_CHARACTERS_MAX]))
         return responder(connection, arguments)
 
     return respond

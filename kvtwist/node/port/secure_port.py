@@ -53,12 +53,21 @@ Accept: TypeAlias = "Callable[[Any, Principal], Protocol | None]"
 class SecurePort(Factory):
     """Accepts callers that have a certificate.
 
+    :param on_refused: called with the IP address of a caller that is refused, and the reason.
+
     :ivar callers: those whose TLS handshake has not ended, with their IP addresses.
     """
 
     noisy = False
 
-    def __init__(self, reactor: Any, tls: Tls, accept: Accept) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        tls: Tls,
+        accept: Accept,
+        on_refused: Callable[[str, str], None] = lambda *_: None,
+    ) -> None:
+        self._on_refused = on_refused
         self._reactor = reactor
         self._tls = tls
         self._accept = accept
@@ -96,6 +105,7 @@ class SecurePort(Factory):
         self.leave(caller)
         if error is not None and host is not None:
             self._rate_limited_log.warn(f"{host}: connection refused: {error}")
+            self._on_refused(host, str(error))
 
     def wait_for_turn(self, caller: _Caller) -> None:
         """Call `_Caller.begin` when it is its turn."""

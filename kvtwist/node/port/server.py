@@ -21,7 +21,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.rights import ANY_CALLER, Kind, Principal
 from kvtwist.errors import HelloRefused, NotSent, Overloaded
 from kvtwist.node.controller.controller import Controller
-from kvtwist.node.events import NodeEvents
+from kvtwist.node.events import COUNT_SECONDS, NodeEvents
 from kvtwist.node.limits import Limits
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.liveness import NodeLiveness
@@ -73,7 +73,10 @@ class ServerLoad(NamedTuple):
 
 
 class Server(Factory):
-    """Creates a connection for each program that connects to this node."""
+    """Creates a connection for each program that connects to this node.
+
+    :ivar backup_seconds: when the latest backup was complete, on the wall clock; else 0.
+    """
 
     noisy = False
 
@@ -97,6 +100,7 @@ class Server(Factory):
     ) -> None:
         self._reactor = reactor
         self._events = events
+        self.backup_seconds = 0.0
         self._security_notice = security_notice
         self._wall_seconds = wall_seconds
         self._transport = transport
@@ -134,10 +138,12 @@ class Server(Factory):
                 **router.responders(),
                 **BulkRequests(router, partitions, limits).responders(),
                 **self._backups.responders(),
+                commands.BackupDone: self._backup_done,
                 **Scans(router, partitions).responders(),
                 **Watches(reactor, router, partitions, timeouts).responders(),
                 **Waits(router, partitions).responders(),
-            }
+            },
+            events,
         )
 
     def buildProtocol(self, addr: object, principal: Principal = ANY_CALLER) -> Connection | None:
@@ -156,6 +162,7 @@ class Server(Factory):
             self._write_batch,
             self._run_queue,
             self._events.refused,
+            lambda command: self._events.security("forbidden", principal, command),
         )
         self._admission.add(connection, host)
         connection.when_lost(lambda _: self._connection_lost(connection, host))
@@ -305,11 +312,9 @@ class Server(Factory):
     def _hello(self, connection: Connection, arguments: Arguments) -> Arguments:
         mine, theirs = self._cluster.handshake(), Handshake.from_arguments(arguments)
         principal = connection.principal
-        refusal = (
-            check_name(principal, theirs.name)
-            or self._cluster.incompatibility(theirs)
-            or self._runs_elsewhere(theirs)
-        )
+        if refusal := check_name(principal, theirs.name):
+            self._events.security("refused", principal, str(refusal))
+        refusal = refusal or self._cluster.incompatibility(theirs) or self._runs_elsewhere(theirs)
         if refusal is not None:
             self._reactor.callLater(0, connection.close)
             raise self._hello_error(mine, theirs, refusal)
@@ -417,18 +422,32 @@ class Server(Factory):
         page = self._partitions.describe(arguments["first"], count)
         return {"following": page.following, "statuses": write_replicas(page.descriptions)}
 
-    def _read_events(self, _: Connection, arguments: Arguments) -> Arguments | Parked:
-        after, events = arguments["after"], self._events
-        if after != events.latest:
-            return self._events_after(after)
-        return Parked(events.next_event().addCallback(lambda _: self._events_after(after)))
+    def _backup_done(self, _: Connection, arguments: Arguments) -> Arguments:
+        now = self._wall_seconds()
+        if abs(now - self.backup_seconds) >= COUNT_SECONDS:
+            self._events.add("backup", keys=arguments["key_count"])
+            self.backup_seconds = now
+        return {}
 
-    def _events_after(self, number: int) -> Arguments:
+    def _read_events(self, caller: Connection | None, arguments: Arguments) -> Arguments | Parked:
+        """:param caller: ``None`` for this node itself."""
+        after, events = arguments["after"], self._events
+        is_admin = caller is None or caller.principal.kind >= Kind.ADMIN
+        if after != events.latest:
+            return self._events_after(after, is_admin)
+        waiting = events.next_event()
+        return Parked(waiting.addCallback(lambda _: self._events_after(after, is_admin)))
+
+    def _events_after(self, number: int, is_admin: bool) -> Arguments:
+        events = (
+            each if is_admin or each.kind != "security" else each._replace(kind="", fields={})
+            for each in self._events.after(number)
+        )
         return {
             "name": self._cluster.me.name,
             "started_ms": self._cluster.handshake().started_ms,
             "latest": self._events.latest,
-            "events": write_events(self._events.after(number), self._timeouts.seconds()),
+            "events": write_events(events, self._timeouts.seconds()),
         }
 
 

@@ -225,8 +225,11 @@ class BulkRequests:
         def respond(
             connection: Connection, arguments: Arguments
         ) -> Arguments | Deferred[Arguments]:
+            rights = rights_for(command, connection)
+            if not rights.has_all and not all(map(rights.has, arguments["keys"])):
+                connection.report_forbidden(command.__name__)
             try:
-                return self.submit(command, arguments, rights_for(command, connection))
+                return self.submit(command, arguments, rights)
             except KvtwistError as error:
                 tally = self._router.tally_of(command, arguments)
                 tally.at_once += 1

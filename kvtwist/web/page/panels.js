@@ -45,9 +45,9 @@ const REASONS = {
     "as silent. If its process has ended, the others notice it at once, because its connections are closed.",
   suspect:
     "The node answers no ping, neither directly nor through others. Perhaps it is only slow, so it gets time to " +
-    "contradict. The nodes tell each other what they have found out. The method is called SWIM.",
+    "refute it. The nodes tell each other what they have found out. The method is called SWIM.",
   dead:
-    "The node was suspect, and has not contradicted in time. It can still come back. If it does not, others get " +
+    "The node was suspect, and has not refuted that in time. It can still come back. If it does not, others get " +
     "copies of its data after five minutes.",
   contradicted:
     "The node was only slow, or cut off. It has heard that it is suspect or dead, and says to all that it is " +
@@ -156,7 +156,8 @@ function drawNodes({ members, nodes, copies }, can, onAct) {
   byId("nodes").classList.toggle("many", members.length > 4);
   draw(byId("nodes"), members.map(name => {
     const node = nodes[name] ?? ["starting"], [state, , , membership, accusation] = node;
-    const how = [NODE_STATES[state] ?? state, accusation, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
+    const verdict = accusation && `declared ${accusation} by the others`;
+    const how = [NODE_STATES[state] ?? state, verdict, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
     const buttons = (BUTTONS[state] ?? []).filter(each => can.includes(each));
     return element("li", { key: name, class: `card node ${looks(state)} ${membership ? "changing" : ""}` },
       badge(members, name),

@@ -92,6 +92,7 @@ class Connection(Protocol):
     :param write_batch: shared by the connections of one client or node.
     :param run_queue: the connection waits here if its requests take long.
     :param on_refused: called when a request is over a limit, with the name of the setting.
+    :param on_forbidden: called with the name of a command that the peer's rights do not allow.
 
     :ivar certificate: the peer's; ``None`` without TLS.
     :ivar principal: the holder of that certificate. Its rights apply to each request.
@@ -114,7 +115,9 @@ class Connection(Protocol):
         write_batch: WriteBatch | None = None,
         run_queue: RunQueue | None = None,
         on_refused: Callable[[str], None] = lambda setting: None,
+        on_forbidden: Callable[[str], None] = lambda command: None,
     ) -> None:
+        self._on_forbidden = on_forbidden
         self._limits = limits
         self._has_responders = bool(table)
         self._timeouts = timeouts
@@ -138,6 +141,7 @@ class Connection(Protocol):
             self._request_done,
             self._request_failed,
             on_refused,
+            self.report_forbidden,
         )
         self._receiver = self._requests if self._has_responders else self._calls
         self._dispatcher = BoxDispatcher(
@@ -361,6 +365,11 @@ class Connection(Protocol):
     def _request_done(self) -> None:
         self._report_held_bytes()
         self._close_if_done()
+
+    def report_forbidden(self, command: str) -> None:
+        """The peer's rights do not allow a request, or a part of it. No key is named."""
+        self._request_failed(f"{command!r} is forbidden")
+        self._on_forbidden(command)
 
     def _request_failed(self, why: str) -> None:
         """Log a request that has failed."""

@@ -160,6 +160,7 @@ class IncomingRequests:
     :param not_done: called with a text for the log, for example if a command without an answer has
         failed.
     :param refused: called when a request is over a limit, with the name of the setting.
+    :param forbidden: called with the name of a command that has failed for lack of rights.
 
     :ivar unanswered: the number of requests without an answer. Parked ones do not count.
     :ivar request_bytes: the total size of these requests, and of the parked ones.
@@ -175,6 +176,7 @@ class IncomingRequests:
         done: Callable[[], None],
         not_done: Callable[[str], None],
         refused: Callable[[str], None],
+        forbidden: Callable[[str], None],
     ) -> None:
         self._connection = connection
         self._table = table
@@ -184,6 +186,7 @@ class IncomingRequests:
         self._done = done
         self._not_done = not_done
         self._refused = refused
+        self._forbidden = forbidden
         # These dictionaries are ordered sets, so that the order of events is always the same.
         self._deferred: dict[Deferred[Arguments], None] = {}
         self._pending: dict[PendingRequest, int] = {}  # with the size of each
@@ -431,7 +434,7 @@ class IncomingRequests:
         if isinstance(error, Overloaded) and error.setting:
             self._refused(error.setting)
         if isinstance(error, Forbidden):
-            self._not_done(f"{_printable(name)} is forbidden")  # the error can name a key
+            self._forbidden(name.decode())
         if tag is not None:
             code, text = write_error(error)
             self._writer.write(write_box({ERROR: tag, ERROR_CODE: code, ERROR_DESCRIPTION: text}))

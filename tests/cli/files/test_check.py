@@ -98,8 +98,9 @@ class CheckTests(Directories, CommandLineTestCase):
         there.write_bytes(b"")
         empty = self.new_directory()
         empty.mkdir()
-        for path in (self.top / "absent", there, empty):
-            self.assert_usage_error("check", str(path), says="has no database in it")
+        cases = {self.top / "absent": "No such file", there: "is empty", empty: "has no database"}
+        for path, says in cases.items():
+            self.assert_usage_error("check", str(path), says=says)
         self.assertFalse((self.top / "absent").exists())
         self.assertEqual(list(empty.iterdir()), [])
 
@@ -110,7 +111,7 @@ class CheckTests(Directories, CommandLineTestCase):
             raise PermissionError(13, "Permission denied", "store/CURRENT")
 
         self.patch(Path, "is_file", refuse)
-        self.assert_usage_error("check", "store", says="store/CURRENT: Permission denied")
+        self.assert_usage_error("check", str(self.top), says="store/CURRENT: Permission denied")
 
     def test_another_format(self) -> None:
         """A directory of a later release is refused, and not called damaged."""

@@ -56,6 +56,36 @@ class RestoreTests(Directories, CommandLineTestCase):
         )
         self.assertEqual(check(self.directory).problems, [])
 
+    def test_standard_input(self) -> None:
+        command = "restore", "-", "--id=node-1", f"--data-dir={self.directory}"
+        code, _, err = self.kvcli(*command, stdin=self.data[:-1])
+        self.assertEqual((code, self.directory.exists()), (1, False))
+        self.assertIn("standard input: the backup is cut off", err)
+        code, out, _ = self.kvcli(*command, stdin=self.data)
+        self.assertEqual((code, check(self.directory).problems), (0, []))
+        self.assertIn(verified(self.data), out)
+
+    def test_check(self) -> None:
+        """``kvcli check`` accepts what ``restore`` accepts, and writes nothing."""
+        digest, keys = verified(self.data), sum(map(len, CONTENTS))
+        said = (
+            f"is sound: {keys} keys of 2 partitions, from cluster cccccccc, 2023-11-14 22:13:20 UTC"
+        )
+        self.assertEqual(
+            self.kvcli("check", str(self.file)), (0, f"{self.file} {said}, digest {digest}\n", "")
+        )
+        self.assertEqual(
+            json.loads(self.kvcli("check", "-", "--json", stdin=self.data)[1])["digest"], digest
+        )
+        self.assertEqual(self.kvcli("check", str(self.file), f"--digest={'0' * 64}")[0], 1)
+        for bad in (self.data[:-1], self.data + b"!", self.data[:200] + b"!" + self.data[201:]):
+            code, out, _ = self.kvcli("check", "-", stdin=bad)
+            self.assertEqual(code, 1)
+            self.assertIn("standard input is damaged", out)
+        for other in (b"", b"text", b"a longer text, which is no backup"):
+            self.assertEqual(self.kvcli("check", "-", stdin=other)[:2], (2, ""))
+        self.assertEqual(os.listdir(self.top), ["backup"])
+
     def test_another_digest(self) -> None:
         """A sound file with another digest than ``--digest`` is refused."""
         digest = verified(self.data)

@@ -60,6 +60,7 @@ Wait              yes    -     -        -      -        yes    yes     no     ye
 OpenBackup        yes    -     -        -      -        no     no      no     yes    yes
 ReadBackup        yes    -     -        -      -        no     no      no     yes    yes
 CloseBackup       yes    -     -        -      -        no     no      no     yes    yes
+BackupDone        yes    -     -        -      -        no     no      no     yes    yes
 RaftMessages      yes    -     -        -      -        no     no      no     no     yes
 OfferSnapshot     yes    -     -        -      -        no     no      no     no     yes
 SnapshotPiece     yes    -     -        -      -        no     no      no     no     yes
@@ -101,6 +102,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.OpenBackup: {"partition": 0},
     commands.ReadBackup: {"backup": 1, "number": 0},
     commands.CloseBackup: {"backup": 1},
+    commands.BackupDone: {"key_count": 1},
     commands.RaftMessages: {"cluster": b"", "messages": b""},
     commands.OfferSnapshot: {
         "group": 1,

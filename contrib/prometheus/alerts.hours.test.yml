@@ -1,0 +1,35 @@
+# As alerts.test.yml, for the alerts that take hours.
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+
+tests:
+  - name: A backup counts for 26 hours, also if the nodes restart after it.
+    interval: 5m
+    input_series:
+      - series: 'kvtwist_backup_timestamp_seconds{job="kvtwist", instance="a"}'
+        values: "0x119 36000x10 0x400"
+    alert_rule_test:
+      - {eval_time: 35h, alertname: BackupTooOld}
+      - eval_time: 38h
+        alertname: BackupTooOld
+        exp_alerts:
+          - exp_labels: {job: kvtwist, severity: warning}
+            exp_annotations:
+              summary: "No backup was completed in the last 26 hours."
+              description: "Look at the job that runs `kvcli backup`."
+
+  - name: A certificate that ends in 30 days and 10 minutes.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_certificate_expiry_timestamp_seconds{job="kvtwist", instance="a"}'
+        values: "2592600x20"
+    alert_rule_test:
+      - {eval_time: 9m, alertname: CertificateExpires}
+      - eval_time: 11m
+        alertname: CertificateExpires
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The certificate of a expires in less than 30 days."
+              description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
