@@ -162,7 +162,8 @@ class BackupReader:
         self._hash = _digest()
         start = stream.read(len(_MAGIC) + 1)
         if not start or not _MAGIC.startswith(start[: len(_MAGIC)]):
-            raise ConfigurationError(f"this file is {'not a kvtwist backup' if start else 'empty'}")
+            what = "not a kvtwist backup; unpack a compressed one first" if start else "empty"
+            raise ConfigurationError(f"this file is {what}")
         self._hash.update(start)
         start += self._read(len(_MAGIC) + 1 - len(start))
         self.format = start[-1]

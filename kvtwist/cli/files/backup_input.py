@@ -27,8 +27,8 @@ def open_backup(file: Path, doing: str) -> Iterator[Readable]:
     :raises ConfigurationError: it cannot be read.
     """
     is_stdin = file == STANDARD_STREAM
-    if is_stdin and sys.stdin.isatty():
-        raise ConfigurationError("standard input is a terminal: redirect a backup into it")
+    if is_stdin and (not sys.stdin or sys.stdin.isatty()):
+        raise ConfigurationError("standard input is a terminal or closed: redirect a backup to it")
     with _naming(file):
         size_bytes = 0 if is_stdin else file.stat().st_size
         opened = nullcontext(sys.stdin.buffer) if is_stdin else file.open("rb")

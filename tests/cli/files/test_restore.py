@@ -61,6 +61,7 @@ class RestoreTests(Directories, CommandLineTestCase):
         code, _, err = self.kvcli(*command, stdin=self.data[:-1])
         self.assertEqual((code, self.directory.exists()), (1, False))
         self.assertIn("standard input: the backup is cut off", err)
+        self.assertEqual(self.kvcli(*command, closed="stdin")[0], 2)
         code, out, _ = self.kvcli(*command, stdin=self.data)
         self.assertEqual((code, check(self.directory).problems), (0, []))
         self.assertIn(verified(self.data), out)
