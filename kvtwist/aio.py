@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -21,11 +21,13 @@ from twisted.python.failure import Failure
 from kvtwist.client import (
     Change,
     Condition,
+    Counted,
     Delete,
     Get,
     HeldLock,
     Increment,
     Item,
+    Mirror,
     Put,
     Record,
     Touch,
@@ -34,19 +36,23 @@ from kvtwist.client import Client as Core
 from kvtwist.client import Lock as CoreLock
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
+from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.locks import TTL_SECONDS
 from kvtwist.client.loop_client import Batches, LoopClient, described
+from kvtwist.client.operations import Duration
 from kvtwist.errors import LockLost
 
 __all__ = [
     "Change",
     "Client",
     "Condition",
+    "Counted",
     "Delete",
     "Get",
     "HeldLock",
     "Increment",
     "Item",
+    "Mirror",
     "Put",
     "Record",
     "Scan",
@@ -180,12 +186,16 @@ class Client(LoopClient):
     add = _awaited(Core.add)
     compare_and_set = _awaited(Core.compare_and_set)
     increment = _awaited(Core.increment)
-    batch = _awaited(Core.batch)
+    batch = typed_as(AsyncioBatch)(_awaited(cast("Any", Core.batch)))
     update = _awaited(Core.update)
+    get_json = _awaited(Core.get_json)
+    put_json = _awaited(Core.put_json)
+    update_json = _awaited(Core.update_json)
     get_many = _awaited(Core.get_many)
     put_many = _awaited(Core.put_many)
     delete_many = _awaited(Core.delete_many)
     wait = _awaited(Core.wait)
+    mirror = _awaited(Core.mirror)
     scan = _wrapped(Core.scan, Scan)
     watch = _wrapped(Core.watch, Watch)
 
@@ -193,8 +203,8 @@ class Client(LoopClient):
         self,
         key: bytes | str,
         *,
-        ttl_seconds: float = TTL_SECONDS,
-        wait_seconds: float | None = None,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
         value: bytes | str | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[HeldLock]:

@@ -16,18 +16,20 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import (
     Change,
     Condition,
+    Counted,
     Delete,
     Get,
     HeldLock,
     Increment,
     Item,
+    Mirror,
     Put,
     Record,
     Touch,
@@ -36,6 +38,7 @@ from kvtwist.client import Client as Core
 from kvtwist.client import Lock as CoreLock
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
+from kvtwist.client.batch_types import BlockingBatch, typed_as
 from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.loop_thread import LoopThread
 from kvtwist.errors import LockLost
@@ -44,11 +47,13 @@ __all__ = [
     "Change",
     "Client",
     "Condition",
+    "Counted",
     "Delete",
     "Get",
     "HeldLock",
     "Increment",
     "Item",
+    "Mirror",
     "Put",
     "Record",
     "Scan",
@@ -177,12 +182,16 @@ class Client(LoopClient):
     add = _blocked(Core.add)
     compare_and_set = _blocked(Core.compare_and_set)
     increment = _blocked(Core.increment)
-    batch = _blocked(Core.batch)
+    batch = typed_as(BlockingBatch)(_blocked(cast("Any", Core.batch)))
     update = _blocked(Core.update)
+    get_json = _blocked(Core.get_json)
+    put_json = _blocked(Core.put_json)
+    update_json = _blocked(Core.update_json)
     get_many = _blocked(Core.get_many)
     put_many = _blocked(Core.put_many)
     delete_many = _blocked(Core.delete_many)
     wait = _blocked(Core.wait)
+    mirror = _blocked(Core.mirror)
     scan = _wrapped(Core.scan, Scan)
     watch = _wrapped(Core.watch, Watch)
     lock = _wrapped(Core.lock, _held)

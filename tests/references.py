@@ -269,7 +269,7 @@ def differences():
 
 
 def twisted_only():
-    shared = members(blocking.Client).keys() & members(aio.Client).keys()
+    shared = {*dir(blocking.Client)} & {*dir(aio.Client)}
     names = [name for name in members(client.Client) if name not in shared]
     return f"Only the Twisted client has {code(*names)}."
 

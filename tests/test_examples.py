@@ -49,7 +49,10 @@ class ExampleTests(SynchronousTestCase):
         """The sixth attempt within a minute is refused, also with the right password."""
         kv: Any = self.load("django_login").kv
         from django.test import Client as Browser
+        from django.test import override_settings
 
+        # Another test may have configured Django first.
+        self.enterContext(override_settings(ROOT_URLCONF="django_login", ALLOWED_HOSTS=["*"]))
         browser = Browser()
 
         def log_in(password: str) -> int:
@@ -60,25 +63,6 @@ class ExampleTests(SynchronousTestCase):
         self.assertEqual([log_in("guess") for _ in range(5)], [403] * 5)
         self.assertEqual(log_in("wonderland"), 429)
         kv.close()
-
-    def test_django_sessions(self) -> None:
-        """A session can be saved and read, and a deleted one does not come back."""
-        self.load("django_login")  # configures Django
-        module: Any = self.load("django_sessions")
-        from django.contrib.sessions.backends.base import UpdateError
-
-        session = module.SessionStore()
-        session["name"] = "alice"
-        session.save()
-        again = module.SessionStore(session.session_key)
-        self.assertEqual(again["name"], "alice")
-        again["name"] = "bob"
-        again.save()
-        self.assertEqual(module.SessionStore(session.session_key)["name"], "bob")
-        session.delete()
-        self.assertEqual(module.SessionStore(session.session_key).get("name"), None)
-        self.assertRaises(UpdateError, again.save)
-        module.kv.close()
 
     def test_celery(self) -> None:
         """One worker makes the report, a second one is refused, and a late one saves nothing."""

@@ -2,6 +2,7 @@
 
 from kvtwist.client.client import Client
 from kvtwist.client.locks import HeldLock, Lock
+from kvtwist.client.mirror import Mirror
 from kvtwist.client.operations import Condition, Delete, Get, Increment, Put, Touch
 from kvtwist.client.results import Record
 from kvtwist.client.scan import Item, Scan
@@ -19,6 +20,7 @@ __all__ = [
     "Increment",
     "Item",
     "Lock",
+    "Mirror",
     "Put",
     "Record",
     "Scan",

@@ -52,6 +52,7 @@ class BulkSender(Generic[_Key, _Result]):
         single_command: type[commands.DataCommand],
         runner: RequestRunner,
         leaders: LeaderGuesses,
+        timeout_seconds: float,
     ) -> None:
         self._request = request
         self._single_command = single_command
@@ -60,7 +61,8 @@ class BulkSender(Generic[_Key, _Result]):
         self._leaders = leaders
         self._seconds = runner.windows.seconds
         self._began = self._seconds()
-        self._deadline = runner.deadline()
+        self._timeout_seconds = timeout_seconds
+        self._deadline = self._began + timeout_seconds
         self._has_sessions = False
         self._has_waited = False
         self._is_write = request.command in commands.WRITES
@@ -170,7 +172,12 @@ class BulkSender(Generic[_Key, _Result]):
             write_attempts = WriteAttempts(self._sessions)
         arguments = bulk.single_arguments(index)
         request = Request(
-            self._runner, self._single_command, arguments, self._deadline, write_attempts
+            self._runner,
+            self._single_command,
+            arguments,
+            self._deadline,
+            self._timeout_seconds,
+            write_attempts,
         )
         if (last_error := bulk.last_errors.get(index)) is not None:
             request.attempts, request.last_error = 1, last_error

@@ -19,27 +19,33 @@ import os
 import random
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import copy
+from functools import partial
 from itertools import count
 from os import PathLike
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, gatherResults, succeed
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.client import results
+from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.bulk_request import BulkRequest
 from kvtwist.client.bulk_sender import BulkSender
 from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.dropped import close_when_dropped
+from kvtwist.client.json_values import from_json, to_json
 from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.links import Links
 from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
+from kvtwist.client.mirror import Follower, Mirror
 from kvtwist.client.operations import (
     Condition,
     Consistency,
     Delete,
+    Duration,
     Increment,
     Operation,
     Put,
@@ -48,6 +54,9 @@ from kvtwist.client.operations import (
     checked_bytes,
     checked_consistency,
     checked_delta,
+    checked_function,
+    checked_list,
+    checked_timeout,
     checked_ttl,
     checked_version,
 )
@@ -61,7 +70,7 @@ from kvtwist.client.runner import (
 )
 from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.waits import KeyWaits
-from kvtwist.client.watch import Watch, WatchedCluster
+from kvtwist.client.watch import Change, Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
@@ -105,7 +114,8 @@ class Client:
         record = await client.get("user:42")        # Record(value=b"alice", version=...)
         await client.close()
 
-    Keys and values are bytes; a ``str`` is encoded as UTF-8.
+    Keys and values are bytes; a ``str`` is encoded as UTF-8. A duration is a number of seconds, or
+    a ``timedelta``.
 
     A write can have a time to live, ``ttl_seconds``. After this time the key does not exist any
     more. ``None`` means that the key stays for ever, also if the old value had a time. With
@@ -147,7 +157,7 @@ class Client:
         reactor: Any,
         peers: str | Iterable[str] | None = None,
         *,
-        timeout_seconds: float = TIMEOUT_SECONDS,
+        timeout_seconds: Duration = TIMEOUT_SECONDS,
         consistency: Consistency = "linearizable",
         cert: str | PathLike[str] | None = None,
         insecure: bool = False,
@@ -156,7 +166,7 @@ class Client:
         self._reactor = reactor
         self._random = random
         self._seconds = seconds = elapsed_clock(reactor)
-        self._timeout_seconds = timeout_seconds
+        self._timeout_seconds = checked_timeout(timeout_seconds)
         self._consistency = checked_consistency(consistency)
         self._links = Links(
             reactor,
@@ -168,9 +178,19 @@ class Client:
         )
         self._leaders = LeaderGuesses(reactor, self._links, seconds)
         self._runner = RequestRunner(
-            reactor, self._links, self._leaders, seconds, random, timeout_seconds
+            reactor, self._links, self._leaders, seconds, random, self._timeout_seconds
         )
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
+        self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
+        self._followers: list[Follower] = []
+        self._connect_anew = partial(
+            Client,
+            reactor,
+            [str(address) for address in self._links.named],
+            cert=cert,
+            insecure=insecure,
+            random=random,
+        )
         close_when_dropped(self, reactor, self._links, self._runner)
 
     @property
@@ -178,6 +198,16 @@ class Client:
         """Whether the process was forked after this client had connected. Then it cannot be used
         here: both processes would write in the same session."""
         return self._links.is_inherited
+
+    def with_timeout(self, timeout_seconds: Duration) -> Self:
+        """This client with another timeout: ``client.with_timeout(0.2).get("key")``.
+
+        The result is cheap, and uses the connections of this client. Closing it does nothing.
+        """
+        view = copy(self)
+        view._origin = self._origin or self
+        view._timeout_seconds = checked_timeout(timeout_seconds)
+        return view
 
     def get(
         self, key: bytes | str, *, consistency: Consistency | None = None
@@ -189,29 +219,29 @@ class Client:
         :param consistency: ``"linearizable"`` or ``"stale"``; by default the client's.
         """
         arguments: Values = {"key": checked_bytes("key", key)}
-        if consistency or self._consistency:
+        if consistency is not None or self._consistency:
             arguments["consistency"] = self._consistency_of(consistency)
-        return self._runner.request(commands.Get, arguments)
+        return self._runner.request(commands.Get, arguments, self._timeout_seconds)
 
     def put(
         self,
         key: bytes | str,
         value: bytes | str,
         *,
-        ttl_seconds: float | None = None,
+        ttl_seconds: Duration | None = None,
         keep_ttl: bool = False,
         held: HeldLock | None = None,
     ) -> Deferred[int]:
         """Write *value* under *key*, and replace an existing value. Returns the new version."""
         if held is not None:
-            return held.write(Put(key, value, ttl_seconds, keep_ttl))
+            return self._write_held(held, Put(key, value, ttl_seconds, keep_ttl))
         arguments: Values = {
             "key": checked_bytes("key", key),
             "value": checked_bytes("value", value),
         }
         if ttl_seconds is not None or keep_ttl:
             arguments["ttl_ms"] = checked_ttl(ttl_seconds, keep_ttl)
-        return self._runner.request(commands.Put, arguments)
+        return self._runner.request(commands.Put, arguments, self._timeout_seconds)
 
     def delete(
         self, key: bytes | str, *, version: int | None = None, held: HeldLock | None = None
@@ -222,17 +252,17 @@ class Client:
             with `VersionMismatch`.
         """
         if held is not None:
-            return held.write(Delete(key, version))
+            return self._write_held(held, Delete(key, version))
         arguments = {
             "key": checked_bytes("key", key),
             "version": checked_version(version),
         }
-        return self._runner.request(commands.Delete, arguments)
+        return self._runner.request(commands.Delete, arguments, self._timeout_seconds)
 
     def touch(
         self,
         key: bytes | str,
-        ttl_seconds: float | None,
+        ttl_seconds: Duration | None,
         *,
         version: int | None = None,
         held: HeldLock | None = None,
@@ -244,20 +274,20 @@ class Client:
         :param version: as for `delete`.
         """
         if held is not None:
-            return held.write(Touch(key, ttl_seconds, version))
+            return self._write_held(held, Touch(key, ttl_seconds, version))
         arguments = {
             "key": checked_bytes("key", key),
             "version": checked_version(version),
             "ttl_ms": checked_ttl(ttl_seconds),
         }
-        return self._runner.request(commands.Touch, arguments)
+        return self._runner.request(commands.Touch, arguments, self._timeout_seconds)
 
     def add(
         self,
         key: bytes | str,
         value: bytes | str,
         *,
-        ttl_seconds: float | None = None,
+        ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[int | None]:
         """Write *value* only if *key* does not exist. Returns the version, or ``None`` if the key
@@ -277,7 +307,7 @@ class Client:
         value: bytes | str,
         version: int,
         *,
-        ttl_seconds: float | None = None,
+        ttl_seconds: Duration | None = None,
         keep_ttl: bool = False,
         held: HeldLock | None = None,
     ) -> Deferred[int]:
@@ -286,22 +316,26 @@ class Client:
         Returns the new version. If the version is another, the method fails with `VersionMismatch`,
         which has the current version and value.
         """
+        if checked_version(version) is None:
+            raise TypeError("compare_and_set needs a version: 0 if the key must not exist")
         if held is not None:
-            return held.write(Put(key, value, ttl_seconds, keep_ttl), Condition(key, version))
+            return self._write_held(
+                held, Put(key, value, ttl_seconds, keep_ttl), Condition(key, version)
+            )
         arguments = {
             "key": checked_bytes("key", key),
             "value": checked_bytes("value", value),
             "version": checked_version(version),
             "ttl_ms": checked_ttl(ttl_seconds, keep_ttl),
         }
-        return self._runner.request(commands.CompareAndSet, arguments)
+        return self._runner.request(commands.CompareAndSet, arguments, self._timeout_seconds)
 
     def increment(
         self,
         key: bytes | str,
         delta: int = 1,
         *,
-        ttl_seconds: float | None = None,
+        ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[Counted]:
         """Add *delta* to the number under *key*. A key that does not exist counts as 0.
@@ -314,14 +348,15 @@ class Client:
             before.
         """
         if held is not None:
-            return held.write(Increment(key, delta, ttl_seconds))
+            return self._write_held(held, Increment(key, delta, ttl_seconds))
         arguments = {
             "key": checked_bytes("key", key),
             "delta": checked_delta(delta),
             "ttl_ms": checked_ttl(ttl_seconds),
         }
-        return self._runner.request(commands.Increment, arguments)
+        return self._runner.request(commands.Increment, arguments, self._timeout_seconds)
 
+    @typed_as(TwistedBatch)
     def batch(
         self, *operations: Operation, when: Iterable[Condition] = (), held: HeldLock | None = None
     ) -> Deferred[tuple[BatchResult, ...]]:
@@ -334,23 +369,15 @@ class Client:
         :param when: versions that keys must have before the first operation. If one of them has
             another version, the method fails with `ConditionsFailed`, and nothing is changed.
         """
-        if held is not None:
-            return held.batch(operations, when)
-        try:
-            parts, conditions = checked_batch(operations, when)
-            keys = [part.key for part in (*parts, *conditions)]
-            check_tags(keys)
-        except Refused as error:
-            return fail(error)
-        arguments = {"key": keys[0], "conditions": conditions, "operations": parts}
-        return self._runner.request(commands.Batch, arguments)
+        return self._batch(operations, when, held)
 
     def update(
         self,
         key: bytes | str,
         change: Callable[[Record | None], bytes | str | None],
         *,
-        ttl_seconds: float | None = None,
+        ttl_seconds: Duration | None = None,
+        held: HeldLock | None = None,
     ) -> Deferred[Record | None]:
         """Change the value of *key* to what *change* returns, and return the new record.
 
@@ -363,8 +390,62 @@ class Client:
 
         :param ttl_seconds: the new time to live. ``None``: the key expires as before.
         """
-        ttl_ms = KEEP_TTL if ttl_seconds is None else checked_ttl(ttl_seconds)
-        return Deferred.fromCoroutine(self._update(checked_bytes("key", key), change, ttl_ms))
+        checked_function("change", change)
+        checked_ttl(ttl_seconds)
+        _check_held(held)
+        updating = self._update(checked_bytes("key", key), change, ttl_seconds, held)
+        return Deferred.fromCoroutine(updating)
+
+    def get_json(
+        self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
+    ) -> Deferred[Any]:
+        """Get the value of *key* as JSON, or *default* if the key does not exist.
+
+        The method fails with `ValueError` if the value is not JSON.
+        """
+        return self.get(key, consistency=consistency).addCallback(
+            lambda record: default if record is None else from_json(key, record.value)
+        )
+
+    def put_json(
+        self,
+        key: bytes | str,
+        value: Any,
+        *,
+        ttl_seconds: Duration | None = None,
+        keep_ttl: bool = False,
+        held: HeldLock | None = None,
+    ) -> Deferred[int]:
+        """`put` *value* as JSON. An ``int`` is then a number for `increment`, too."""
+        text = to_json("value", value)
+        return self.put(key, text, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held)
+
+    def update_json(
+        self,
+        key: bytes | str,
+        change: Callable[[Any], Any],
+        default: Any = None,
+        *,
+        ttl_seconds: Duration | None = None,
+        held: HeldLock | None = None,
+    ) -> Deferred[Any]:
+        """`update` a JSON value, and return the new one.
+
+        *change* gets the value, or a copy of *default* if the key does not exist. It may modify
+        that, and must return the new value. ``None`` is a `TypeError`: most likely a ``return`` is
+        missing.
+        """
+        checked_function("change", change)
+        absent = to_json("default", default)
+
+        def change_text(record: Record | None) -> bytes:
+            value = change(from_json(key, absent if record is None else record.value))
+            if value is None:
+                raise TypeError("change must return the new value, not None")
+            return to_json("the result of change", value)
+
+        updating: Deferred[Any] = self.update(key, change_text, ttl_seconds=ttl_seconds, held=held)
+        return updating.addCallback(lambda record: from_json(key, record.value))
 
     def get_many(
         self, keys: Iterable[KeyOrText], *, consistency: Consistency | None = None
@@ -376,16 +457,14 @@ class Client:
 
         :param consistency: as for `get`.
         """
-        if isinstance(keys, (str, bytes)):
-            raise TypeError("get_many needs several keys: use get for one key")
-        unique_keys = list(dict.fromkeys(keys))
+        unique_keys = _unique_keys("get", keys)
         columns = (_all_bytes("key", unique_keys),)
         common: Values = {"consistency": self._consistency_of(consistency)}
         request = BulkRequest(commands.GetMany, unique_keys, columns, results.records, common)
         return self._send_bulk(request, commands.Get)
 
     def put_many(
-        self, mapping: Mapping[KeyOrText, bytes | str], *, ttl_seconds: float | None = None
+        self, mapping: Mapping[KeyOrText, bytes | str], *, ttl_seconds: Duration | None = None
     ) -> Deferred[dict[KeyOrText, int]]:
         """Write each value under its key. Returns the new version of each key.
 
@@ -394,6 +473,8 @@ class Client:
 
         :param ttl_seconds: for all keys.
         """
+        if not callable(getattr(mapping, "values", None)):
+            raise TypeError(f"mapping is a dict of keys and values, not {type(mapping).__name__}")
         keys = list(mapping)
         columns = _all_bytes("key", keys), _all_bytes("value", [*mapping.values()])
         common: Values = {"ttl_ms": checked_ttl(ttl_seconds)}
@@ -406,9 +487,7 @@ class Client:
         Each key is removed on its own, so this is not atomic. The method fails with `ManyFailed`,
         as `get_many` does.
         """
-        if isinstance(keys, (str, bytes)):
-            raise TypeError("delete_many needs several keys: use delete for one key")
-        unique_keys = list(dict.fromkeys(keys))
+        unique_keys = _unique_keys("delete", keys)
         columns = (_all_bytes("key", unique_keys),)
         request = BulkRequest(commands.DeleteMany, unique_keys, columns, results.deletions, {})
         return self._send_bulk(request, commands.Delete)
@@ -460,7 +539,7 @@ class Client:
             lambda address, arguments, seconds: self.ask(
                 address, commands.Watch, arguments, seconds
             ),
-            lambda key: self._runner.request(commands.Get, {"key": key}),
+            lambda key: self._runner.request(commands.Get, {"key": key}, self._timeout_seconds),
             self._find_leaders,
             self._seconds,
             self._timeout_seconds,
@@ -468,8 +547,34 @@ class Client:
         position = Position() if after is None else read_cursor(after)
         return Watch(checked_bytes("prefix", prefix), position, cluster)
 
+    def mirror(
+        self, prefix: bytes | str = b"", *, on_change: Callable[[Change], object] | None = None
+    ) -> Deferred[Mirror]:
+        """A local copy of all keys that begin with *prefix*, which follows their changes::
+
+            settings = await client.mirror("config/")
+            print(settings.get("config/theme"), settings.is_in_sync)
+
+        The method returns when the copy is complete, or fails as `scan` does. From then on the
+        mirror recovers from all errors by itself, until it or this client is closed.
+
+        :param on_change: called after each change of the copy, also for its first keys. It runs on
+            the client's thread, so it must not block.
+        """
+        if on_change is not None:
+            checked_function("on_change", on_change)
+        follower = Follower(
+            checked_bytes("prefix", prefix),
+            on_change,
+            self,
+            partial(self._connect_anew, timeout_seconds=self._timeout_seconds),
+            self._links,
+            self._followers,
+        )
+        return follower.start().addCallback(lambda _: Mirror(follower, self._reactor))
+
     def wait(
-        self, key: bytes | str, version: int, *, timeout_seconds: float | None = None
+        self, key: bytes | str, version: int, *, timeout_seconds: Duration | None = None
     ) -> Deferred[Record | None]:
         """Wait until *key* has another version than *version*. Returns its record as `get` does::
 
@@ -487,16 +592,16 @@ class Client:
         known = checked_version(version)
         if known is None:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
-        end_seconds = math.inf if timeout_seconds is None else self._seconds() + timeout_seconds
-        waiting = self._waits.wait(checked_bytes("key", key), known, end_seconds)
+        seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
+        waiting = self._waits.wait(checked_bytes("key", key), known, seconds, self._timeout_seconds)
         return Deferred.fromCoroutine(self._kept_open(waiting))
 
     def lock(
         self,
         key: bytes | str,
         *,
-        ttl_seconds: float = TTL_SECONDS,
-        wait_seconds: float | None = None,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
         value: bytes | str | None = None,
     ) -> Lock:
         """A lock that only one client has at a time::
@@ -521,7 +626,7 @@ class Client:
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
-        return Deferred.fromCoroutine(self._kept_open(self._runner.topology()))
+        return Deferred.fromCoroutine(self._kept_open(self._runner.topology(self._timeout_seconds)))
 
     def status(self, address: str | Address) -> Deferred[Values]:
         """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
@@ -533,13 +638,15 @@ class Client:
         address: Address,
         command: type[amp.Command],
         arguments: Values,
-        timeout_seconds: float | None = None,
+        timeout_seconds: Duration | None = None,
     ) -> Deferred[Values]:
         """Send a command that changes nothing to the node at *address*, once.
 
         :param timeout_seconds: by default the client's.
         """
-        seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
+        seconds = (
+            self._timeout_seconds if timeout_seconds is None else checked_timeout(timeout_seconds)
+        )
         return Deferred.fromCoroutine(self._ask(address, command, arguments, seconds))
 
     def ask_leader(
@@ -561,7 +668,37 @@ class Client:
 
     def close(self) -> Deferred[None]:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
-        return self._runner.close()
+        if self._origin is not None:
+            return succeed(None)
+        closing = [each.stop() for each in self._followers.copy()]
+        return gatherResults([*closing, self._runner.close()]).addCallback(lambda _: None)
+
+    def _batch(
+        self,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        held: HeldLock | None,
+        deadline: float | None = None,
+    ) -> Deferred[tuple[BatchResult, ...]]:
+        if held is not None:
+            _check_held(held)
+            others = checked_list("when", when)
+            return held.guard(
+                lambda fence: self._batch(operations, (fence, *others), None, deadline)
+            )
+        try:
+            parts, conditions = checked_batch(operations, when)
+            keys = [part.key for part in (*parts, *conditions)]
+            check_tags(keys)
+        except Refused as error:
+            return fail(error)
+        arguments = {"key": keys[0], "conditions": conditions, "operations": parts}
+        return self._runner.request(commands.Batch, arguments, self._timeout_seconds, deadline)
+
+    def _write_held(
+        self, held: HeldLock, operation: Operation, *when: Condition, deadline: float | None = None
+    ) -> Deferred[Any]:
+        return self._batch((operation,), when, held, deadline).addCallback(lambda each: each[0])
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
@@ -569,7 +706,9 @@ class Client:
     def _send_bulk(
         self, request: BulkRequest[KeyOrText, _Result], single_command: type[commands.DataCommand]
     ) -> Deferred[dict[KeyOrText, _Result]]:
-        sender = BulkSender(request, single_command, self._runner, self._leaders)
+        sender = BulkSender(
+            request, single_command, self._runner, self._leaders, self._timeout_seconds
+        )
         return Deferred.fromCoroutine(self._kept_open(sender.outcome()))
 
     async def _kept_open(self, work: Coroutine[Any, Any, _Result]) -> _Result:
@@ -577,7 +716,9 @@ class Client:
         return await work
 
     async def _scan(self, wanted: ScanArguments, position: Position) -> AsyncGenerator[Item, None]:
-        partition_map = self._leaders.partition_map or await self._runner.topology()
+        partition_map = self._leaders.partition_map or await self._runner.topology(
+            self._timeout_seconds
+        )
 
         def read_page(partition: int, arguments: Values) -> Deferred[Values]:
             answer = self.ask_leader(
@@ -597,32 +738,44 @@ class Client:
                 await leaders.look_now()
         if self._links.is_stopped:
             raise Unavailable(self._links.why_stopped)
-        return leaders.partition_map or await self._runner.topology()
+        return leaders.partition_map or await self._runner.topology(self._timeout_seconds)
 
     async def _update(
         self,
         key: bytes,
         change: Callable[[Record | None], bytes | str | None],
-        ttl_ms: int | None,
+        ttl_seconds: Duration | None,
+        held: HeldLock | None,
     ) -> Record | None:
-        runner = self._runner
-        deadline = runner.deadline()
+        runner, seconds = self._runner, self._timeout_seconds
+        deadline, ttl_ms = self._seconds() + seconds, checked_ttl(ttl_seconds)
+
+        def write(value: bytes | None, version: int) -> Deferred[Any]:
+            if held is not None:
+                operation = (
+                    Delete(key) if value is None else Put(key, value, ttl_seconds, not ttl_ms)
+                )
+                return self._write_held(held, operation, Condition(key, version), deadline=deadline)
+            arguments: Values = {"key": key, "version": version}
+            if value is None:
+                return runner.request(commands.Delete, arguments, seconds, deadline)
+            arguments |= {"value": value, "ttl_ms": ttl_ms or KEEP_TTL}
+            return runner.request(commands.CompareAndSet, arguments, seconds, deadline)
+
         for attempt in count():
-            record: Record | None = await runner.request_until(deadline, commands.Get, {"key": key})
+            record: Record | None = await runner.request(
+                commands.Get, {"key": key}, seconds, deadline
+            )
             value = change(record)
-            if value is None and record is None:
-                return None
-            arguments: Values = {"key": key, "version": 0 if record is None else record.version}
             try:
                 if value is None:
-                    await runner.request_until(deadline, commands.Delete, arguments)
+                    if record is not None:
+                        await write(None, record.version)
                     return None
-                arguments |= {"value": checked_bytes("value", value), "ttl_ms": ttl_ms}
-                version = await runner.request_until(deadline, commands.CompareAndSet, arguments)
-                ttl_seconds = None if record is None else record.ttl_seconds
-                if ttl_ms not in (None, KEEP_TTL):
-                    ttl_seconds = ttl_ms / 1000
-                return Record(arguments["value"], version, ttl_seconds)
+                value = checked_bytes("value", value)
+                version = await write(value, 0 if record is None else record.version)
+                left_seconds = None if record is None else record.ttl_seconds
+                return Record(value, version, ttl_ms / 1000 if ttl_ms else left_seconds)
             except VersionMismatch:
                 # The first pauses are short, because another client has just finished.
                 await runner.pause(attempt - 3, deadline)
@@ -637,12 +790,15 @@ class Client:
         self, partition: int, command: type[amp.Command], arguments: Values
     ) -> tuple[Member, Values]:
         runner = self._runner
-        deadline, partition_map = runner.deadline(), self._leaders.partition_map
+        deadline, partition_map = (
+            self._seconds() + self._timeout_seconds,
+            self._leaders.partition_map,
+        )
         named, avoided = "", None
         for attempt in count():
             # Members may have moved since the last attempt, or new ones may have joined.
             if partition_map is None or attempt:
-                partition_map = await runner.topology(deadline)
+                partition_map = await runner.topology(self._timeout_seconds, deadline)
             replicas = partition_map.replicas[partition]
             known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
             possible = [each for each in known if each is not None and each.name != avoided]
@@ -655,14 +811,14 @@ class Client:
                 if self._seconds() >= deadline or self._links.is_stopped:
                     raise Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
-                        f"{member.address}: {error}",
+                        f"{member.address}: {error}{runner.timeout_note(self._timeout_seconds)}",
                         waiting_for=[member.name],
                     ) from error
                 named, avoided = getattr(error, "leader", ""), member.name
         raise AssertionError("unreachable: counting never ends")
 
     async def _change_map(self, change: str, subjects: Sequence[str]) -> None:
-        deadline, may_be_done = self._runner.deadline(), False
+        deadline, may_be_done = self._seconds() + self._timeout_seconds, False
         for attempt in count():
             try:
                 link = await self._links.any(self._runner.attempt_seconds(deadline))
@@ -696,6 +852,21 @@ class Client:
             raise Unavailable(f"{address}: {error}", waiting_for=[str(address)]) from error
 
 
+def _check_held(held: object) -> None:
+    if held is not None and not isinstance(held, HeldLock):
+        raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
+
+
+def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
+    if isinstance(keys, (str, bytes)):
+        raise TypeError(f"{method}_many needs several keys: use {method} for one key")
+    listed = checked_list("keys", keys)
+    try:
+        return list(dict.fromkeys(listed))
+    except TypeError as error:
+        raise TypeError(f"a key is bytes or str: {error}") from None
+
+
 def _all_bytes(what: str, values: Sequence[bytes | str]) -> Sequence[bytes]:
     if {*map(type, values)} <= {bytes}:
         return cast("Sequence[bytes]", values)
@@ -708,6 +879,8 @@ def _tls(cert: str | PathLike[str] | None, insecure: bool) -> Tls | None:
         if cert:
             raise ConfigurationError("a client is either insecure or has a certificate: choose one")
         return None
+    if not isinstance(cert, str | PathLike | None):
+        raise TypeError(f"cert is the path of a file, not {type(cert).__name__}")
     path = cert or os.environ.get(CERT_VARIABLE)
     return Tls(Path(path)) if path else None
 
@@ -723,4 +896,7 @@ def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:
         raise ConfigurationError(
             f'name some nodes: Client(":8001,:8002"), or the variable {PEERS_VARIABLE}'
         )
-    return parse_addresses(peers)
+    texts = [peers] if isinstance(peers, str) else checked_list("peers", peers)
+    if not all(isinstance(each, str) for each in texts):
+        raise TypeError(f'peers are strings such as "host:8001", not {peers!r}')
+    return parse_addresses(peers if isinstance(peers, str) else texts)

@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import uuid4
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
@@ -40,7 +40,14 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvtwist.client.lock_claim import Claim
-from kvtwist.client.operations import Condition, Operation, checked_bytes, checked_ttl
+from kvtwist.client.operations import (
+    Condition,
+    Duration,
+    Operation,
+    checked_bytes,
+    checked_seconds,
+    checked_ttl,
+)
 from kvtwist.client.results import BatchResult, Record
 from kvtwist.core.text import quoted
 from kvtwist.errors import (
@@ -71,6 +78,8 @@ doubles whenever another client was faster, so it fits the number of clients."""
 PAUSE_SECONDS_MAX: Final = 0.04
 YIELD_SECONDS: Final = 0.1
 """While another waiter has claimed a free lock, a client looks at the claim this often."""
+
+_Result = TypeVar("_Result")
 
 _LEASE_OVER: Final = "its lease expired before it could be renewed"
 _DELETED: Final = "its key was deleted, or has expired"
@@ -140,6 +149,10 @@ class HeldLock:
         self, operations: Iterable[Operation], when: Iterable[Condition]
     ) -> Deferred[tuple[BatchResult, ...]]:
         """The same for a batch."""
+        return self.guard(lambda fence: self._client.batch(*operations, when=(fence, *when)))
+
+    def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
+        """Call *send* with the condition that the lock is held. It must be a batch's first."""
         try:
             condition = Condition(self._key, self.token)
         except LockLost as error:
@@ -152,7 +165,7 @@ class HeldLock:
                 return Failure(self._loss(self._why_lost))
             return failure
 
-        return self._client.batch(*operations, when=(condition, *when)).addErrback(failed)
+        return send(condition).addErrback(failed)
 
     async def give_back(self) -> None:
         """Delete the key. If no node can be reached, the lock is free when its lease ends.
@@ -230,19 +243,22 @@ class Lock:
         reactor: Any,
         random: Callable[[], float],
         key: bytes | str,
-        ttl_seconds: float,
-        wait_seconds: float | None,
+        ttl_seconds: Duration,
+        wait_seconds: Duration | None,
         value: bytes | str | None,
     ) -> None:
         if (checked_ttl(ttl_seconds) or 0) < TTL_SECONDS_MIN * 1000:
             raise ValueError(f"a lock has a time to live of {TTL_SECONDS_MIN:g} second or more")
+        ttl_seconds = checked_seconds("ttl_seconds", ttl_seconds)
         self._client = client
         self._reactor = reactor
         self._random = random
         self._seconds = lease_clock(reactor)
         self._key = checked_bytes("key", key)
         self._ttl_seconds = ttl_seconds
-        self._wait_seconds = inf if wait_seconds is None else wait_seconds
+        self._wait_seconds = (
+            inf if wait_seconds is None else checked_seconds("wait_seconds", wait_seconds)
+        )
         self._name = unique_name()
         self._value = self._name if value is None else checked_bytes("value", value)
         self._claim = Claim(client, reactor, random, self._key, self._name, ttl_seconds)

@@ -6,8 +6,9 @@ import asyncio
 import functools
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from copy import copy
 from os import PathLike
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -15,7 +16,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.client import TIMEOUT_SECONDS, Client, peer_addresses
 from kvtwist.client.links import abandon
 from kvtwist.client.loop_reactor import LoopReactor
-from kvtwist.client.operations import Consistency, checked_consistency
+from kvtwist.client.operations import Consistency, Duration, checked_consistency, checked_timeout
 
 _AT_ONCE: Final = 500
 _END: Final[Any] = object()
@@ -56,7 +57,7 @@ class LoopClient:
         self,
         peers: str | Iterable[str] | None = None,
         *,
-        timeout_seconds: float = TIMEOUT_SECONDS,
+        timeout_seconds: Duration = TIMEOUT_SECONDS,
         consistency: Consistency = "linearizable",
         cert: str | PathLike[str] | None = None,
         insecure: bool = False,
@@ -64,17 +65,30 @@ class LoopClient:
         self._peers = [str(address) for address in peer_addresses(peers)]
         checked_consistency(consistency)
         self._consistency: Consistency = consistency
-        self._timeout_seconds = timeout_seconds
+        self._timeout_seconds = checked_timeout(timeout_seconds)
         self._cert = cert
         self._insecure = insecure
         self._loop: asyncio.AbstractEventLoop | None = None
         self._made: Client | None = None
+        self._origin: LoopClient | None = None
+
+    def with_timeout(self, timeout_seconds: Duration) -> Self:
+        """This client with another timeout: ``kv.with_timeout(0.2).get("key")``.
+
+        The result is cheap, and uses the connections of this client. Closing it does nothing.
+        """
+        view = copy(self)
+        view._origin, view._made = self._origin or self, None
+        view._timeout_seconds = checked_timeout(timeout_seconds)
+        return view
 
     def _core(self) -> Client:
         """The client that does the work. It connects as soon as it exists.
 
         :raises RuntimeError: when it works on another event loop.
         """
+        if self._origin is not None:
+            return self._origin._core().with_timeout(self._timeout_seconds)
         loop, core = asyncio.get_running_loop(), self._made
         if core is None or core.is_inherited or (self._loop and self._loop.is_closed()):
             if core is not None:

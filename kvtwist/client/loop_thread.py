@@ -76,7 +76,11 @@ class LoopThread:
 
         What the parent process has begun is left to it. When Python exits, the thread is gone.
         """
-        if not (self.is_inherited or sys.is_finalizing()):
+        if self.is_inherited or sys.is_finalizing():
+            return
+        if self._loop and threading.get_ident() == self._number:  # as the garbage collector may be
+            self._loop.call_soon(function)
+        else:
             self.call(function)
 
     def _check(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -16,11 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from math import ceil
-from typing import Any, Final, Literal, TypeAlias
+from datetime import timedelta
+from inspect import iscoroutinefunction
+from math import ceil, isnan
+from numbers import Real
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
+from kvtwist.client.results import Record
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.commands import OPERATIONS_MAX, VersionCondition
+from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import EXISTS, KEEP_TTL
 from kvtwist.errors import TooLarge
 from kvtwist.wire.amp.arguments import INT64_MIN, NATURAL_MAX
@@ -30,16 +35,28 @@ Consistency: TypeAlias = Literal["linearizable", "stale"]
 CONSISTENCIES: Final[Mapping[str, int | None]] = {"linearizable": None, "stale": STALE}
 """What a read may see, with the value of ``consistency`` in a command."""
 
+Duration: TypeAlias = float | timedelta
+"""A number is in seconds."""
+
 TTL_SECONDS_MAX = 10**12
+
+_Item = TypeVar("_Item")
+_Result_co = TypeVar("_Result_co", covariant=True)
+
+
+class Gives(Generic[_Result_co]):
+    """Tells type checkers the result of an operation (`kvtwist.client.batch_types`)."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Put:
+class Put(Gives[int]):
     """Write *value* under *key*, as `Client.put` does. Its result is the new version."""
 
     key: bytes | str
     value: bytes | str
-    ttl_seconds: float | None = None
+    ttl_seconds: Duration | None = None
     keep_ttl: bool = False
 
     def checked(self) -> log.Operation:
@@ -48,7 +65,7 @@ class Put:
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Gives[bool]):
     """Remove *key*, as `Client.delete` does. Its result is whether the key existed."""
 
     key: bytes | str
@@ -59,13 +76,13 @@ class Delete:
 
 
 @dataclass(frozen=True, slots=True)
-class Increment:
+class Increment(Gives[Counted]):
     """Add *delta* to the number under *key*, as `Client.increment` does. Its result is a
     `Counted`."""
 
     key: bytes | str
     delta: int = 1
-    ttl_seconds: float | None = None
+    ttl_seconds: Duration | None = None
 
     def checked(self) -> log.Operation:
         key, ttl_ms = checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
@@ -73,12 +90,12 @@ class Increment:
 
 
 @dataclass(frozen=True, slots=True)
-class Touch:
+class Touch(Gives[bool]):
     """Give *key* another time to live, as `Client.touch` does. Its result is whether the key
     exists."""
 
     key: bytes | str
-    ttl_seconds: float | None
+    ttl_seconds: Duration | None
     version: int | None = None
 
     def checked(self) -> log.Operation:
@@ -87,7 +104,7 @@ class Touch:
 
 
 @dataclass(frozen=True, slots=True)
-class Get:
+class Get(Gives[Record | None]):
     """Read *key*. Its result is a `Record`, or ``None``. It sees the changes of the operations
     before it."""
 
@@ -123,7 +140,7 @@ def checked_batch(
 
     :raises TooLarge: when there are too many.
     """
-    conditions = tuple([_checked(Condition, each) for each in when])
+    conditions = tuple([_checked(Condition, each) for each in checked_list("when", when)])
     parts = tuple([_checked(Operation, each) for each in operations])
     if not parts and not conditions:
         raise ValueError("a batch needs an operation or a condition")
@@ -150,20 +167,61 @@ def checked_bytes(what: str, value: bytes | str) -> bytes:
     if type(value) is bytes:
         return value
     if isinstance(value, str):
-        return value.encode()
+        try:
+            return value.encode()
+        except UnicodeEncodeError as error:
+            error.reason += f" in a {what}"
+            raise
     if isinstance(value, bytes):
         return bytes(value)
     raise TypeError(f"a {what} is bytes or str, not {type(value).__name__}")
 
 
-def checked_ttl(seconds: float | None, keep_ttl: bool = False) -> int | None:
+def checked_list(name: str, items: Iterable[_Item]) -> list[_Item]:
+    try:
+        iterator = iter(items)
+    except TypeError:
+        raise TypeError(f"{name} is a list or an iterable, not {type(items).__name__}") from None
+    return list(iterator)
+
+
+def checked_function(name: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"{name} is a function, not {type(function).__name__}")
+    if iscoroutinefunction(function):
+        raise TypeError(f"{name} is a plain function: nothing would await a coroutine")
+
+
+def checked_seconds(name: str, duration: object) -> float:
+    """The seconds of a `Duration`. They may be negative or infinite."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, Real):
+        raise TypeError(
+            f"{name} is a number of seconds or a timedelta, not {type(duration).__name__}"
+        )
+    try:
+        seconds = float(duration)
+    except OverflowError:
+        raise ValueError(f"{name} is too large for a number of seconds") from None
+    if isnan(seconds):
+        raise ValueError(f"{name} is a number of seconds, not nan")
+    return seconds
+
+
+def checked_timeout(duration: Duration) -> float:
+    """A negative one is what is left of a deadline that has passed."""
+    return max(0.0, checked_seconds("timeout_seconds", duration))
+
+
+def checked_ttl(seconds: Duration | None, keep_ttl: bool = False) -> int | None:
     """The value of ``ttl_ms`` in a command."""
     if seconds is None:
         return KEEP_TTL if keep_ttl else None
     if keep_ttl:
         raise ValueError("a write has a new time to live, or keeps the old one, but not both")
-    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
-        raise TypeError(f"a time to live is a number of seconds, not {type(seconds).__name__}")
+    if type(seconds) is not int:
+        seconds = checked_seconds("ttl_seconds", seconds)
     if not 0 < seconds <= TTL_SECONDS_MAX:
         raise ValueError(
             f"a time to live is more than 0 and at most {TTL_SECONDS_MAX:,} seconds, not "
@@ -174,16 +232,16 @@ def checked_ttl(seconds: float | None, keep_ttl: bool = False) -> int | None:
 
 def checked_consistency(name: Consistency) -> int | None:
     """The value of ``consistency`` in a command."""
-    if name not in CONSISTENCIES:
+    if name not in (*CONSISTENCIES,):  # also if it is not hashable
         raise ValueError(f"a consistency is {' or '.join(CONSISTENCIES)}, not {name!r}")
     return CONSISTENCIES[name]
 
 
 def checked_delta(number: int) -> int:
     if type(number) is not int:
-        raise TypeError(f"a number to add is an int, not {type(number).__name__}")
+        raise TypeError(f"delta, the number to add, is an int, not {type(number).__name__}")
     if not INT64_MIN <= number <= NATURAL_MAX:
-        raise ValueError(f"a number to add is between -2^63 and 2^63 - 1, not {number}")
+        raise ValueError(f"delta, the number to add, is between -2^63 and 2^63 - 1, not {number}")
     return number
 
 

@@ -49,6 +49,7 @@ class Request(Call):
 
     :param command: a `kvtwist.wire.commands.DataCommand`.
     :param end_seconds: when its time is up, on the client's clock.
+    :param allowed_seconds: the timeout of the caller's method, for errors.
     :param write_attempts: the write's place in a session; ``None`` for other commands.
 
     :ivar is_stale: whether any replica may answer it.
@@ -78,6 +79,7 @@ class Request(Call):
         command: Any,
         arguments: Values,
         end_seconds: float,
+        allowed_seconds: float,
         write_attempts: WriteAttempts | None = None,
     ) -> None:
         Call.__init__(self, codec_of(command), end_seconds, 0.0)  # super() costs more
@@ -86,6 +88,7 @@ class Request(Call):
         self.arguments = arguments
         self.key: bytes = arguments["key"]
         self.end_seconds = end_seconds
+        self.allowed_seconds = allowed_seconds
         self.write_attempts = write_attempts
         if command is not Get:
             if len(arguments.get("value") or b"") >= BYTES_PER_WEIGHT:

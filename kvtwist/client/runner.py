@@ -70,7 +70,7 @@ class RequestRunner:
     """Makes the attempts of one client's requests.
 
     :param seconds: the clock for deadlines.
-    :param timeout_seconds: how long one request may take.
+    :param timeout_seconds: the client's. A call can have another one.
     """
 
     def __init__(
@@ -87,7 +87,6 @@ class RequestRunner:
         self._leaders = leaders
         self._seconds = seconds
         self._random = random
-        self._timeout_seconds = timeout_seconds
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
         self.windows = Windows(reactor, links.timeouts, timeout_seconds)
         self._waiting_for_map: list[Request] = []  # by deadline
@@ -109,24 +108,25 @@ class RequestRunner:
             self.windows.close(links.why_stopped)
         return stopping
 
-    def deadline(self) -> float:
-        """The deadline of a request that starts now."""
-        return self._seconds() + self._timeout_seconds
-
     def attempt_seconds(self, deadline: float) -> float:
         """How long one attempt to prepare a request may take."""
         return max(0.0, min(ATTEMPT_SECONDS, deadline - self._seconds()))
 
-    def request(self, command: Any, arguments: Values) -> Request:
-        """Start a request. It fires with the result, or fails when its time is up."""
-        write_attempts = WriteAttempts(self.sessions) if command in commands.WRITES else None
-        end_seconds = self._seconds() + self._timeout_seconds
-        return self.run(Request(self, command, arguments, end_seconds, write_attempts))
+    def request(
+        self,
+        command: Any,
+        arguments: Values,
+        timeout_seconds: float,
+        end_seconds: float | None = None,
+    ) -> Request:
+        """Start a request. It fires with the result, or fails when its time is up.
 
-    def request_until(self, end_seconds: float, command: Any, arguments: Values) -> Request:
-        """The same for a request that is a part of a longer call, which ends at *end_seconds*."""
-        write_attempts = WriteAttempts(self.sessions) if command in commands.WRITES else None
-        return self.run(Request(self, command, arguments, end_seconds, write_attempts))
+        :param end_seconds: the deadline, if the request is a part of a call that has begun earlier.
+        """
+        attempts = WriteAttempts(self.sessions) if command in commands.WRITES else None
+        if end_seconds is None:
+            end_seconds = self._seconds() + timeout_seconds
+        return self.run(Request(self, command, arguments, end_seconds, timeout_seconds, attempts))
 
     def run(self, request: Request) -> Request:
         """Make the first attempt, as soon as the request has a place in its window.
@@ -364,9 +364,9 @@ class RequestRunner:
     def set_leader(self, key: bytes, leader: str, is_stale: bool) -> None:
         self._leaders.set_leader(key, leader, is_stale)
 
-    async def topology(self, deadline: float | None = None) -> PartitionMap:
+    async def topology(self, timeout_seconds: float, deadline: float | None = None) -> PartitionMap:
         """Fetch the partition map, with retries."""
-        deadline = self.deadline() if deadline is None else deadline
+        deadline = self._seconds() + timeout_seconds if deadline is None else deadline
         for attempt in count():
             try:
                 seconds = max(GRACE_SECONDS, self.attempt_seconds(deadline))
@@ -374,7 +374,7 @@ class RequestRunner:
             except NotDone as error:
                 await self.pause(attempt, deadline)
                 if self._seconds() >= deadline or self._links.is_stopped:
-                    raise self._timeout_error(error) from error
+                    raise self._timeout_error(error, timeout_seconds) from error
         raise AssertionError("unreachable: counting never ends")
 
     def reconsider_leader(self, key: bytes, link: Link, error: KvtwistError) -> None:
@@ -392,7 +392,9 @@ class RequestRunner:
 
     def _open_session(self, key: bytes, deadline: float) -> Deferred[Values]:
         arguments = {"key": key, "idle_ms": IDLE_MS}
-        request = Request(self, commands.OpenSession, arguments, deadline)
+        request = Request(
+            self, commands.OpenSession, arguments, deadline, deadline - self._seconds()
+        )
         self.start(request)  # the writes that wait for it may have all places in the window
         return request
 
@@ -401,20 +403,28 @@ class RequestRunner:
         self.sessions.set_cluster(settings.partitions, settings.durable)
         self.windows.set_partitions(settings.partitions)
 
+    def timeout_note(self, seconds: float) -> str:
+        """Ends the error of a call whose time is up: its last attempt had a shorter timeout."""
+        return "" if self._links.is_stopped else f" (timeout: {seconds:g} s)"
+
     def _final_error(self, request: Request) -> KvtwistError:
         """The request's error when there is no time for another attempt."""
         last_error = request.last_error
         if request.write_attempts is not None and request.write_attempts.is_unknown:
-            return OutcomeUnknown(f"the write may or may not have been done: {last_error}")
-        return self._timeout_error(last_error)
+            return OutcomeUnknown(
+                f"the write may or may not have been done: {last_error}"
+                f"{self.timeout_note(request.allowed_seconds)}"
+            )
+        return self._timeout_error(last_error, request.allowed_seconds)
 
-    def _timeout_error(self, last_error: KvtwistError | None) -> KvtwistError:
+    def _timeout_error(self, last_error: KvtwistError | None, seconds: float) -> KvtwistError:
         if self._links.is_stopped:
             return Unavailable(self._links.why_stopped)
         if isinstance(last_error, Unavailable) and not isinstance(last_error, NotSent):
-            return last_error
+            text = f"{last_error}{self.timeout_note(seconds)}"
+            return Unavailable(text, waiting_for=last_error.waiting_for)
         return Unavailable(
-            f"no answer within {self._timeout_seconds:g} s: {last_error or 'not tried'}",
+            f"no answer within {seconds:g} s: {last_error or 'not tried'}",
             waiting_for=getattr(last_error, "waiting_for", ()),
         )
 

@@ -89,7 +89,9 @@ def checked_scan(
     if end is not None:
         given = checked_bytes("end", end)
         last = given if last is None else min(last, given)
-    if limit is not None and limit < 0:
+    if not isinstance(limit, int | float | None):
+        raise TypeError(f"limit is an int, not {type(limit).__name__}")
+    if limit is not None and not limit >= 0:
         raise ValueError(f"limit is {limit}: it must not be negative")
     count = None if limit is None or limit == inf else int(limit)
     if count is not None and count != limit:

@@ -45,16 +45,17 @@ class KeyWaits:
         self._leaders = leaders
         self._seconds = seconds
 
-    async def wait(self, key: bytes, version: int, end_seconds: float) -> Record | None:
+    async def wait(
+        self, key: bytes, version: int, wait_seconds: float, timeout_seconds: float
+    ) -> Record | None:
         """The record of *key* as soon as it has another version.
 
-        :param end_seconds: when the caller's time is up; may be infinite.
-        :raises TimeoutError: at that time.
-        :raises Unavailable: when no leader can be reached for the client's timeout.
+        :raises TimeoutError: after *wait_seconds*, which may be infinite.
+        :raises Unavailable: when no leader can be reached for *timeout_seconds*.
         """
-        refusals = 0
+        refusals, end_seconds = 0, self._seconds() + wait_seconds
         while True:
-            record = await self._read(key, end_seconds)
+            record = await self._read(key, min(wait_seconds, timeout_seconds), end_seconds)
             if _version(record) == version:
                 began = self._seconds()
                 record = await self._wait_at_leader(key, record, end_seconds)
@@ -67,11 +68,11 @@ class KeyWaits:
             await self._runner.pause(refusals, end_seconds)
             refusals = min(refusals + 1, REFUSALS_MAX)
 
-    async def _read(self, key: bytes, end_seconds: float) -> Record | None:
-        deadline = min(end_seconds, self._runner.deadline())
+    async def _read(self, key: bytes, seconds: float, end_seconds: float) -> Record | None:
+        deadline = min(end_seconds, self._seconds() + seconds)
         try:
-            record: Record | None = await self._runner.request_until(
-                deadline, commands.Get, {"key": key}
+            record: Record | None = await self._runner.request(
+                commands.Get, {"key": key}, seconds, deadline
             )
         except Unavailable as error:
             if self._seconds() < end_seconds:

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
@@ -95,6 +96,44 @@ class Suite(NodeCase if TYPE_CHECKING else object):  # type: ignore[misc]
 
         self.run_with_client(test)
 
+    def test_json(self):
+        async def test(kv):
+            await kv.put_json("cart", {"é": [1, None]}, ttl_seconds=timedelta(minutes=1))
+            self.assertEqual((await kv.get("cart")).value, '{"é":[1,null]}'.encode())
+            changed = await kv.update_json("cart", lambda cart: cart | {"n": 2})
+            self.assertEqual([changed, await kv.get_json("cart")], [{"é": [1, None], "n": 2}] * 2)
+            self.assertTrue(50 < (await kv.get("cart")).ttl_seconds <= 60.1)
+            self.assertEqual(await kv.get_json("absent", 7), 7)
+            self.assertEqual(await kv.update_json("count", lambda number: number + 1, 4), 5)
+            self.assertEqual((await kv.increment("count")).number, 6)
+            with self.assertRaisesRegex(TypeError, "must return"):
+                await kv.update_json("cart", lambda cart: cart.clear())
+            await kv.put("text", "green")
+            with self.assertRaisesRegex(ValueError, "text.* is not JSON"):
+                await kv.get_json("text")
+
+        self.run_with_client(test)
+
+    def test_mirror(self):
+        """It has the keys at once, and ends with its client."""
+        mirrors = []
+
+        async def test(kv):
+            await kv.put_many({"config/a": "1", "other": "2"})
+            changes = []
+            mirrors.append(await kv.mirror("config/", on_change=changes.append))
+            self.assertEqual((mirrors[0], mirrors[0].is_in_sync), ({b"config/a": b"1"}, True))
+            await kv.delete("config/a")
+            end = time.monotonic() + 10
+            while len(changes) < 2 and time.monotonic() < end:
+                await kv.get("other")
+            self.assertEqual(
+                ([each.kind for each in changes], mirrors[0]), (["put", "deleted"], {})
+            )
+
+        self.run_with_client(test)
+        self.assertFalse(mirrors[0].is_in_sync)
+
     def test_errors(self) -> None:
         """Errors of the cluster and errors of the program arrive as they are."""
 
@@ -112,6 +151,29 @@ class Suite(NodeCase if TYPE_CHECKING else object):  # type: ignore[misc]
                 [item async for item in kv.scan(5)]
 
         self.run_with_client(test)
+
+
+class TimeoutTests(NodeCase):
+    def test_connections_are_shared(self):
+        with blocking.Client(self.node.peers) as kv:
+            with kv.with_timeout(timedelta(seconds=9)).with_timeout(8) as other:
+                version = other.put("fig", "green")
+            self.assertRaisesRegex(Unavailable, "within 0 s", kv.with_timeout(0).get, "fig")
+            for seconds in (1e30, 1e308, 10**300, float("inf"), timedelta.max):
+                self.assertEqual(kv.with_timeout(seconds).get_many(["fig"])["fig"].version, version)
+                kv.with_timeout(seconds).put("kiwi", "")
+                self.assertEqual(len([*kv.with_timeout(seconds).scan()]), 2)
+                self.assertEqual(kv.wait("fig", 0, timeout_seconds=seconds).version, version)
+        self.assertRaisesRegex(Unavailable, "closed", other.get, "fig")
+
+    def test_asyncio(self):
+        async def test():
+            async with aio.Client(self.node.peers) as kv:
+                with self.assertRaisesRegex(Unavailable, "within 0 s"):
+                    await kv.with_timeout(0).get("fig")
+                self.assertIsNone(await kv.get("fig"))
+
+        asyncio.run(test())
 
 
 class MethodTests(SynchronousTestCase):

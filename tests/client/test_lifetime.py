@@ -104,6 +104,23 @@ with kv.lock("lock"):
 """
         self.assert_prints(program, "True b'key' b'new'\n")
 
+    def test_mirror(self):
+        """A child must not read contents that never change again."""
+        program = """
+kv = blocking.Client(peers)
+mirror = kv.mirror()
+
+def child():
+    print(mirror.is_in_sync, "parent process" in fails(Unavailable, mirror.copy), flush=True)
+    mirror.close()
+    kv.put("key", "new")
+    assert kv.mirror()["key"] == b"new"
+
+in_child(child)
+until(lambda: "key" in mirror)
+"""
+        self.assert_prints(program, "False True\n")
+
     def test_asyncio(self):
         """A child uses the client in an event loop of its own, while the parent has requests in
         flight. None is lost or done twice."""
@@ -180,6 +197,47 @@ assert [item.value for item in scan] == [b"v"]
 del scan, held
 until(lambda: gc.collect() >= 0 and not tcp_sockets())
 """)
+
+    def test_descriptors_and_threads(self):
+        """All clients share one thread. A mirror or another timeout keeps its client open."""
+        program = """
+def used():
+    return len(os.listdir("/dev/fd")), len(sys._current_frames())
+
+other = blocking.Client(peers).with_timeout(9)
+other.put("key", "v")
+before = used()
+for _ in range(30):
+    blocking.Client(peers).with_timeout(9).put("key", "v")
+    blocking.Client(peers).mirror().close()
+until(lambda: gc.collect() >= 0 and used() == before)
+print(other.get("key").value)
+"""
+        self.assert_prints(program, "b'v'\n")
+
+    def test_scan_freed_on_the_clients_thread(self):
+        program = """
+kv = blocking.Client(peers)
+kv.put("key", "v")
+scans = [kv.scan()]
+next(scans[0])
+print(kv.update("key", lambda _: (scans.clear(), gc.collect(), "new")[2]).value)
+"""
+        self.assert_prints(program, "b'new'\n")
+
+    def test_mirror_outlives_its_loop(self):
+        program = """
+async def main():
+    return await aio.Client(peers).mirror()
+
+mirror = asyncio.run(main())
+print(mirror.is_in_sync)
+mirror.close()
+del mirror
+gc.collect()
+asyncio.run(main())
+"""
+        self.assert_prints(program, "False\n")
 
     def test_asyncio(self):
         """In a running event loop, and after its end."""

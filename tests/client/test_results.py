@@ -54,7 +54,7 @@ class RequestTests(SynchronousTestCase):
         """A `get`, or a `put` of *value*, which has reached the node."""
         command = Get if value is None else Put
         wanted = {"key": b"k", "value": value, "timeout_ms": 1000}
-        request = Request(self, command, wanted, SECONDS)
+        request = Request(self, command, wanted, SECONDS, SECONDS)
         self.client.send(request, wanted)
         self.wire.pump()
         return request
@@ -129,7 +129,7 @@ class RetryTests(SynchronousTestCase):
         runner, leaders = self.runner()
         for error, forgets in ((NotSent(), False), (NotLeader(), True)):
             leaders.partition_map = table = cast("PartitionMap", object())
-            request = Request(runner, Get, {"key": b"k"}, SECONDS)
+            request = Request(runner, Get, {"key": b"k"}, SECONDS, SECONDS)
             runner.failed(request, error)
             self.assertIs(leaders.partition_map, None if forgets else table)
             request.cancel()
@@ -145,7 +145,7 @@ class RetryTests(SynchronousTestCase):
                 sent.append(request)
 
         for end_seconds in (0.0, -1.0):
-            request = Request(runner, Get, {"key": b"k"}, end_seconds)
+            request = Request(runner, Get, {"key": b"k"}, end_seconds, SECONDS)
             runner._send(request, cast("Link", Listener()))
             self.clock.advance(0)
             self.failureResultOf(request, Unavailable)
@@ -173,7 +173,9 @@ class RetryTests(SynchronousTestCase):
             (True, ClientSession(0, 1, 1), short),
         ):
             ticket = WriteAttempts(runner.sessions, session) if is_write else None
-            request = Request(runner, Put if is_write else Get, {"key": b"k"}, SECONDS, ticket)
+            request = Request(
+                runner, Put if is_write else Get, {"key": b"k"}, SECONDS, SECONDS, ticket
+            )
             runner._send(request, link)
             self.assertEqual(timeouts.pop(), expected)
         for request_ids, expected in ((None, patient), (b"o" * 32, short)):

@@ -86,7 +86,9 @@ class StatusTests(SynchronousTestCase):
         self.assertEqual(self.status()["key_count"], 1)
         engine.is_down = True
         for call in (client.get("fig"), client.put("fig", "")):
-            with self.assertRaisesRegex(Unavailable, "^the dictionary is closed$"):
+            with self.assertRaisesRegex(
+                Unavailable, r"^the dictionary is closed \(timeout: 2 s\)$"
+            ):
                 network.result_of(call)
         self.assertEqual(self.gateways.nodes[1].trouble(), "the dictionary is closed")
         status = self.status()

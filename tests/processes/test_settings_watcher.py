@@ -12,6 +12,7 @@ from kvtwist.blocking import Client
 from tests.processes.nodes import CHECKOUT, Processes
 
 REPORTING = """
+import time
 while True:
     print("has", sorted(key.decode() for key in [*settings]), flush=True)
     time.sleep(0.1)
@@ -31,7 +32,7 @@ class SettingsWatcherTests(SynchronousTestCase):
         blocks = re.findall(
             r"```python\n(.*?)```", (CHECKOUT / "docs/clients.md").read_text(), re.S
         )
-        (recipe,) = (each for each in blocks if "def follow" in each)
+        (recipe,) = (each for each in blocks if "kv.mirror(" in each)
         program = recipe.replace(":8001,:8002,:8003", processes.peers) + REPORTING
         watcher = processes.run((sys.executable, "-c", program), "watcher")
         watcher.wait_for(re.escape("has ['config/old', 'config/theme']"))
@@ -48,7 +49,6 @@ class SettingsWatcherTests(SynchronousTestCase):
             restart(number)
             kv.put("config/new", "1")
         watcher.signal(signal.SIGCONT)
-        watcher.wait_for("read all settings again")
         watcher.wait_for(re.escape("has ['config/new', 'config/theme']"))
 
         for number in (1, 2, 3):

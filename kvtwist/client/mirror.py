@@ -1,0 +1,243 @@
+"""A local copy of the keys with a prefix: scan, watch from there, and after any error scan again.
+
+Rule 1: a scan fills a new dictionary, which replaces the old one in one step.
+
+Rule 2: readers in other threads take no lock. Each reads one entry, or copies the dictionary, and
+both are atomic.
+
+Rule 3: a client never leaves its cluster, and a restored cluster is another one. So after an error
+the follower asks the user's addresses with a new client. If they have another cluster, it keeps
+that client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
+from typing import Any, Final, Protocol, Self
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvtwist.client.links import Links, abandon, log_if_bug
+from kvtwist.client.operations import checked_bytes
+from kvtwist.client.scan import Scan
+from kvtwist.client.watch import Change, Watch
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.errors import Compacted, KvtwistError, Unavailable
+
+PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
+"""One of these comes before each new scan, so that not all mirrors of a cluster scan at once."""
+
+_log = Logger(namespace="kvtwist.client")
+
+
+class Source(Protocol):
+    """What a follower needs of a client."""
+
+    def scan(self, prefix: bytes) -> Scan: ...
+    def watch(self, prefix: bytes, *, after: bytes | None) -> Watch: ...
+    def topology(self) -> Deferred[PartitionMap]: ...
+    def close(self) -> Deferred[None]: ...
+
+
+class Follower:
+    """Keeps the copy up to date, on the client's thread.
+
+    :param connect: makes a new client for the user's addresses.
+    :param links: of *client*.
+    :param running: the followers of *client*. This one is in it from `start` to `stop`.
+    """
+
+    def __init__(
+        self,
+        prefix: bytes,
+        on_change: Callable[[Change], object] | None,
+        client: Source,
+        connect: Callable[[], Source],
+        links: Links,
+        running: list[Follower],
+    ) -> None:
+        self.values: dict[bytes, bytes] = {}
+        self.error: KvtwistError | None = None
+        self.is_closed = False
+        self.links = links
+        self._versions: dict[bytes, int] = {}
+        self._prefix = prefix
+        self._on_change = on_change
+        self._client = client
+        self._connect = connect
+        self._running = running
+        self._own_client: Source | None = None
+        self._cluster_id = ""
+        self._following: Deferred[None] | None = None
+
+    def start(self) -> Deferred[None]:
+        """Fires after the first scan, or fails with its error."""
+        return Deferred.fromCoroutine(self._start())
+
+    def stop(self) -> Deferred[None]:
+        self.is_closed = True
+        if self not in self._running:
+            return succeed(None)
+        self._running.remove(self)
+        if self._following and not (self.links.is_inherited or self.links.has_no_reactor):
+            abandon(self._following)
+        return succeed(None) if self._own_client is None else self._own_client.close()
+
+    async def _start(self) -> None:
+        cursor = await self._scan()
+        self._cluster_id = self.links.cluster_id
+        self._running.append(self)
+        self._following = Deferred.fromCoroutine(self._follow(cursor)).addErrback(self._ended)
+
+    def _ended(self, failure: Failure) -> None:
+        if not self.is_closed:
+            log_if_bug(failure)
+            self.stop()
+
+    def _goes_on(self) -> bool:
+        return not (self.is_closed or self.links.is_stopped)
+
+    async def _follow(self, cursor: bytes | None) -> None:
+        while self._goes_on():
+            try:
+                await self._watch(cursor or await self._scan())
+            except KvtwistError as error:
+                self.error = error
+            cursor = None
+            if self._goes_on():
+                await self.links.pause(self.links.draw(PAUSES_SECONDS))
+                if not isinstance(self.error, Compacted):
+                    with suppress(KvtwistError):
+                        await self._look_for_successor()
+
+    async def _scan(self) -> bytes | None:
+        """Replace the copy. Returns the cursor."""
+        scan, values, versions = self._client.scan(self._prefix), {}, {}
+        async for item in scan:
+            values[item.key], versions[item.key] = item.value, item.version
+        old_values, old_versions = self.values, self._versions
+        self.values, self._versions, self.error = values, versions, None
+        for key in old_values:
+            if key not in values:
+                self._tell(Change("deleted", key, b"", 0))
+        for key, value in values.items():
+            if (value, versions[key]) != (old_values.get(key), old_versions.get(key)):
+                self._tell(Change("put", key, value, versions[key]))
+        return scan.cursor
+
+    async def _watch(self, cursor: bytes | None) -> None:
+        watch = self._client.watch(self._prefix, after=cursor)
+        try:
+            async for change in watch:
+                if self.is_closed:
+                    break
+                self._apply(change)
+        except Exception:  # not `finally`, which the garbage collector would run, too
+            await watch.aclose()
+            raise
+        await watch.aclose()
+
+    def _apply(self, change: Change) -> None:
+        kind, key, value, version = change
+        if version <= self._versions.get(key, 0):
+            return  # the scan has seen this change, or a later one
+        if kind == "put":
+            self.values[key], self._versions[key] = value, version
+        elif key in self.values:
+            del self.values[key], self._versions[key]
+        else:
+            return
+        self._tell(change)
+
+    def _tell(self, change: Change) -> None:
+        if self._on_change is not None and not self.is_closed:
+            try:
+                self._on_change(change)
+            except Exception:
+                _log.failure("on_change of a mirror has failed")
+
+    async def _look_for_successor(self) -> None:
+        """Rule 3."""
+        client = self._connect()
+        try:
+            cluster_id = (await client.topology()).cluster_id
+        except Exception:
+            client.close()
+            raise
+        if cluster_id == self._cluster_id or self.is_closed:
+            client.close()
+            return
+        if self._own_client is not None:
+            self._own_client.close()
+        self._client = self._own_client = client
+        self._cluster_id = cluster_id
+
+
+class Mirror(Mapping[bytes | str, bytes]):
+    """A read-only mapping of the keys with a prefix: `kvtwist.client.Client.mirror`.
+
+    It is the same in all clients, any thread can use it, and nothing of it waits. Look keys up as
+    ``bytes`` or ``str``. A loop gets ``bytes``, from a copy that it makes at its start.
+    """
+
+    def __init__(self, follower: Follower, reactor: Any) -> None:
+        self._follower = follower
+        self._reactor = reactor
+
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether it follows the cluster, as far as it knows. If not, it has its last contents."""
+        return self.error is None
+
+    @property
+    def error(self) -> KvtwistError | None:
+        """Why it is not in sync."""
+        follower, links = self._follower, self._follower.links
+        if links.is_stopped:
+            return Unavailable(links.why_stopped)
+        if follower.is_closed or links.has_no_reactor:
+            return Unavailable("the mirror is closed")
+        return follower.error
+
+    def copy(self) -> dict[bytes, bytes]:
+        """The present contents, which later changes leave alone."""
+        return self._values().copy()
+
+    def close(self) -> None:
+        """Stop following the cluster. The contents stay."""
+        self._follower.is_closed = True
+        if not self._follower.links.is_stopped:
+            with suppress(RuntimeError):  # the event loop is closed
+                self._reactor.callFromThread(self._follower.stop)
+
+    def __getitem__(self, key: bytes | str) -> bytes:
+        return self._values()[checked_bytes("key", key)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        return len(self._values())
+
+    def keys(self) -> KeysView[bytes]:
+        return self.copy().keys()
+
+    def values(self) -> ValuesView[bytes]:
+        return self.copy().values()
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        return self.copy().items()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _values(self) -> dict[bytes, bytes]:
+        if self._follower.links.is_inherited:  # it would be out of date for ever, and silently
+            raise Unavailable("this mirror belongs to the parent process: make one after the fork")
+        return self._follower.values

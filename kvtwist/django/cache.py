@@ -1,0 +1,161 @@
+"""The cache backend: ``"BACKEND": "kvtwist.django.cache.KvtwistCache"``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from itertools import islice
+from typing import Any, Final
+from urllib.parse import quote
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+
+from kvtwist.blocking import Condition, Increment, Record
+from kvtwist.client.operations import TTL_SECONDS_MAX, checked_seconds
+from kvtwist.django.cache_values import MISSING, decode, encode, is_int64
+from kvtwist.django.clients import shared_client
+from kvtwist.errors import ConditionsFailed, ManyFailed, NotANumber, TooLarge, VersionMismatch
+
+KEY_BYTES_MAX: Final = 512
+"""A longer key is stored under its hash."""
+DELETED_AT_ONCE: Final = 1000
+CULLING_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
+"""Django's, and without effect here: entries only expire."""
+
+
+class KvtwistCache(BaseCache):  # type: ignore[misc]
+    """A cache whose keys begin with ``django:cache:KEY_PREFIX:``, whatever its ``KEY_FUNCTION``.
+
+    An entry with a wrong signature (`kvtwist.django.cache_values`) is a miss.
+    """
+
+    def __init__(self, location: str | Iterable[str], params: Mapping[str, Any]) -> None:
+        super().__init__(params)
+        given = params.get("OPTIONS", {})
+        options = {name: given[name] for name in given if name not in CULLING_OPTIONS}
+        self._kv = shared_client(**options | ({"peers": location} if location else {}))
+        # Quoted, so that no namespace begins with another one, or has a hash tag.
+        self._namespace = f"django:cache:{quote(str(self.key_prefix), safe='')}:".encode()
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        stored = self._key(key, version)
+        value = _value(stored, self._kv.get(stored))
+        return default if value is MISSING else value
+
+    def set(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> None:
+        stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
+        data = encode(stored, value)
+        if seconds == 0:
+            self._kv.delete(stored)
+        else:
+            self._kv.put(stored, data, ttl_seconds=seconds)
+
+    def add(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
+        stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
+        data = encode(stored, value)
+        record = self._kv.get(stored)
+        if _value(stored, record) is not MISSING:
+            return False
+        if seconds != 0:
+            try:
+                known = record.version if record else 0
+                self._kv.compare_and_set(stored, data, known, ttl_seconds=seconds)
+            except VersionMismatch:
+                return False
+        return True
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
+        return self._kv.delete(stored) if seconds == 0 else self._kv.touch(stored, seconds)
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        return self._kv.delete(self._key(key, version))
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """Atomic, and the entry expires as before."""
+        stored = self._key(key, version)
+        if is_int64(delta):
+            with suppress(ConditionsFailed, NotANumber):
+                exists = Condition(stored, None)
+                return self._kv.batch(Increment(stored, delta), when=[exists])[0].number
+        # Not with `update`: the program's own classes must not run on the client's thread.
+        while (record := self._kv.get(stored)) and (value := _value(stored, record)) is not MISSING:
+            total = value + delta
+            with suppress(VersionMismatch):
+                data = encode(stored, total)
+                self._kv.compare_and_set(stored, data, record.version, keep_ttl=True)
+                return total
+        raise ValueError(f"Key '{key}' not found")
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        names = {key: self._key(key, version) for key in keys}
+        records = self._kv.get_many(names.values())
+        values = {key: _value(stored, records[stored]) for key, stored in names.items()}
+        return {key: value for key, value in values.items() if value is not MISSING}
+
+    def set_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        """Returns the keys whose values are too large. Other failures raise `ManyFailed`."""
+        names = {self._key(key, version): key for key in data}
+        values = {stored: encode(stored, data[key]) for stored, key in names.items()}
+        seconds = self.get_backend_timeout(timeout)
+        if seconds == 0:
+            self._kv.delete_many(values)
+            return []
+        try:
+            self._kv.put_many(values, ttl_seconds=seconds)
+        except ManyFailed as failed:
+            if not all(isinstance(error, TooLarge) for error in failed.errors.values()):
+                raise
+            return [names[stored] for stored in failed.errors]
+        return []
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        self._kv.delete_many([self._key(key, version) for key in keys])
+
+    def clear(self) -> None:
+        """Delete the entries with this ``KEY_PREFIX``, in all versions."""
+        items = self._kv.scan(self._namespace, keys_only=True)
+        while keys := [item.key for item in islice(items, DELETED_AT_ONCE)]:
+            self._kv.delete_many(keys)
+
+    # Django's own forms of these four go key by key, and its `aincr` is not atomic.
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
+    def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
+        """The TTL: 0 if the entry expires at once, and ``None`` if never."""
+        if timeout is DEFAULT_TIMEOUT:
+            timeout = self.default_timeout
+        if timeout is None:
+            return None
+        return min(max(0.0, checked_seconds("timeout", timeout)), TTL_SECONDS_MAX)
+
+    def _key(self, key: Any, version: int | None) -> bytes:
+        name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
+        if len(name) > KEY_BYTES_MAX:
+            name = b"\xff" + sha256(name).hexdigest().encode()  # no text begins like this
+        return self._namespace + name
+
+
+def _value(key: bytes, record: Record | None) -> Any:
+    return MISSING if record is None else decode(key, record.value)

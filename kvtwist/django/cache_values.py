@@ -1,0 +1,50 @@
+"""The stored form of a cached value.
+
+An int64 is stored as digits, so that the cluster can increment it. Django's serializer pickles all
+other values, as its own backends need. Unpickling runs code, and bytes from the network must not
+become code. So a pickle is signed with ``SECRET_KEY``, and is loaded only if its signature fits.
+"""
+
+from __future__ import annotations
+
+import re
+from hmac import compare_digest
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.cache.backends.redis import RedisSerializer
+from django.utils.crypto import salted_hmac
+
+MISSING: Final[Any] = object()
+
+_NUMBER: Final = re.compile(rb"-?[0-9]{1,19}")
+_SIGNATURE_BYTES: Final = 32
+_serializer = RedisSerializer()
+
+
+def is_int64(value: object) -> bool:
+    return type(value) is int and -(1 << 63) <= value < 1 << 63
+
+
+def encode(key: bytes, value: Any) -> bytes:
+    if is_int64(value):
+        return b"%d" % value
+    data: bytes = _serializer.dumps((value,))  # it would not pickle a bare int
+    return _signature(key, data, settings.SECRET_KEY) + data
+
+
+def decode(key: bytes, stored: bytes) -> Any:
+    """The value, or `MISSING` if this project has not stored it under *key*."""
+    if _NUMBER.fullmatch(stored):
+        return int(stored)
+    signature, data = stored[:_SIGNATURE_BYTES], stored[_SIGNATURE_BYTES:]
+    for secret in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS):
+        if compare_digest(signature, _signature(key, data, secret)):
+            return _serializer.loads(data)[0]
+    return MISSING
+
+
+def _signature(key: bytes, data: bytes, secret: str) -> bytes:
+    signed = b"%d:%b%b" % (len(key), key, data)
+    digest: bytes = salted_hmac("kvtwist.django.cache", signed, secret, algorithm="sha256").digest()
+    return digest

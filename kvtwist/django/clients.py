@@ -1,0 +1,41 @@
+"""The clients of a Django process.
+
+Django makes a cache for each thread and a session store for each request. All with the same options
+share one client, which lives until the process ends.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+from kvtwist.blocking import Client
+from kvtwist.client.client import PEERS_VARIABLE
+from kvtwist.errors import ConfigurationError
+
+OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure")
+
+_clients: dict[str, Client] = {}
+
+
+def shared_client(**overrides: Any) -> Client:
+    """The client for the setting ``KVTWIST``, with *overrides*.
+
+    :raises ImproperlyConfigured: when an option is unknown or invalid.
+    """
+    defaults = {"peers": os.environ.get(PEERS_VARIABLE)}
+    options = {**defaults, **getattr(settings, "KVTWIST", {}), **overrides}
+    name = repr(sorted(options.items()))
+    if name not in _clients:
+        if unknown := options.keys() - OPTIONS:
+            raise ImproperlyConfigured(
+                f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"
+            )
+        try:
+            _clients.setdefault(name, Client(**options))  # if another thread was faster, its stays
+        except (ConfigurationError, TypeError, ValueError) as error:
+            raise ImproperlyConfigured(f"the setting KVTWIST or CACHES: {error}") from error
+    return _clients[name]

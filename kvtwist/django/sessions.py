@@ -1,0 +1,84 @@
+"""The session engine: ``SESSION_ENGINE = "kvtwist.django.sessions"``."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+
+from kvtwist.blocking import Condition, Put
+from kvtwist.client.operations import TTL_SECONDS_MAX
+from kvtwist.django.clients import shared_client
+from kvtwist.errors import ConditionsFailed
+
+KEY_LENGTH_MAX: Final = 250
+"""A longer cookie names no session. Django's own have 32 characters."""
+EXPIRED_SECONDS: Final = 60
+"""A session that is saved with an expiry in the past cannot be loaded. Its key stays so long,
+because its request may save it again, and would otherwise take it for a logout."""
+
+
+class SessionStore(SessionBase):  # type: ignore[misc]
+    """One session, under `key_prefix` and the value of the browser's cookie.
+
+    Django derives the asynchronous methods from these.
+    """
+
+    key_prefix = "session:"
+    key_salt = "django.core.signing"
+    """Prefix and salt are those of the example of 0.1.0, so both read each other's sessions."""
+
+    _session_key: str | None
+
+    def load(self) -> dict[str, Any]:
+        key = self.session_key
+        record = shared_client().get(self._key(key)) if key else None
+        if record is not None:
+            decoded = self.decode(record.value.decode(errors="replace"))
+            data = decoded if isinstance(decoded, dict) else {}
+            if self.get_expiry_age(expiry=data.get("_session_expiry")) > 0:
+                return data
+        self._session_key = None
+        return {}
+
+    def exists(self, session_key: str | None) -> bool:
+        if not self._validate_session_key(session_key):
+            return False
+        return shared_client().get(self._key(session_key)) is not None
+
+    def create(self) -> None:
+        while True:
+            self._session_key = self._get_new_session_key()
+            with suppress(CreateError):
+                self.save(must_create=True)
+                self.modified = True
+                return
+
+    def save(self, must_create: bool = False) -> None:
+        if self.session_key is None:
+            self.create()
+            return
+        data = self.encode(self._get_session(no_load=must_create))
+        key, age = self._key(self._get_or_create_session_key()), self.get_expiry_age()
+        put = Put(key, data, min(age, TTL_SECONDS_MAX) if age > 0 else EXPIRED_SECONDS)
+        try:
+            # Without the condition, a slow request would bring back a session after its logout.
+            shared_client().batch(put, when=[Condition(key, 0 if must_create else None)])
+        except ConditionsFailed:
+            raise (CreateError if must_create else UpdateError) from None
+
+    def delete(self, session_key: str | None = None) -> None:
+        key = self.session_key if session_key is None else session_key
+        if self._validate_session_key(key):
+            shared_client().delete(self._key(key))
+
+    @classmethod
+    def clear_expired(cls) -> None:
+        """Nothing to do: the keys expire by themselves."""
+
+    def _validate_session_key(self, key: Any) -> bool:
+        return bool(super()._validate_session_key(key)) and len(key) <= KEY_LENGTH_MAX
+
+    def _key(self, session_key: str | None) -> bytes:
+        return f"{self.key_prefix}{session_key}".encode(errors="surrogatepass")

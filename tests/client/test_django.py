@@ -1,0 +1,247 @@
+"""The cache backend and the session engine, beside Django's own."""
+
+import asyncio
+import pickle
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from decimal import Decimal
+from importlib import import_module
+from random import Random
+from tempfile import TemporaryDirectory
+from unittest import mock
+
+import django
+from django import conf
+from django.contrib.sessions.backends.base import UpdateError
+from django.contrib.sessions.middleware import SessionMiddleware
+from django.core import signing
+from django.core.cache.backends.locmem import LocMemCache
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpResponse
+from django.test import RequestFactory, override_settings
+
+from kvtwist.django import clients
+from kvtwist.django.cache import KvtwistCache
+from kvtwist.django.sessions import SessionStore
+from tests.client.test_lifetime import ProgramCase
+
+
+def outcome(call, *arguments, **options):
+    try:
+        result = call(*arguments, **options)
+        return asyncio.run(result) if asyncio.iscoroutine(result) else result
+    except Exception as error:
+        return type(error)
+
+
+class DjangoCase(ProgramCase):
+    def setUp(self):
+        super().setUp()
+        if not conf.settings.configured:
+            conf.settings.configure(SECRET_KEY="only a test")
+            django.setup()
+        self.enterContext(
+            override_settings(
+                SECRET_KEY="first",
+                KVTWIST={"peers": self.node.peers},
+                SESSION_FILE_PATH=self.enterContext(TemporaryDirectory()),
+            )
+        )
+        self.enterContext(mock.patch.dict(clients._clients))
+        self.kv = clients.shared_client()
+        self.addCleanup(self.kv.close)
+
+
+class CacheTests(DjangoCase):
+    def test_like_locmem(self):
+        """Random calls, plain and asynchronous, have the same results and errors."""
+        self.enterContext(warnings.catch_warnings(action="ignore"))
+        random, params = Random(1), {"KEY_PREFIX": "a{b}"}
+        ours, theirs = KvtwistCache("", params), LocMemCache(self.id(), params)
+        keys = ["a", "b c", "é\ud800", 5, "long" * 2000]
+        values = [0, -7, 2**63 - 1, 2**70, 1.5, True, None, "12", b"12", {"a": [1]}, Decimal(2)]
+        for step in range(2500):
+            key, value = random.choice(keys), random.choice(values)
+            timeout = random.choice([(), (), (None,), (0,), (-1,), (99.5,), (10**15,)])
+            arguments = {
+                "get": (key, "default"),
+                "set": (key, value, *timeout),
+                "add": (key, value, *timeout),
+                "get_or_set": (key, value, *timeout),
+                "touch": (key, *timeout),
+                "has_key": (key,),
+                "incr": (key, random.choice([1, -3, 2**64])),
+                "decr": (key,),
+                "get_many": (random.sample(keys, random.randrange(4)),),
+                "set_many": (dict.fromkeys(random.sample(keys, 2), value), *timeout),
+                "delete_many": (random.sample(keys, 1),),
+                "incr_version": (key,),
+                "decr_version": (key,),
+                "delete": (key,),
+            }
+            name, version = random.choice([*arguments]), random.choice([None, 1, 2])
+            theirs.has_key(key, version)  # or its `delete` would count an expired entry
+            method = random.choice(["", "a"]) + name
+            results = [
+                repr(outcome(getattr(each, method), *arguments[name], version=version))
+                for each in (ours, theirs)
+            ]
+            self.assertEqual(*results, f"step {step}: {method}")
+
+    def test_timeouts(self):
+        cache = KvtwistCache("", {"TIMEOUT": 100})
+
+        def left():
+            (item,) = self.kv.scan()
+            return item.ttl_seconds and round(item.ttl_seconds, -1)
+
+        for value in (1, 1.5):
+            cache.set("a", value)
+            self.assertEqual(left(), 100)
+            cache.touch("a", 500)
+            asyncio.run(cache.aincr("a"))
+            self.assertEqual(left(), 500)
+            cache.touch("a", None)
+            self.assertEqual(left(), None)
+
+    def test_threads(self):
+        """Each thread has its own cache object, as in Django. No increment is lost."""
+
+        def work(_):
+            cache = KvtwistCache("", {})
+            added = cache.add("int", 0), cache.add("float", 0.0)
+            for _ in range(20):
+                cache.incr("int")
+                cache.incr("float")
+            return sum(added)
+
+        with ThreadPoolExecutor(4) as pool:
+            self.assertEqual(sum(pool.map(work, range(4))), 2)
+        self.assertEqual(KvtwistCache("", {}).get_many(["int", "float"]), {"int": 80, "float": 80})
+
+    def test_clear(self):
+        """It deletes all versions, and nothing of other prefixes or programs."""
+        plain = {"KEY_FUNCTION": lambda key, prefix, version: f"{version}{key}"}
+        caches = [KvtwistCache("", {"KEY_PREFIX": each} | plain) for each in ("", "a", "a:1")]
+        self.kv.put("1a", "mine")
+        for cache in caches:
+            cache.set_many({str(number): number for number in range(1100)}, version=7)
+        for left, cache in zip((2200, 1100, 0), caches, strict=True):
+            cache.clear()
+            self.assertEqual(len([*self.kv.scan()]), left + 1)
+
+    def test_only_signed_pickles_are_loaded(self):
+        cache = KvtwistCache("", {})
+        cache.set("a", "first")
+        (item,) = self.kv.scan()
+        with override_settings(SECRET_KEY="second", SECRET_KEY_FALLBACKS=["first"]):
+            self.assertEqual(cache.get("a"), "first")
+        with override_settings(SECRET_KEY="second"):
+            self.assertEqual(cache.get("a"), None)
+            self.assertEqual((cache.add("a", "second"), cache.get("a")), (True, "second"))
+        foreign = pickle.dumps(("foreign",))
+        for value in (foreign, item.value[:32] + foreign, b""):
+            self.kv.put(item.key, value)
+            with mock.patch("pickle.loads") as loads:
+                self.assertEqual((cache.get("a"), loads.called), (None, False))
+
+    def test_a_value_that_is_too_large(self):
+        cache = KvtwistCache("", {})
+        self.assertEqual(cache.set_many({"small": 1, "large": bytes(16 << 20)}), ["large"])
+        self.assertEqual(cache.get("small"), 1)
+
+    def test_options(self):
+        for name in ("timeout", "timeout_seconds"):
+            with self.assertRaisesRegex(ImproperlyConfigured, name):
+                KvtwistCache(self.node.peers, {"OPTIONS": {name: "5", "MAX_ENTRIES": 5}})
+
+    def test_forked_workers(self):
+        program = """
+from django.conf import settings
+settings.configure(SECRET_KEY="x", CACHES={
+    "default": {"BACKEND": "kvtwist.django.cache.KvtwistCache", "LOCATION": [peers]}
+})
+from django.core.cache import cache
+cache.set("count", 0)
+for _ in range(2):
+    in_child(lambda: cache.incr("count"))
+print(cache.incr("count"))
+"""
+        self.assert_prints(program, "3\n")
+
+
+class SessionTests(DjangoCase):
+    def visits(self, engine):
+        """What a browser sees in a series of requests through Django's middleware."""
+        seen, cookies = [], {}
+
+        def visit(action):
+            def view(request):
+                action(request.session)
+                return HttpResponse(request.session.get("name", "nobody"))
+
+            request = RequestFactory().get("/")
+            request.COOKIES = cookies.copy()
+            with override_settings(SESSION_ENGINE=engine):
+                response = SessionMiddleware(view)(request)
+            cookies.update({name: each.value for name, each in response.cookies.items()})
+            seen.append(response.content.decode())
+
+        def log_in(session):
+            session.cycle_key()
+            session["name"] = "alice"
+
+        def expire(session):
+            session.set_expiry(timedelta(days=-1))
+            session.save()  # the middleware saves it again
+
+        for action in (lambda session: session.flush(), expire):
+            for each in (log_in, id, action, id):
+                visit(each)
+        visit(log_in)
+        before = cookies["sessionid"]
+        visit(lambda session: asyncio.run(session.acycle_key()))
+        seen.append(import_module(engine).SessionStore().exists(before))
+        with override_settings(SECRET_KEY="second", SECRET_KEY_FALLBACKS=["first"]):
+            visit(id)
+        with override_settings(SECRET_KEY="second"), self.assertLogs("django.security"):
+            for each in (id, log_in, id):
+                visit(each)
+        for cookie in ("a" * 4090, "a" * 70000, "short", "unknown-é-\ud800", "{a}" * 9):
+            for action in (id, log_in):
+                cookies["sessionid"] = cookie
+                visit(action)
+                seen.append(action is log_in and cookies["sessionid"] == cookie)
+        return seen
+
+    def test_like_files(self):
+        expected = self.visits("django.contrib.sessions.backends.file")
+        self.assertEqual(
+            expected[:8], ["alice", "alice", "nobody", "nobody", *["alice"] * 3, "nobody"]
+        )
+        self.assertEqual(self.visits("kvtwist.django.sessions"), expected)
+
+    def test_conditions(self):
+        session = SessionStore()
+        session["name"] = "alice"
+        session.set_expiry(500)
+        session.save()
+        self.assertAlmostEqual(self.kv.get(f"session:{session.session_key}").ttl_seconds, 500, -1)
+        self.assertEqual(outcome(session.save, must_create=True).__name__, "CreateError")
+        SessionStore.clear_expired()
+        SessionStore(session.session_key).flush()
+        self.assertRaises(UpdateError, session.save)
+        self.assertRaises(UpdateError, SessionStore(session.session_key).save)
+        self.assertEqual([*self.kv.scan()], [])
+
+    def test_logout_with_any_cookie(self):
+        for cookie in (None, "a" * 70000, "unknown-é-\ud800"):
+            session = SessionStore(cookie)
+            session.delete(cookie)
+            session.flush()
+            self.assertFalse(session.exists(cookie))
+
+    def test_sessions_of_the_former_example(self):
+        self.kv.put("session:0123456789", signing.dumps({"name": "alice"}))
+        self.assertEqual(SessionStore("0123456789")["name"], "alice")
