@@ -157,7 +157,7 @@ SAYING = {
     "restore": ["new node's data directory", "each initial member", "same FILE", "Exits with 1"],
     "salvage": ["what is left of a cluster", "Stop all nodes first", "newest log", "Exits with 3"],
     "migrate": ["from format 2", "Stop all nodes first", "DIR/format-2", "--lost", "Exits with 3"],
-    "check": ["Verify all", "data directory", "Exits with 0", "with 3 if a running node"],
+    "check": ["Verify a backup", "data directory", "Exits with 0", "with 3 if a running node"],
     "local": ["Start a cluster of N nodes", "memory only", "Ctrl-C", "--port", "--fresh"],
     "shell": ["one connection", "Ctrl-D", "kvcli shell < FILE", "At any other error it stops"],
     "help": ["Show the help of COMMAND"],
