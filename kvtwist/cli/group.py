@@ -11,9 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from kvtwist import software
+from kvtwist.cli.arguments import global_options_first, numbers_as_arguments
 from kvtwist.cli.exit_codes import EXIT_CODES
+from kvtwist.cli.quantities import DURATION
 from kvtwist.cli.show import Printer
 from kvtwist.core.address import DEFAULT_PORT
+from kvtwist.core.text import excerpt
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -45,16 +48,23 @@ class Commands(click.Group):
     """The commands. If the user types a command of another program, such as ``set``, the error
     names ours."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_completing = ctx.resilient_parsing
+        return super().parse_args(ctx, args if is_completing else global_options_first(self, args))
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        typed = args[0]
+        typed = args[0].lower()
+        if len(typed) > _NAME_LETTERS_MAX:
+            raise click.UsageError(f"No such command {excerpt(args[0])}.", ctx)
         if typed in _NEAREST and typed not in self.commands:
             message = f"No such command {typed!r}; the nearest is 'kvcli {_NEAREST[typed]}'."
             raise click.UsageError(message, ctx)
         return super().resolve_command(ctx, args)
 
 
+_NAME_LETTERS_MAX = 60
 _NEAREST = {
     **dict.fromkeys(("set", "write"), "put"),
     **dict.fromkeys(("read", "cat"), "get KEY"),
@@ -74,11 +84,18 @@ UNIX_ONLY = frozenset(("backup", "check", "local", "lock", "migrate", "restore",
 class DataCommand(click.Command):
     """A command that reads or writes keys. `kvcli shell` carries it out on its own connection."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, numbers_as_arguments(self, args))
+
 
 @click.group(
     cls=Commands,
     invoke_without_command=True,
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    context_settings={
+        "help_option_names": ["-h", "--help"],
+        "max_content_width": 100,
+        "token_normalize_func": str.lower,
+    },
     epilog=EPILOG,
 )
 @click.option(
@@ -102,11 +119,9 @@ class DataCommand(click.Command):
 )
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
-    callback=finite,
+    type=DURATION,
     default=5.0,
     show_default=True,
-    metavar="SECONDS",
     help="The time limit of a request, with its retries.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one object on each line.")
@@ -138,7 +153,7 @@ def cli(
 
 
 class Invocation:
-    """The values of the options before the command."""
+    """The values of the global options."""
 
     def __init__(
         self,
@@ -176,6 +191,12 @@ class Invocation:
         from kvtwist.cli.run import run_with_client
 
         run_with_client(self.client, self.printer, work, is_write)
+
+    def run_offline(self, work: Callable[[Printer], int]) -> None:
+        """Like `run`, for *work* that needs no cluster."""
+        from kvtwist.cli.run import exit_code_offline
+
+        sys.exit(exit_code_offline(work, self.printer))
 
 
 def json_too(function: _Function) -> _Function:

@@ -15,6 +15,7 @@ from kvtwist.cli.bench import command as bench_command
 from kvtwist.cli.cert import commands as cert_commands
 from kvtwist.cli.cluster import cluster_commands, member_commands
 from kvtwist.cli.data import batch, lock, many_keys, one_key
+from kvtwist.cli.data.importing import command as import_command
 from kvtwist.cli.exit_codes import EXIT_CODES, EXIT_NOT_FOUND, EXIT_USAGE
 from kvtwist.cli.files import commands as file_commands
 from kvtwist.cli.group import Invocation, cli
@@ -25,6 +26,7 @@ __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]
 COMMANDS = (
     one_key,
     many_keys,
+    import_command,
     batch,
     lock,
     cluster_commands,

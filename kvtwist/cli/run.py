@@ -74,12 +74,28 @@ async def exit_code_after(work: Coroutine[Any, Any, int]) -> int:
     """Return the exit code of *work*, or another one if its output cannot be written."""
     try:
         status = await work
-    except BrokenPipeError:
-        status = EXIT_BROKEN_PIPE
     except OSError as error:
-        Printer(False).error(f"cannot write the output: {error.strerror}")
-        status = EXIT_OUTPUT
+        status = _output_failed(error)
     return _flush(status)
+
+
+def exit_code_offline(work: Callable[[Printer], int], printer: Printer) -> int:
+    """Like `exit_code_after`, for *work* that needs no reactor. Prints its error."""
+    try:
+        try:
+            status = work(printer)
+        except KvtwistError as error:
+            status = report(error, printer)
+    except OSError as error:
+        status = _output_failed(error)
+    return _flush(status)
+
+
+def _output_failed(error: OSError) -> int:
+    if isinstance(error, BrokenPipeError):
+        return EXIT_BROKEN_PIPE
+    Printer(False).error(f"cannot write the output: {error.strerror}")
+    return EXIT_OUTPUT
 
 
 def run_with_client(

@@ -15,7 +15,6 @@ from __future__ import annotations
 import errno
 import io
 import os
-import shlex
 import signal
 import subprocess
 import sys
@@ -38,7 +37,9 @@ from kvtwist.cli.exit_codes import (
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
+from kvtwist.cli.source import Source, line_limit_option
 from kvtwist.cli.usage import report_usage
+from kvtwist.cli.words import commands_in, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -51,14 +52,13 @@ HISTORY_LINES_MAX: Final = 1000
 _KVCLI: Final = "from kvtwist.cli.main import main; main()"
 
 Wait = Callable[[Coroutine[Any, Any, int]], int]
-ReadLine = Callable[[str], str]
-"""Shows a prompt, and returns the next line. At the end it raises `EOFError`."""
 
 
 @cli.command()
+@line_limit_option
 @json_too
 @click.pass_context
-def shell(context: click.Context) -> None:
+def shell(context: click.Context, line_bytes_max: int) -> None:
     """Read commands line by line, and use one connection.
 
     \b
@@ -71,18 +71,19 @@ def shell(context: click.Context) -> None:
 
     `kvcli shell < FILE` carries out the lines of a file. If a key is not found, it goes on, and
     exits with 1 at the end. At any other error it stops, with the exit code of that command. Lines
-    that begin with # are comments.
+    that begin with # are comments. If a signal stops it after a write, the exit code is 5.
     """
     from kvtwist.cli.run import report
 
     invocation: Invocation = context.obj
-    stdin = sys.stdin or io.StringIO()
+    stdin = sys.stdin or io.TextIOWrapper(io.BytesIO())
     if isinstance(stdin, io.TextIOWrapper):
         stdin.reconfigure(errors="surrogateescape")  # as for arguments
     try:
         this_shell = Shell(invocation, _typed_options(context), *_connect(invocation))
         if not stdin.isatty():
-            sys.exit(this_shell.carry_out_file(stdin))
+            source = Source(stdin.buffer, line_bytes_max)
+            sys.exit(this_shell.carry_out_file(source, at_end=hold_signals))
         this_shell.converse()
     except KvtwistError as error:
         sys.exit(report(error, invocation.printer))
@@ -105,52 +106,78 @@ class Shell:
         self._options = options
         self._client = client
         self._wait = wait
+        self._has_written = (
+            False  # and no prompt has told so; then a signal must not say "not done"
+        )
 
     def converse(self) -> None:
         """Carry out what a person types, until Ctrl-D."""
         print(f"kvtwist {software()} at {self._invocation.peers}. Type a command, or help.")
-        with _line_editing():
-            while True:
-                try:
-                    self._carry_out_next(input)
-                except KeyboardInterrupt:
-                    print()
-                except EOFError:
-                    print()
-                    return
-
-    def carry_out_file(self, file: TextIO) -> int:
-        """Carry out the lines of standard input, up to the first error. Returns the exit code."""
-        sys.stdin = cast(TextIO, _NoInput())
-        exit_code, number = EXIT_OK, 0
-
-        def read_line(_: str) -> str:
-            nonlocal number
-            line = file.readline()
-            if not line:
-                raise EOFError
-            number += 1
-            return line.removesuffix("\n")
-
-        while True:
-            try:
-                status = self._carry_out_next(read_line)
-            except KeyboardInterrupt:
-                end_by(signal.SIGINT)
-            except EOFError:
-                return exit_code
-            if status != EXIT_OK:
-                exit_code = status
-            if status not in (EXIT_OK, EXIT_NOT_FOUND):
-                if status != EXIT_BROKEN_PIPE:
-                    self._invocation.printer.error(f"stopped at line {number}")
-                return exit_code
-
-    def _carry_out_next(self, read_line: ReadLine) -> int:
-        """Read a command, and carry it out. Returns its exit code."""
         try:
-            words = read_command(read_line)
-            return self._carry_out(words) if words else EXIT_OK
+            with _line_editing():
+                while self._carry_out_typed():
+                    pass
+        except Terminated:
+            if self._has_written:
+                raise OutcomeUnknown("interrupted") from None
+            raise
+
+    def _carry_out_typed(self) -> bool:
+        """Read a command, and carry it out. Returns whether to go on."""
+        try:
+            self._has_written = False
+            line = input(PROMPT)
+            try:
+                words, warning = split_command(f"{line}\n", _continuation)
+            except ValueError as error:
+                self._invocation.printer.error(str(error))
+                return True
+            if warning is not None:
+                self._invocation.printer.error(f"warning: {warning}")
+            if _is_exit(words):
+                raise EOFError
+            if words:
+                self._carry_out(words)
+        except KeyboardInterrupt:
+            print()
+        except EOFError:
+            print()
+            return False
+        return True
+
+    def carry_out_file(self, source: Source, at_end: Callable[[], object] = lambda: None) -> int:
+        """Carry out the lines of standard input, up to the first error. Returns the exit code.
+
+        :param at_end: called after the last command, while a signal is still reported rightly.
+        :raises KvtwistError: at a line that cannot be read, and at a signal after a write.
+        """
+        sys.stdin = cast(TextIO, _NoInput())
+        printer = self._invocation.printer
+        exit_code, number = EXIT_OK, 0
+        try:
+            for number, words in commands_in(source, printer.error):
+                if _is_exit(words):
+                    break
+                status = self._carry_out(words)
+                exit_code = status or exit_code
+                if status not in (EXIT_OK, EXIT_NOT_FOUND):
+                    if status != EXIT_BROKEN_PIPE:
+                        printer.error(f"stopped at line {number}")
+                    break
+            at_end()
+        except (KeyboardInterrupt, Terminated) as signalled:
+            if self._has_written:
+                raise OutcomeUnknown(
+                    f"interrupted at line {number}: its outcome is unknown, and the lines before "
+                    "it were carried out"
+                ) from None
+            end_by(signal.SIGTERM if isinstance(signalled, Terminated) else signal.SIGINT)
+        return exit_code
+
+    def _carry_out(self, words: list[str]) -> int:
+        """Returns the exit code of the command."""
+        try:
+            return self._invoke(words)
         except click.ClickException as error:
             report_usage(error)
             if isinstance(error, click.UsageError) and error.ctx and error.ctx.command is cli:
@@ -160,8 +187,11 @@ class Shell:
             print()
             return EXIT_NOT_FOUND
 
-    def _carry_out(self, words: list[str]) -> int:
-        invocation = _SharedInvocation(self._invocation, self._client, self._wait)
+    def _note_write(self) -> None:
+        self._has_written = True
+
+    def _invoke(self, words: list[str]) -> int:
+        invocation = _SharedInvocation(self._invocation, self._client, self._wait, self._note_write)
         settings = cli.context_settings
         with click.Context(cli, info_name="kvcli", obj=invocation, **settings) as parent:
             name, command, arguments = cli.resolve_command(parent, words)
@@ -179,7 +209,11 @@ class Shell:
     def _start_process(self, words: list[str]) -> int:
         command = [sys.executable, "-P", "-c", _KVCLI, *self._options, *words]
         has_input = sys.stdin.isatty()
-        process = subprocess.Popen(command, stdin=None if has_input else subprocess.DEVNULL)
+        try:
+            process = subprocess.Popen(command, stdin=None if has_input else subprocess.DEVNULL)
+        except (OSError, ValueError) as error:  # a word is too long, or has a zero byte
+            why = error.strerror if isinstance(error, OSError) else error
+            raise click.ClickException(f"cannot run {words[0]}: {why}") from error
         while True:
             try:
                 status = process.wait()
@@ -196,8 +230,11 @@ class Shell:
 class _SharedInvocation(Invocation):
     """Runs a command with the client of the shell."""
 
-    def __init__(self, shell: Invocation, client: Client, wait: Wait) -> None:
+    def __init__(
+        self, shell: Invocation, client: Client, wait: Wait, note_write: Callable[[], None]
+    ) -> None:
         super().__init__(shell.peers, shell.timeout_seconds, shell.printer)
+        self._note_write = note_write
         self._client = client
         self._wait = wait
 
@@ -213,16 +250,14 @@ class _SharedInvocation(Invocation):
             except KvtwistError as error:
                 return report(error, self.printer)
 
+        if is_write:
+            self._note_write()
         try:
             status = self._wait(exit_code_after(carry_out()))
         except KeyboardInterrupt:
             if not is_write:
                 raise
             status = report(OutcomeUnknown("interrupted"), self.printer)
-        except Terminated:
-            if not is_write:
-                raise
-            raise OutcomeUnknown("interrupted") from None  # this ends the shell
         sys.exit(status)
 
 
@@ -265,35 +300,21 @@ def _connect(invocation: Invocation) -> tuple[Client, Wait]:
     return client, wait
 
 
-def read_command(read_line: ReadLine) -> list[str]:
-    """The words of the next command, with quotes as in a POSIX shell. There are none in an empty
-    line or a comment.
+def _continuation() -> str:
+    try:
+        return f"{input(PROMPT_IN_QUOTES)}\n"
+    except EOFError:
+        return ""
 
-    :raises EOFError: when there is no other command.
-    :raises ClickException: when the input ends within quotes.
-    """
-    text = read_line(PROMPT)
-    while not text.lstrip().startswith("#"):
-        try:
-            words = shlex.split(text)  # its own comments begin in the middle of a word
-        except ValueError as error:
-            ends_in_backslash = str(error) == "No escaped character"
-            try:
-                line = read_line(PROMPT_IN_QUOTES)
-            except EOFError:
-                raise click.ClickException("the last line ends within quotes") from None
-            text = text[:-1] + line if ends_in_backslash else f"{text}\n{line}"
-        else:
-            if words in (["exit"], ["quit"]):
-                raise EOFError
-            return words[1:] if words[:1] == ["kvcli"] else words
-    return []
+
+def _is_exit(words: list[str]) -> bool:
+    return len(words) == 1 and words[0].lower() in ("exit", "quit")
 
 
 def completions(before: str, word: str) -> list[str]:
     """The commands and options that begin with *word*, after the text *before*."""
     try:
-        words = shlex.split(before)
+        words = split_command(before).words
     except ValueError:  # within quotes
         return []
     found = ShellComplete(cli, {}, "kvcli", "").get_completions(words, word)

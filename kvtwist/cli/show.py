@@ -79,9 +79,26 @@ def text_of(data: bytes) -> str:
         return repr(data)[2:-1]
 
 
+def field_of(data: bytes) -> str:
+    """Like `text_of`, for one column of a line: different *data* never gives the same text."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return repr(data)[2:-1]
+    return harmless(text.translate(_FIELD_ESCAPES))
+
+
+# U+0085 is not written as \x85, which is the byte.
+_FIELD_ESCAPES: Final = {ord("\\"): r"\\", ord("\t"): r"\t", ord("\n"): r"\n"} | {
+    code: f"\\u{code:04x}" for code in (*range(0x80, 0xA0), 0x2028, 0x2029)
+}
+
+
 def harmless(text: str) -> str:
     """Replace characters by escapes if they could drive a terminal, or show other letters in a
     false order. Line ends and tabs stay."""
+    if text.isprintable():
+        return text
     return "".join(
         letter.encode("unicode_escape").decode() if _is_harmful(letter) else letter
         for letter in text

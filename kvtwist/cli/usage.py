@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import click
 
+from kvtwist.core.text import printable
+
+_LETTERS_MAX = 400
+
 
 def report_usage(error: click.ClickException) -> None:
     """Print one line about a wrong command line, or the help if that is missing."""
@@ -17,7 +21,10 @@ def report_usage(error: click.ClickException) -> None:
 
 
 def _explain(error: click.UsageError) -> str:
-    message = " ".join(error.format_message().split())
+    message = error.format_message()
+    if len(message) > _LETTERS_MAX:  # click repeats what was written
+        message = f"{message[: _LETTERS_MAX - 100]} ... {message[-100:]}"
+    message = printable(" ".join(message.split()))
     takes_text = error.ctx is not None and any(
         isinstance(each, click.Argument) for each in error.ctx.command.params
     )

@@ -71,10 +71,11 @@ def parse_address(text: str) -> Address:
 
 def parse_addresses(text: str | Iterable[str]) -> tuple[Address, ...]:
     """Read several addresses: one comma-separated string, or several strings. The order stays.
+    A comma may follow the last one.
 
     :raises ConfigurationError: when an address is invalid or listed twice, or the list is empty.
     """
-    pieces = text.split(",") if isinstance(text, str) else list(text)
+    pieces = text.rstrip().removesuffix(",").split(",") if isinstance(text, str) else list(text)
     addresses: list[Address] = []
     for piece in pieces:
         address = parse_address(piece)

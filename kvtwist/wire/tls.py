@@ -7,17 +7,20 @@ and `kvtwist.wire.connection.secure_transport` know TLS.
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import ssl
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from twisted.logger import Logger
 
+from kvtwist.core.encoding import encoding_of
 from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError, HelloRefused
 
@@ -113,14 +116,13 @@ def read_credentials(path: Path) -> Credentials:
     :raises ConfigurationError: when it cannot be used, which includes that it has ended.
     """
     try:
-        # Text between the blocks is a comment, in any encoding.
-        text = path.read_text("ascii", errors="ignore")
-        trusted = _authorities(path, text)
+        data = path.read_bytes()
+        trusted = _authorities(path, plain_pem(data).decode())
         listening, dialling = (
-            _context(kind, path, trusted)
+            _context(kind, path, data, trusted)
             for kind in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
         )
-        own = _own_certificate(path, listening)
+        own = _own_certificate(path, data, listening)
         if own.principal.kind is Kind.NODE:
             _check_serving(path, listening, dialling)
     except HelloRefused as error:
@@ -132,6 +134,48 @@ def read_credentials(path: Path) -> Credentials:
     except ValueError as error:
         raise ConfigurationError(f"cannot use {path}: {error}") from error
     return Credentials(own, listening, dialling)
+
+
+def plain_pem(data: bytes) -> bytes:
+    """A PEM file as ASCII with LF, however an editor has saved it. Text between the blocks is a
+    comment, in any encoding.
+
+    :raises ValueError: for UTF-32.
+    """
+    text = data.decode(encoding_of(data), "ignore").encode("ascii", "ignore")
+    return text.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+
+
+def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
+    """Load the key and the certificate from *path*, which has *data*.
+
+    OpenSSL reads them only from a file. It gets a converted text through pipes, so that the key
+    never reaches a disk. The empty password keeps it from asking at the terminal.
+    """
+    is_utf_8 = encoding_of(data) == "utf-8"
+    is_plain = is_utf_8 and codecs.BOM_UTF8 not in data and data.count(b"\r") == data.count(b"\r\n")
+    if is_plain or (is_utf_8 and sys.platform == "win32"):  # OpenSSL itself skips a leading BOM
+        context.load_cert_chain(path, password="")
+    elif sys.platform == "win32":
+        raise ValueError("it is UTF-16: save it as UTF-8")
+    else:
+        pem = plain_pem(data)
+        with _pipe_with(pem) as certificates, _pipe_with(pem) as key:
+            context.load_cert_chain(certificates, key, password="")
+
+
+@contextmanager
+def _pipe_with(data: bytes) -> Iterator[str]:
+    """A path from which this process can read *data* once."""
+    reading, writing = os.pipe()
+    try:
+        with open(writing, "wb", buffering=0) as pipe:
+            os.set_blocking(writing, False)
+            if pipe.write(data) != len(data):
+                raise ValueError("it is too long to convert: save it as UTF-8 without a BOM")
+        yield f"/dev/fd/{reading}"
+    finally:
+        os.close(reading)
 
 
 def _authorities(path: Path, text: str) -> str:
@@ -154,7 +198,7 @@ def _authorities(path: Path, text: str) -> str:
     )
 
 
-def _context(kind: int, path: Path, trusted: str) -> ssl.SSLContext:
+def _context(kind: int, path: Path, data: bytes, trusted: str) -> ssl.SSLContext:
     """The settings of one direction. They are Python's defaults, apart from these lines."""
     context = ssl.SSLContext(kind)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -163,13 +207,13 @@ def _context(kind: int, path: Path, trusted: str) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if kind == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the checks of the certificate
-    context.load_cert_chain(path, password="")  # an encrypted key must not ask at the terminal
+    _load_own(context, path, data)
     # Only the authorities: a file would also make its own certificate a trusted one.
     context.load_verify_locations(cadata=trusted)
     return context
 
 
-def _own_certificate(path: Path, listening: ssl.SSLContext) -> Certificate:
+def _own_certificate(path: Path, data: bytes, listening: ssl.SSLContext) -> Certificate:
     """Let this process make a TLS handshake with itself. So OpenSSL checks the certificate just as
     another node will do, and tells what it says.
 
@@ -177,7 +221,7 @@ def _own_certificate(path: Path, listening: ssl.SSLContext) -> Certificate:
     """
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
-    trusting.load_cert_chain(path, password="")
+    _load_own(trusting, path, data)
     return certificate_of(_shake_hands(trusting, listening).getpeercert())
 
 

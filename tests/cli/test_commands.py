@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import io
 import json
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -15,10 +16,12 @@ from kvtwist.cli.cluster.status import status
 from kvtwist.cli.data import batch
 from kvtwist.cli.data import one_key as data
 from kvtwist.cli.show import Printer
+from kvtwist.cli.source import Source
 from kvtwist.client import Client, Put, Record
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.ring import RING_SIZE, Ring, hash_bytes
 from kvtwist.errors import (
+    ConfigurationError,
     KvtwistError,
     NotANumber,
     OutOfRange,
@@ -305,12 +308,16 @@ class TimeToLiveTests(CommandTestCase):
         self.assertEqual((code, console.err), (1, "kvcli: k: not found\n"))
 
 
+def parse_batch(text):
+    return batch.parse(Source(io.BytesIO(text.encode())), print)
+
+
 class BatchTests(CommandTestCase):
     """``kvcli batch``."""
 
     def run_batch(self, text: str, as_json: bool = False) -> tuple[int, Console]:
         """Return the exit code and the output."""
-        return self.run_command(batch.carry_out, *batch.parse(text), as_json=as_json)
+        return self.run_command(batch.carry_out, *parse_batch(text), as_json=as_json)
 
     def test_results(self) -> None:
         """The results of gets and increments are printed, in their order."""
@@ -350,10 +357,21 @@ class BatchTests(CommandTestCase):
     def test_unusual_values(self) -> None:
         """A value keeps a # and all separators but the line end."""
         for value in ("http://a/#b", "#ff0000", "a\x0c", "a\x85b", "a\u2028"):
-            (put,), _ = batch.parse(f"put k '{value}'\r\n")
+            (put,), _ = parse_batch(f"put k '{value}'\r\n")
             self.assertEqual(put, Put(b"k", value.encode()))
-        (put,), _ = batch.parse("put k http://a/#b")
+        (put,), _ = parse_batch("put k http://a/#b")
         self.assertEqual(put, Put(b"k", b"http://a/#b"))
+
+    def test_spellings_of_the_shell(self) -> None:
+        """What the shell takes means the same here."""
+        for spelled, plain in (
+            ("PUT k v --ttl=90", "put k v --ttl 1m30s"),
+            ("kvcli put --ttl 1s -- k -v", "put k -v --ttl 1s"),
+            ("incr k --by=-2", "incr k -2"),
+            ("IF k ANY", "if k any"),
+        ):
+            self.assertEqual(parse_batch(spelled), parse_batch(plain))
+        self.assertEqual(parse_batch("put k --ttl")[0], [Put(b"k", b"--ttl")])
 
     def test_wrong_lines(self) -> None:
         """The error of a wrong line names it, and says what is expected."""
@@ -369,13 +387,14 @@ class BatchTests(CommandTestCase):
             ("if k -1", "no whole number"),
             ("incr k 1.5", "no whole number"),
             ("incr k " + "9" * 5000, "no whole number"),
-            ("touch k 5", "no duration"),
+            ("touch k 5x", "no duration"),
         ):
-            with self.assertRaises(ValueError) as raised:
-                batch.parse(f"get k\n{line}")
-            self.assertIn("line 2 of the batch", str(raised.exception))
+            with self.assertRaises(ConfigurationError) as raised:
+                parse_batch(f"get k\n{line}")
+            self.assertIn("line 2", str(raised.exception))
+            self.assertIn(line[:20], str(raised.exception))
             self.assertIn(says, str(raised.exception))
-        self.assertRaises(ValueError, batch.parse, "# nothing\n")
+        self.assertRaises(ConfigurationError, parse_batch, "# nothing\n")
 
 
 class WhereTests(CommandTestCase):

@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import errors, software
 from kvtwist.cli import run
+from kvtwist.cli.cluster import members
 from kvtwist.cli.local import local
 from kvtwist.cli.main import main
 from kvtwist.cli.program import EXIT_CODES, Invocation, cli
@@ -333,9 +334,9 @@ class UsageTests(CommandLineTestCase):
             self.assert_usage_error(typed, says="the nearest is 'kvcli ")
 
     def test_a_value_that_looks_like_an_option(self) -> None:
-        """For an unknown option such as -1, the error explains how to write a value with a dash."""
-        self.assert_usage_error("put", "temp", "-5", says="write -- before")
-        self.assert_usage_error("cas", "temp", "-5", "0", says="write -- before")
+        """For an unknown option such as -x, the error explains how to write a value with a dash."""
+        self.assert_usage_error("put", "temp", "-x", says="write -- before")
+        self.assert_usage_error("cas", "temp", "-x", "0", says="write -- before")
         code, _, err = self.kvcli("status", "--nope")
         self.assertEqual((code, "write --" in err), (2, False), err)
 
@@ -453,6 +454,28 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual((session.peers, session.timeout_seconds), (":1,:2", 0.5))
         self.assertTrue(session.printer.as_json)
 
+    def test_options_after_the_command(self) -> None:
+        """Global options work anywhere before ``--``, unless the command has one of that name."""
+        for name, arguments in COMPLETE.items():
+            session = self.session_of("--peers=:1", *name.split(), "--peers", ":2", *arguments)
+            self.assertEqual(session.peers, ":2")
+        self.assertEqual(self.session_of("GET", "k", "--timeout", "1m").timeout_seconds, 60)
+        self.assertEqual(self.session_of("status", "--wait", "--timeout=1m").timeout_seconds, 5)
+        self.assertEqual(self.session_of("put", "--", "k", "--peers=:2").peers, ":8001")
+        self.assertEqual(self.session_of("watch", "--prefix", "--peers=:2").peers, ":8001")
+        self.assert_usage_error("lock", "k", "curl", "--insecure", says="--insecure")
+        self.assert_usage_error("get", "k", "--peers", says="requires an argument")
+
+    def test_units_of_settings(self) -> None:
+        """Durations and sizes reach the cluster as seconds and bytes."""
+        change = mock.AsyncMock(return_value=0)
+        self.patch(members, "change_setting", change)
+        for setting, text, value in (("replace-after", "10m", 600), ("rate", "32MiB/s", 32 << 20)):
+            self.calls_of("cluster", "set", setting, text)
+            self.assertEqual(change.call_args.args[-2:], (setting, value))
+        self.assert_usage_error("cluster", "set", "replace-after", "1.5", says="whole seconds")
+        self.assert_usage_error("cluster", "set", "replicas", "3s", says="3s")
+
     def test_environment(self) -> None:
         """``KVTWIST_PEERS`` sets the peers."""
         for name, arguments in COMPLETE.items():
@@ -521,12 +544,15 @@ class PassedOnTests(CommandLineTestCase):
             ("2h", 7200),
             ("7d", 604_800),
             ("never", None),
+            ("90", 90),
+            ("1h30m", 5400),
+            ("30M", 1800),
         ):
             client = self.calls_of("put", "k", "v", "--ttl", text)
             client.put.assert_called_once_with(b"k", b"v", ttl_seconds=seconds)
             client = self.calls_of("touch", "k", text)
             client.touch.assert_called_once_with(b"k", seconds)
-        for wrong in ("", "5", "0s", "-1s", "1 s", "1w", "nan", "1e9s", "9" * 15 + "d", "\u0665s"):
+        for wrong in ("", "0", "0s", "-1s", "1y", "nan", "1e30s", "9" * 15 + "d", "\u0665s"):
             self.assert_usage_error("put", "k", "v", f"--ttl={wrong}", says="no duration")
             self.assert_usage_error("touch", "--", "k", wrong, says="no duration")
 
@@ -535,6 +561,8 @@ class PassedOnTests(CommandLineTestCase):
         for arguments, delta in (
             ((), 1),
             (("--by", "-3"), -3),
+            (("2",), 2),
+            (("-2",), -2),
             ((f"--by={-(1 << 63)}",), -(1 << 63)),
             ((f"--by={(1 << 63) - 1}",), (1 << 63) - 1),
         ):
@@ -542,6 +570,7 @@ class PassedOnTests(CommandLineTestCase):
             client.increment.assert_called_once_with(b"k", delta)
         for wrong in ("1.5", "x", "", str(1 << 63)):
             self.assert_usage_error("incr", "k", f"--by={wrong}", says="--by")
+        self.assert_usage_error("incr", "k", "2", "--by=1", says="exclude each other")
 
     def test_local(self) -> None:
         """The options of ``kvcli local`` reach the cluster."""
@@ -674,7 +703,7 @@ class RunTests(CommandLineTestCase):
 
     def test_unreadable_peers(self) -> None:
         """A typing error in ``--peers`` is exit code 2."""
-        for peers in ("nonsense", ":8001,", ":1,:1", ":0", ":1 :2", "http://a:1"):
+        for peers in ("nonsense", ",:8001", ":1,:1", ":0", ":1 :2", "http://a:1"):
             code, out, err = self.kvcli(f"--peers={peers}", "get", "k")
             self.assertEqual((code, out, err.count("\n")), (2, "", 1), err)
 

@@ -7,7 +7,7 @@ import io
 import json
 import subprocess
 import sys
-from collections.abc import Coroutine, Iterator
+from collections.abc import Coroutine
 from typing import Any
 from unittest import mock
 
@@ -16,8 +16,11 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.cli import shell
 from kvtwist.cli.program import Invocation
-from kvtwist.cli.shell import Shell, completions, read_command
+from kvtwist.cli.shell import Shell, completions
 from kvtwist.cli.show import Printer
+from kvtwist.cli.signals import Terminated
+from kvtwist.cli.source import Source
+from kvtwist.errors import ConfigurationError, OutcomeUnknown
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console
 
@@ -54,7 +57,7 @@ class FileTests(ShellCase):
     def carry_out(self, *lines: str) -> tuple[int, Console]:
         console = Console(self)
         self.patch(sys, "stdin", None)
-        return self.shell.carry_out_file(io.StringIO("\n".join(lines))), console
+        return self.shell.carry_out_file(Source(io.BytesIO("\n".join(lines).encode()))), console
 
     def test_commands(self) -> None:
         """The output is that of the same commands in a shell. Comments and empty lines are
@@ -86,14 +89,37 @@ class FileTests(ShellCase):
         for line, status, why in (
             ("put a", 2, "Missing argument 'VALUE'. (see kvcli put --help)"),
             (f"put a {'v' * 1001}", 4, "value_bytes_max=1,000"),
-            ("put a 'b", 2, "the last line ends within quotes"),
         ):
             code, console = self.carry_out("put a 1", "put b 'two\nlines'", line, "put a 2")
             self.assertEqual(code, status)
             self.assertIn(why, console.err)
-            self.assertRegex(console.err, r"kvcli: stopped at line [45]\n$")
+            self.assertRegex(console.err, r"kvcli: stopped at line 4\n$")
             _, console = self.carry_out("get a", "exit", "get a")
             self.assertEqual(console.out, "1\n")
+
+    def test_spellings(self) -> None:
+        """Commands in upper case, numbers as in a batch, and a warning about JSON."""
+        code, console = self.carry_out(
+            "INCR n 5", "incr n -2", 'put j {"a":1}', "GET j", "QUIT", "x"
+        )
+        self.assertEqual((code, console.out), (0, "5\n3\n{a:1}\n"))
+        self.assertRegex(console.err, r"\Akvcli: warning: line 3: .* single quotes\n\Z")
+
+    def test_open_quote(self) -> None:
+        """The error names the line in which it was opened."""
+        error = self.assertRaises(ConfigurationError, self.carry_out, "", "put a 'b", "get a")
+        self.assertIn("line 2: no closing quotation", str(error))
+
+    def test_signal_after_a_write(self) -> None:
+        """It does not end the process by the signal, which would mean "not done"."""
+        self.patch(shell, "end_by", self.fail)
+        self.patch(sys, "stdin", None)
+        for signalled in (Terminated, KeyboardInterrupt):
+            stream = mock.Mock(read1=mock.Mock(side_effect=[b"incr n\n", signalled]))
+            Console(self)
+            error = self.assertRaises(OutcomeUnknown, self.shell.carry_out_file, Source(stream))
+            self.assertIn("interrupted at line 1", str(error))
+        self.assertEqual(self.result_of(self.client.get("n")).value, b"2")
 
     def test_unknown_command(self) -> None:
         """The error names all commands."""
@@ -153,6 +179,15 @@ class ConversationTests(ShellCase):
         self.interrupted = True
         self.assertIn("interrupted: the outcome of the write", self.type("put a 2", "get a").err)
 
+    def test_sigterm_before_the_prompt(self) -> None:
+        """The write has returned, and nothing has told the person so."""
+        self.patch(sys, "exit", mock.Mock(side_effect=Terminated))
+        self.assertRaises(OutcomeUnknown, self.type, "put a 1")
+        self.assertRaises(Terminated, self.type, "get a")
+
+    def test_quotes_over_lines(self) -> None:
+        self.assertIn("\na\n\nb\n", self.type("put k 'a", "", "b'", "get k").out)
+
     def test_question(self) -> None:
         """Before it deletes many keys, it asks. Ctrl-C means no."""
         self.patch(sys, "stdin", mock.Mock(isatty=lambda: True))
@@ -165,22 +200,7 @@ class ConversationTests(ShellCase):
 
 
 class LineTests(CommandTestCase):
-    """The words of a line, and its completion."""
-
-    def words(self, *lines: str) -> list[str]:
-        left: Iterator[str] = iter(lines)
-        words = read_command(lambda prompt: next(left))
-        self.assertEqual([*left], [])
-        return words
-
-    def test_quotes(self) -> None:
-        """They work as in a POSIX shell, also over several lines."""
-        self.assertEqual(
-            self.words(r"""put a\ b "c \"d\"" 'e\n'f "" """)[1:], ["a b", 'c "d"', r"e\nf", ""]
-        )
-        self.assertEqual(self.words("put k 'a", "", "b'"), ["put", "k", "a\n\nb"])
-        self.assertEqual(self.words("put k \\", "v"), ["put", "k", "v"])
-        self.assertEqual(self.words('put k "a\\', 'b#"'), ["put", "k", "ab#"])
+    """The completion of a line."""
 
     def test_completion(self) -> None:
         """Commands and their options are completed."""

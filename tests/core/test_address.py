@@ -261,8 +261,9 @@ class ParseAddressesTests(SynchronousTestCase):
         self.assert_refused("", "''")
 
     def test_stray_commas(self) -> None:
-        """A comma without an address is refused."""
-        for text in (":8001,", ",:8001", ":8001,,:8002", ","):
+        """A comma without an address is refused, but for one at the end."""
+        self.assertEqual(parse_addresses(":8001,:8002, "), parse_addresses(":8001,:8002"))
+        for text in (":8001,,", ",:8001", ":8001,,:8002", ","):
             self.assert_refused(text, "''", "HOST:PORT")
 
     def test_one_is_wrong(self) -> None:

@@ -42,6 +42,16 @@ class TlsTestCase(SynchronousTestCase):
 class FileTests(TlsTestCase):
     """The file of a process."""
 
+    def test_as_editors_save_it(self) -> None:
+        """A BOM, UTF-16 and other line ends change nothing, and no descriptor stays open."""
+        path = self.certificates.node("node-1")
+        text, own, descriptors = path.read_text(), Tls(path).own, len(os.listdir("/dev/fd"))
+        for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+            for line_end in ("\n", "\r\n", "\r"):
+                path.write_bytes(text.replace("\n", line_end).encode(encoding))
+                self.assertEqual(Tls(path).own, own)
+        self.assertLessEqual(len(os.listdir("/dev/fd")), descriptors)
+
     def test_own_certificate(self) -> None:
         """A process knows its own name and rights from its file."""
         self.assertEqual(Tls(self.certificates.node("node-1")).own.principal.name, "node-1")

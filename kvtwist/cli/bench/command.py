@@ -7,6 +7,7 @@ import os
 import click
 
 from kvtwist.cli.group import Invocation, cli, finite, json_too
+from kvtwist.cli.quantities import DURATION, size_between
 
 
 @cli.command()
@@ -33,7 +34,7 @@ from kvtwist.cli.group import Invocation, cli, finite, json_too
 )
 @click.option(
     "--value-bytes",
-    type=click.IntRange(0, 1 << 30),
+    type=size_between(0, 1 << 30),
     default=100,
     show_default=True,
     help="Length of each value.",
@@ -67,8 +68,7 @@ from kvtwist.cli.group import Invocation, cli, finite, json_too
 )
 @click.option(
     "--seconds",
-    type=click.FloatRange(min=0, min_open=True),
-    callback=finite,
+    type=DURATION,
     help="End after this time.  [default: 10, unless there is a --count]",
 )
 @click.option("--count", type=click.IntRange(min=1), help="End after this number of operations.")

@@ -21,8 +21,10 @@ from kvtwist.cli.cert.authority import (
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer, counted, table, text_of
 from kvtwist.client import Client
+from kvtwist.core.encoding import START_BYTES, encoding_of
 from kvtwist.core.rights import Certificate, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError
+from kvtwist.wire.tls import plain_pem
 
 AUTHORITY: Final = "authority.pem"
 CA: Final = "ca.pem"
@@ -83,7 +85,7 @@ def read_authority(directory: Path) -> Authority:
     """Read ``authority.pem``, and ask for its passphrase if it has one."""
     path = directory / AUTHORITY
     try:
-        data = path.read_bytes()
+        data = plain_pem(path.read_bytes())
     except FileNotFoundError:
         raise click.ClickException(
             f"there is no {AUTHORITY} here: run 'kvcli cert init' first, or go to the directory "
@@ -91,6 +93,8 @@ def read_authority(directory: Path) -> Authority:
         ) from None
     except OSError as error:
         raise click.ClickException(f"cannot read {path}: {error.strerror}") from error
+    except ValueError as error:
+        raise click.ClickException(f"cannot use {path}: {error}") from error
     passphrase = None
     if b"ENCRYPTED" in data:
         passphrase = click.prompt(f"Passphrase of {AUTHORITY}", hide_input=True, err=True).encode()
@@ -133,7 +137,7 @@ def show_files(paths: Iterable[Path], printer: Printer) -> None:
 def serials_of(directory: Path, names: Sequence[str]) -> list[str]:
     """The serial numbers of all certificates with these names. A name can also be a number."""
     path, serials, unknown = directory / ISSUED, list[str](), [*names]
-    for line in _read(path).decode("ascii", "replace").splitlines():
+    for line in filter(str.strip, _read(path).decode().splitlines()):
         serial, _, uri = line.split()
         for name in (serial, read_principal(uri).name):
             if name in names:
@@ -197,8 +201,11 @@ def _issue(
 def _note_issued(directory: Path, made: Certificate) -> None:
     line = f"{made.serial:X} {end_of(made):%Y-%m-%d} {made.principal.uri}\n"
     try:
-        with open(directory / ISSUED, "a", encoding="ascii") as file:
-            file.write(line)
+        with open(directory / ISSUED, "a+b") as file:
+            file.seek(0)  # an editor may have saved it as UTF-16
+            file.write(line.encode(encoding_of(file.read(START_BYTES))))
+    except ValueError as error:
+        raise click.ClickException(f"cannot write {ISSUED}: {error}") from error
     except OSError as error:
         raise click.ClickException(f"cannot write {ISSUED}: {error.strerror}") from error
 
@@ -212,7 +219,9 @@ def _write(path: Path, data: bytes, mode: int) -> None:
 
 def _read(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return plain_pem(path.read_bytes())
+    except ValueError as error:
+        raise click.ClickException(f"cannot use {path}: {error}") from error
     except OSError as error:
         raise click.ClickException(f"cannot read {path}: {error.strerror}") from error
 

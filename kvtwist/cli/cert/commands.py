@@ -8,10 +8,11 @@ from pathlib import Path
 import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
+from kvtwist.cli.quantities import DAYS
 
 days_option = click.option(
     "--days",
-    type=click.IntRange(min=1),
+    type=DAYS,
     metavar="DAYS",
     help="How long the certificate is valid.  [default: 3650 for nodes, 365 for others]",
 )

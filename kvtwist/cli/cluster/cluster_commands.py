@@ -8,6 +8,7 @@ import click
 
 from kvtwist.cli.cluster.member_commands import timeout_option, waiting
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
+from kvtwist.cli.quantities import WHOLE_SECONDS, size_between
 from kvtwist.core.address import DEFAULT_PORT
 
 
@@ -217,9 +218,22 @@ def show_settings(invocation: Invocation) -> None:
     invocation.run(lambda client, printer: work(client, printer, peers))
 
 
+_SETTING_TYPES: dict[str, Any] = {
+    "replicas": click.IntRange(1),
+    "replace-after": WHOLE_SECONDS,
+    "rate": size_between(1, 1 << 63),
+}
+
+
+def _setting_value(context: click.Context, parameter: click.Parameter, given: str) -> Any:
+    setting = context.params["setting"]
+    text = given.removesuffix("/s") if setting == "rate" else given
+    return _SETTING_TYPES[setting](text, parameter, context)
+
+
 @cluster.command("set")
-@click.argument("setting", type=click.Choice(("replicas", "replace-after", "rate")))
-@click.argument("value", type=click.IntRange(1))
+@click.argument("setting", type=click.Choice(tuple(_SETTING_TYPES)))
+@click.argument("value", callback=_setting_value)
 @json_too
 @click.pass_obj
 def change_setting(invocation: Invocation, setting: str, value: int) -> None:
@@ -227,8 +241,8 @@ def change_setting(invocation: Invocation, setting: str, value: int) -> None:
 
     \b
     replicas       replication factor; each replica is on another member
-    replace-after  seconds after which others get the replicas of a silent member
-    rate           bytes that a node copies to other members in a second
+    replace-after  time after which others get the replicas of a silent member: 600 (seconds), 10m
+    rate           bytes that a node copies to other members in a second: 32MiB
     """
     from kvtwist.cli.cluster.members import change_setting as work
 

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvtwist.cli.group import Invocation, cli, finite, json_too
+from kvtwist.cli.group import Invocation, cli, json_too
+from kvtwist.cli.quantities import DURATION
 
 if TYPE_CHECKING:
     from kvtwist.cli.cluster.waiting import Wait
@@ -14,9 +15,7 @@ if TYPE_CHECKING:
 timeout_option = click.option(
     "--timeout",
     "wait_seconds",
-    type=click.FloatRange(min=0, min_open=True),
-    callback=finite,
-    metavar="SECONDS",
+    type=DURATION,
     help="With --wait: exit with 3 if it takes longer.  [default: no limit]",
 )
 

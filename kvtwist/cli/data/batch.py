@@ -6,27 +6,43 @@ In: lines such as ``put {cart:7}:total 15``. Out: an operation of `kvtwist.clien
 from __future__ import annotations
 
 import os
-import shlex
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvtwist.cli.data.command import read_stdin
-from kvtwist.cli.data.time_to_live import seconds_of
+from kvtwist.cli.data.command import binary_stdin
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
+from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
+from kvtwist.cli.source import Source, bad_input, line_limit_option
+from kvtwist.cli.words import commands_in
+from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from kvtwist.client import Client, Condition
     from kvtwist.client.operations import Operation
     from kvtwist.client.results import BatchResult
 
+_FORMS = {
+    "put": ("KEY VALUE [--ttl TIME]", 2, "--ttl"),
+    "incr": ("KEY [N]", 1, "--by"),
+    "get": ("KEY", 1, None),
+    "touch": ("KEY TIME", 2, None),
+    "delete": ("KEY", 1, None),
+}
+"""For each operation: its usage, the number of arguments that it needs, and its option."""
+_COMMANDS_MAX = 10_000
+"""Far more than a batch can have. Reading ends here, so that endless input needs no memory."""
+
 
 @cli.command(cls=DataCommand)
+@line_limit_option
 @json_too
 @click.pass_obj
-def batch(invocation: Invocation) -> None:
+def batch(invocation: Invocation, line_bytes_max: int) -> None:
     """Run several operations atomically.
 
     They come from standard input, one on each line:
@@ -44,77 +60,98 @@ def batch(invocation: Invocation) -> None:
     nothing is changed, and the exit code is 1.
     """
     try:
-        operations, conditions = parse(os.fsdecode(read_stdin()))
-    except ValueError as error:
+        source = Source(binary_stdin(), line_bytes_max)
+        operations, conditions = parse(source, invocation.printer.error)
+    except OSError as error:
+        raise click.ClickException(f"cannot read the input: {error.strerror}") from error
+    except ConfigurationError as error:
         raise click.UsageError(str(error)) from error
     invocation.run(
         lambda client, printer: carry_out(client, printer, operations, conditions), is_write=True
     )
 
 
-def parse(text: str) -> tuple[list[Operation], list[Condition]]:
-    """The operations and conditions in *text*.
+def parse(source: Source, warn: Callable[[str], object]) -> tuple[list[Operation], list[Condition]]:
+    """The operations and conditions in *source*.
 
-    :raises ValueError: when a line is neither. The message names the line.
+    :raises ConfigurationError: when a line is neither. The message names the line.
     """
-
     operations: list[Operation] = []
     conditions: list[Condition] = []
-    for number, line in enumerate(text.split("\n"), 1):  # a value can have other line separators
+    for number, (name, *words) in commands_in(source, warn):
         try:
-            if not line.strip() or line.lstrip().startswith("#"):
-                continue
-            words = shlex.split(line)  # its own comments begin in the middle of a word
-            if words[0] == "if":
+            if name.lower() == "if":
                 conditions.append(_condition(words))
             else:
-                operations.append(_operation(words))
+                operations.append(_operation(name.lower(), words))
         except ValueError as error:
-            raise ValueError(f"line {number} of the batch: {error}") from error
+            written = " ".join(word[:100] for word in (name, *words[:10]))
+            raise bad_input(f"{number} of the batch", str(error), written) from error
+        if len(operations) + len(conditions) > _COMMANDS_MAX:
+            break  # the client refuses it, and names the limit
     if not operations and not conditions:
-        raise ValueError("the batch on standard input is empty")
+        raise ConfigurationError("the batch on standard input is empty")
     return operations, conditions
 
 
 def _condition(words: list[str]) -> Condition:
     from kvtwist.client import Condition
 
-    match words:
-        case ["if", key, "any"]:
-            return Condition(os.fsencode(key), None)
-        case ["if", key, version]:
-            return Condition(os.fsencode(key), _number(version, 0))
-    raise ValueError("a condition is: if KEY VERSION")
+    if len(words) != 2:
+        raise ValueError("a condition is: if KEY VERSION")
+    key, version = words
+    return Condition(os.fsencode(key), None if version.lower() == "any" else _number(version, 0))
 
 
-def _operation(words: list[str]) -> Operation:
+def _operation(name: str, words: list[str]) -> Operation:
     from kvtwist.client import Delete, Get, Increment, Put, Touch
 
-    name, *others = words
-    key = os.fsencode(others[0]) if others else b""
-    match name, others[1:]:
-        case "put", [value]:
-            return Put(key, os.fsencode(value))
-        case "put", [value, "--ttl", ttl]:
-            return Put(key, os.fsencode(value), ttl_seconds=seconds_of(ttl))
-        case "incr", [] if others:
-            return Increment(key)
-        case "incr", [by]:
-            return Increment(key, _number(by, -(1 << 63)))
-        case "touch", [ttl]:
-            return Touch(key, seconds_of(ttl))
-        case (("get" | "delete"), []) if others:
-            return Get(key) if name == "get" else Delete(key)
-    raise ValueError(f"'{text_of(os.fsencode(shlex.join(words)))}' is no operation")
+    if name not in _FORMS:
+        raise ValueError(f"no operation (there are {', '.join(_FORMS)} and if)")
+    form, count, option = _FORMS[name]
+    # With just enough words, each is an argument, whatever it begins with.
+    arguments, given = (words, None) if len(words) == count else _take_option(words, option)
+    match name, arguments:
+        case "put", [key, value]:
+            seconds = None if given is None else ttl_seconds(given)
+            return Put(os.fsencode(key), os.fsencode(value), ttl_seconds=seconds)
+        case "incr", [key]:
+            return Increment(os.fsencode(key), 1 if given is None else _number(given, -(1 << 63)))
+        case "incr", [key, by] if given is None:
+            return Increment(os.fsencode(key), _number(by, -(1 << 63)))
+        case "touch", [key, ttl]:
+            return Touch(os.fsencode(key), ttl_seconds(ttl))
+        case (("get" | "delete"), [key]):
+            return (Get if name == "get" else Delete)(os.fsencode(key))
+    raise ValueError(f"no operation (write {name} {form})")
+
+
+def _take_option(words: list[str], option: str | None) -> tuple[list[str], str | None]:
+    """The arguments among *words*, and the value of *option*."""
+    arguments: list[str] = []
+    given, rest = None, iter(words)
+    for word in rest:
+        name, equals, value = word.partition("=")
+        if word == "--":
+            arguments += rest
+        elif name.lower() == option:
+            given = value if equals else next(rest, "")
+        else:
+            arguments.append(word)
+    return arguments, given
 
 
 def _number(text: str, least: int) -> int:
     """Count the digits first, because Python needs very long to read very many (T4)."""
-    if len(text) <= 20 and text.removeprefix("-").isdecimal() and text.isascii():
+    if (
+        len(text) <= 20
+        and text.removeprefix("-" if text[:1] == "-" else "+").isdecimal()
+        and text.isascii()
+    ):
         number = int(text)
         if least <= number < 1 << 63:
             return number
-    raise ValueError(f"{text[:40]!r} is no whole number from {least} to 2^63 - 1")
+    raise ValueError(f"{excerpt(text, 40)} is no whole number from {least} to 2^63 - 1")
 
 
 async def carry_out(

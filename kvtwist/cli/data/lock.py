@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from kvtwist.cli.data.command import data_command
-from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.group import bytes_argument
+from kvtwist.cli.quantities import DURATION, TIME_TO_WAIT
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import end_by, pass_on
 from kvtwist.core.text import quoted
@@ -20,19 +20,12 @@ if TYPE_CHECKING:
     from kvtwist.client import Client
 
 
-def time_to_wait(
-    context: click.Context, parameter: click.Parameter, given: str | None
-) -> float | None:
-    """A callback of click."""
-    return 0.0 if given == "0" else time_to_live(context, parameter, given)
-
-
 @data_command(in_shell=False)
 @bytes_argument("key")
 @click.argument("command", nargs=-1, required=True, metavar="-- COMMAND...")
 @click.option(
     "--ttl",
-    callback=time_to_live,
+    type=DURATION,
     default="10s",
     show_default=True,
     metavar="TIME",
@@ -40,7 +33,7 @@ def time_to_wait(
 )
 @click.option(
     "--wait",
-    callback=time_to_wait,
+    type=TIME_TO_WAIT,
     metavar="TIME",
     help="Exit with 3 if the lock is not free after this time; 0 does not wait.",
 )

@@ -9,15 +9,16 @@ import click
 
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.data.many_keys import delete_all
-from kvtwist.cli.data.time_to_live import time_to_live
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import bytes_argument, json_too
+from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, json_of, text_of
 
 if TYPE_CHECKING:
     from kvtwist.client import Client
 
 _VERSION_MAX = (1 << 63) - 1
+_AMOUNT = click.IntRange(-(1 << 63), (1 << 63) - 1)
 
 
 @data_command(is_write=True)
@@ -25,9 +26,9 @@ _VERSION_MAX = (1 << 63) - 1
 @bytes_argument("value")
 @click.option(
     "--ttl",
-    callback=time_to_live,
+    type=TIME_TO_LIVE,
     metavar="TIME",
-    help="Delete KEY after this time: 500ms, 30s, 10m, 2h, 7d.",
+    help="Delete KEY after this time: 90 (seconds), 500ms, 10m, 1h30m, 7d.",
 )
 @json_too
 async def put(
@@ -40,7 +41,7 @@ async def put(
     """Write VALUE under KEY, and replace an existing value.
 
     If VALUE is -, it is read from standard input, byte for byte. Write -- before a KEY or VALUE
-    that starts with a dash. Prints nothing when done.
+    that starts with a dash and is no number. Prints nothing when done.
     """
     version = await client.put(key, value, ttl_seconds=ttl)
     if printer.as_json:
@@ -50,13 +51,13 @@ async def put(
 
 @data_command(is_write=True)
 @bytes_argument("key")
-@click.argument("time", callback=time_to_live)
+@click.argument("time", type=TIME_TO_LIVE)
 @json_too
 async def touch(client: Client, printer: Printer, key: bytes, time: float | None) -> int:
     """Set after what time KEY expires; exit with 1 if there is none.
 
-    A TIME is a number and one of ms, s, m, h and d, for example 30s. With "never", KEY stays for
-    ever. Its value and version stay as they are.
+    A TIME is a duration such as 90 (seconds), 30s or 1h30m. With "never", KEY stays for ever.
+    Its value and version stay as they are.
     """
     touched = await client.touch(key, time)
     if printer.as_json:
@@ -154,25 +155,36 @@ async def cas(client: Client, printer: Printer, key: bytes, value: bytes, versio
     return EXIT_OK
 
 
+def _unless_by(context: click.Context, _: click.Parameter, given: int | None) -> int | None:
+    source = context.get_parameter_source("by")
+    if given is not None and source is click.core.ParameterSource.COMMANDLINE:
+        raise click.UsageError("N and --by exclude each other.", context)
+    return given
+
+
 @data_command(is_write=True)
 @bytes_argument("key")
+@click.argument("amount", type=_AMOUNT, required=False, metavar="[N]", callback=_unless_by)
 @click.option(
     "--by",
-    type=click.IntRange(-(1 << 63), (1 << 63) - 1),
+    type=_AMOUNT,
+    is_eager=True,
     default=1,
     show_default=True,
     metavar="N",
-    help="The number to add; may be negative.",
+    help="The number to add, like the argument N; may be negative.",
 )
 @json_too
-async def incr(client: Client, printer: Printer, key: bytes, by: int) -> int:
+async def incr(
+    client: Client, printer: Printer, key: bytes, by: int, amount: int | None = None
+) -> int:
     """Add to the number under KEY, and print the sum.
 
     A KEY that does not exist counts as 0. The value is the number in decimal digits, from -2^63 to
     2^63 - 1. If KEY has another value, or the sum is out of range, nothing changes and the exit
     code is 4.
     """
-    counted = await client.increment(key, by)
+    counted = await client.increment(key, by if amount is None else amount)
     if printer.as_json:
         number = {"number": counted.number, "version": counted.version}
         printer.object({**json_of("key", key), **number})

@@ -44,6 +44,18 @@ class CertTests(CommandLineTestCase):
         self.assertEqual(self.uri_in("node-2.pem"), "kvtwist:node/node-2")
         self.assertEqual(self.uri_in("admin.pem"), "kvtwist:admin/admin")
 
+    def test_files_in_utf_16(self) -> None:
+        """All files that the commands read may have passed through PowerShell."""
+        self.cert("init")
+        shown, serials = self.cert("show", "admin.pem"), serials_of(Path(), ["admin"])
+        for path in self.directory.iterdir():
+            path.write_text(path.read_text() + "\n", "utf-16", newline="\r\n")
+        self.assertEqual(self.cert("show", "admin.pem"), shown)
+        self.assertEqual(serials_of(Path(), ["admin"]), serials)
+        self.cert("node", "n", "--also-trust=ca.pem", "--days=2w")
+        self.assertEqual(self.uri_in("n.pem"), "kvtwist:node/n")
+        self.assertEqual(len(serials_of(Path(), ["admin", "n"])), 2)
+
     def test_rights_of_clients(self) -> None:
         """A client gets all keys, keys with some prefixes, or none."""
         self.cert("init")

@@ -1,15 +1,11 @@
-"""``kvcli scan``, ``export``, ``import`` and ``delete --prefix``."""
+"""``kvcli scan``, ``watch`` and ``delete --prefix``."""
 
 from __future__ import annotations
 
-import io
 import json
-import sys
 from typing import Any
-from unittest import mock
 
-from twisted.internet import threads
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.cli.data import many_keys
 from kvtwist.cli.data import one_key as data
@@ -24,11 +20,6 @@ class ManyKeysTests(CommandTestCase):
         super().setUp()
         self.result_of(self.client.put_many({"a:1": "one", "a:2": "two\nlines", b"b\xff": b"\xfe"}))
 
-    def import_(self, text: bytes, **options: Any) -> tuple[int, Console]:
-        self.patch(threads, "deferToThread", lambda read: succeed(read()))
-        with mock.patch.object(sys, "stdin", io.TextIOWrapper(io.BytesIO(text))):
-            return self.run_command(many_keys.import_, **options)
-
     def test_scan(self) -> None:
         """One line for each key. Bytes that are no text are escaped."""
         _, console = self.run_command(many_keys.scan, b"", False, None)
@@ -38,39 +29,13 @@ class ManyKeysTests(CommandTestCase):
         said = self.said(many_keys.scan, b"a:", True, 1)
         self.assertEqual(said, {"key": "a:1", "version": self.version_of(b"a:1")})
 
-    def test_export_and_import(self) -> None:
-        """What is exported can be imported, with the times to live that are left."""
-        self.result_of(self.client.put("login", "alice", ttl_seconds=100))
-        _, console = self.run_command(many_keys.export, b"")
-        lines = console.out.splitlines()
-        self.assertEqual(len(lines), 4)
-        self.assertEqual(json.loads(lines[2])["key_base64"], "Yv8=")
-        self.result_of(self.client.delete_many(["a:1", "a:2", b"b\xff", "login"]))
-        code, console = self.import_(console.out.encode())
-        self.assertEqual((code, console.out), (0, "4 keys written\n"))
-        self.assertEqual(self.result_of(self.client.get(b"b\xff")).value, b"\xfe")
-        self.assertEqual(self.result_of(self.client.get("a:2")).value, b"two\nlines")
-        self.assertIsNone(self.result_of(self.client.get("a:1")).ttl_seconds)
-        self.assertTrue(90 < self.result_of(self.client.get("login")).ttl_seconds <= 100)
-
-    def test_import_of_something_else(self) -> None:
-        """The error names the line, and says what was written."""
-        good = b'{"key": "c", "value": "1"}\n'
-        for line, why in (
-            (b"hello", "Expecting value"),
-            (b"[1]", "no attribute"),
-            (b"{}", "it has no key"),
-            (b'{"key": "a"}', "it has no value"),
-            (b'{"key": "a", "value_base64": "?"}', "its value_base64 is damaged"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": -1}', "more than 0"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": 1e999}', "at most"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": true}', "not bool"),
-            (b'{"key": "a", "value": "1", "ttl_seconds": "x"}', "not str"),
-            (b'{"key": "\xff"}', "can't decode"),
-        ):
-            error = self.assertRaises(ConfigurationError, self.import_, good * 3 + line)
-            self.assertIn("line 4 is no line of kvcli export", str(error))
-            self.assertIn(why, str(error))
+    def test_scan_is_unambiguous(self) -> None:
+        """Different keys print differently, and each line has one tab."""
+        keys = [b"\t", b"\\t", b"\n", b"\\n", b"\x85", b"\\x85", b"\xc2\x85", b"\t\xff", b"\r"]
+        self.result_of(self.client.put_many({b"x" + key: key for key in keys}))
+        lines = self.run_command(many_keys.scan, b"x", False, None)[1].out.splitlines()
+        self.assertEqual([line.count("\t") for line in {*lines}], [1] * len(keys))
+        self.assertIn("x\\\\t\t\\\\t", lines)
 
     def watched(self, *arguments: Any, as_json: bool = False) -> str:
         """What ``kvcli watch`` prints while keys change."""

@@ -1,0 +1,158 @@
+"""Finds the format of the input, and makes a record of each row: key, value, time to live.
+
+A field is used, or is known to mean nothing in another cluster, or gets a note.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from kvtwist.cli.data.importing.json_rows import Number, json_rows, json_text
+from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
+from kvtwist.cli.data.importing.table_rows import table_rows
+from kvtwist.cli.quantities import ttl_seconds
+from kvtwist.cli.source import Source
+from kvtwist.core.text import excerpt
+
+_JSON_START: Final = re.compile(r'\s*(\[|\{\s*["}])')
+_OWN: Final = frozenset(("key", "key_base64", "value", "value_base64", "ttl_seconds"))
+_CONSUL_INDEXES: Final = frozenset(("createindex", "modifyindex", "lockindex"))
+_CONSUL: Final = _CONSUL_INDEXES | {"key", "value", "flags", "namespace", "partition", "session"}
+
+_Fields = dict[str, Any]
+"""By `plain_name`. A function removes those that it has used."""
+
+
+class Record(NamedTuple):
+    """What to write, and its `Row.place`."""
+
+    key: bytes
+    value: bytes
+    ttl_seconds: float | None
+    place: str
+
+
+def read_records(source: Source, notes: Notes, format_: str | None = None) -> Iterator[Record]:
+    """:param format_: a choice of ``--format``.
+    :raises ConfigurationError: at the first line that cannot be used.
+    """
+    is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
+    guessed: dict[str, bool] = {}
+    for row in json_rows(source, notes) if is_json else table_rows(source, notes, format_):
+        fields, names = _fields(row, notes)
+        kind = row.format or format_ or _guess(fields, guessed)
+        try:
+            record = {"etcd": _of_etcd, "consul": _of_consul}.get(kind, _own)(fields, row, notes)
+        except ValueError as error:
+            is_guess = kind != "json" and not (row.format or format_)
+            hint = f" (read as {kind}: --format=json reads it as text)" * is_guess
+            raise row.bad(f"{error}{hint}") from error
+        except RecursionError:
+            raise row.bad("nested too deeply") from None
+        for name in fields:
+            is_ttl = name.startswith(("ttl", "expir", "timetolive"))
+            hint = ", so the key never expires (a time to live is ttl_seconds)"
+            has_hint = is_ttl and record.ttl_seconds is None
+            notes.ignore(row.place, excerpt(names[name], 40) + hint * has_hint)
+        yield record
+
+
+def _fields(row: Row, notes: Notes) -> tuple[_Fields, dict[str, str]]:
+    """The values, and the names as written. Of two with one name the later wins, but the spelling
+    of ``kvcli export`` wins over others."""
+    fields: _Fields = {}
+    names: dict[str, str] = {}
+    for written, value in row.fields:
+        name = plain_name(written[:100])
+        if name in names:
+            loses = names[name] in _OWN and written not in _OWN
+            notes.ignore(row.place, f"{excerpt(written if loses else names[name], 40)} (repeated)")
+            if loses:
+                continue
+        fields[name], names[name] = value, written
+    return fields, names
+
+
+def _guess(fields: _Fields, guessed: dict[str, bool]) -> str:
+    """The format of a JSON object. The first one with the fields of etcd or Consul decides for all
+    such: a text that happens to be base64 must not be decoded among others that are not."""
+    if {"createrevision", "modrevision"} <= fields.keys():
+        kind, sample = "etcd", fields.get("key")
+    elif isinstance(fields.get("flags"), Number) and fields.keys() <= _CONSUL:
+        kind, sample = "consul", fields.get("value") or ""
+    else:
+        return "json"
+    if kind not in guessed:
+        guessed[kind] = _from_base64(sample) is not None
+    return kind if guessed[kind] else "json"
+
+
+def _own(fields: _Fields, row: Row, notes: Notes) -> Record:
+    """The fields of ``kvcli export``."""
+    key, value = _text_or_base64(fields, "key"), _text_or_base64(fields, "value")
+    fields.pop("version", None)
+    ttl = fields.pop("ttlseconds", None)
+    try:
+        text = ttl if isinstance(ttl, str) else json_text(ttl)
+        seconds = None if ttl is None or not text.strip() else ttl_seconds(text)
+    except ValueError as error:
+        raise ValueError(f"ttl_seconds {error}") from error
+    return Record(key, value, seconds, row.place)
+
+
+def _of_etcd(fields: _Fields, row: Row, notes: Notes) -> Record:
+    key = _base64(fields, "key")
+    if "value" not in fields:  # etcd leaves out empty fields
+        notes.add(row.place, "no value, so the key is stored empty (or was it --keys-only?)")
+        fields["value"] = ""
+    if fields.pop("lease", "0") != "0":
+        notes.add(row.place, "the key has a lease, whose time is not exported: it never expires")
+    for name in ("createrevision", "modrevision", "version"):
+        fields.pop(name, None)
+    return Record(key, _base64(fields, "value"), None, row.place)
+
+
+def _of_consul(fields: _Fields, row: Row, notes: Notes) -> Record:
+    key = _text_or_base64(fields, "key")
+    if fields.pop("flags", "0") != "0":
+        notes.add(row.place, "ignored Consul's flags, which are not 0")
+    if fields.get("value", "") is None:  # an empty value in the HTTP API
+        fields["value"] = ""
+    for name in _CONSUL_INDEXES:
+        fields.pop(name, None)
+    return Record(key, _base64(fields, "value"), None, row.place)
+
+
+def _text_or_base64(fields: _Fields, name: str) -> bytes:
+    """The opposite of `kvtwist.cli.show.json_of`. Other JSON than a string gives its text."""
+    value = fields.get(name)
+    if type(value) is not str and fields.get(f"{name}base64") is not None:
+        if value is None:
+            fields.pop(name, None)
+        return _base64(fields, f"{name}base64")
+    if value is None:
+        raise ValueError(f"its {name} is null" if name in fields else f"it has no {name}")
+    del fields[name]
+    try:
+        return (value if isinstance(value, str) else json_text(value)).encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"its {name} has half a surrogate pair") from None
+
+
+def _base64(fields: _Fields, name: str) -> bytes:
+    if name not in fields:
+        raise ValueError(f"it has no {name}")
+    data = _from_base64(fields.pop(name))
+    if data is None:
+        raise ValueError(f"its {name.replace('base64', '_base64')} is not base64")
+    return data
+
+
+def _from_base64(text: object) -> bytes | None:
+    try:
+        return base64.b64decode(text, validate=True) if type(text) is str else None
+    except ValueError:
+        return None

@@ -1,0 +1,60 @@
+"""What the readers of all formats yield, and where they note what an import leaves out."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from kvtwist.cli.source import bad_input
+from kvtwist.errors import ConfigurationError
+
+NOTES_MAX: Final = 20
+
+
+class Row(NamedTuple):
+    """One JSON object, or one row of a table.
+
+    :ivar place: the line number, for messages; in an array also the number of the item.
+    :ivar written: its start in the input.
+    :ivar format: ``etcd`` if the document around it says so.
+    """
+
+    place: str
+    fields: list[tuple[str, Any]]
+    written: str
+    format: str | None = None
+
+    def bad(self, cause: str) -> ConfigurationError:
+        return bad_input(self.place, cause, self.written)
+
+
+@lru_cache(256)
+def plain_name(name: str) -> str:
+    """The same for ``ttl_seconds``, ``ttlSeconds`` and ``TTL (seconds)``."""
+    return re.sub(r"[\W_]", "", name.lower())
+
+
+class Notes:
+    """Warnings about an import. Each is told once, with its first place and its count."""
+
+    def __init__(self) -> None:
+        self._places: dict[str, str] = {}
+        self._counts: Counter[str] = Counter()
+
+    def add(self, place: int | str, text: str) -> None:
+        self._places.setdefault(text, str(place))
+        self._counts[text] += 1
+
+    def ignore(self, place: str, what: str) -> None:
+        """Note a field that is left out. The input chooses the names, so there is a limit."""
+        text = f"ignored the field {what}"
+        is_full = len(self._places) >= NOTES_MAX and text not in self._places
+        self.add(place, "ignored yet other fields" if is_full else text)
+
+    def lines(self) -> list[str]:
+        return [
+            f"warning: line {self._places[text]}{f' and {count - 1:,} more' * (count > 1)}: {text}"
+            for text, count in self._counts.items()
+        ]

@@ -1,0 +1,162 @@
+"""Reads CSV and TSV as spreadsheets save them. The header tells the delimiter and the columns."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Final, NamedTuple
+
+from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
+from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
+
+TITLE_LINES_MAX: Final = 20
+"""The header is looked for in so many lines that are not blank."""
+_HEADER_LETTERS_MAX: Final = 1 << 16
+_SEPARATOR: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+_SYNONYMS: Final = {"keys": "key", "name": "key", "values": "value", "val": "value"}
+
+_Line = tuple[int, str]
+
+
+class _Layout(NamedTuple):
+    delimiter: str
+    names: list[str]
+    is_padded: bool = False
+    """Whether spaces follow the delimiters of the header. Only then are they no part of a cell."""
+
+
+def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
+    """:param format_: with ``csv`` or ``tsv``, a table of two columns needs no header.
+    :raises ConfigurationError: at the first line that does not fit.
+    """
+    csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
+    lines = _numbered(source)
+    layout, read_ahead = _find_layout(lines, notes, format_)
+    names = layout.names
+    first_names = {_role(names[0]), *_SYNONYMS}
+    needed = 1 + max(at for at, name in enumerate(names) if _role(name) in ("key", "value"))
+    for number, cells, written in _cells(source, chain(read_ahead, lines), layout):
+        if not "".join(cells).strip():
+            continue
+        if _role(cells[0][:100]) in first_names and _names(cells) == names:
+            notes.add(number, "skipped a repeated header")
+        elif len(cells) < needed or any(map(str.strip, cells[len(names) :])):
+            cause = f"expected {len(names)} cells and found {len(cells)}"
+            hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
+            raise bad_input(number, cause + hint, written)
+        else:
+            yield Row(str(number), _fields(names, cells), written, "table")
+
+
+def _numbered(source: Source) -> Iterator[_Line]:
+    for line in source.lines():
+        check_decoded(line, source.line - 1)
+        yield source.line - 1, line
+
+
+def _find_layout(
+    lines: Iterator[_Line], notes: Notes, format_: str | None
+) -> tuple[_Layout, list[_Line]]:
+    """Read up to the header. Without one, also return the lines that were read."""
+    delimiters = "\t" if format_ == "tsv" else ",;\t|"
+    seen: list[_Line] = []
+    filled: list[_Line] = []
+    length = 0
+    for number, line in lines:
+        if not filled and (found := _SEPARATOR.fullmatch(line)):
+            delimiters = found[1]
+            continue
+        if layout := _header(line, delimiters):
+            for title, _ in filled:
+                notes.add(title, "skipped text above the header")
+            return layout, []
+        if line.strip(' ,;"\t\r\n'):
+            filled.append((number, line))
+        if filled:
+            seen.append((number, line))
+            length += len(line)
+        if len(filled) == TITLE_LINES_MAX or length > _HEADER_LETTERS_MAX:
+            break
+    if not filled:
+        return _Layout(",", ["key", "value"]), []
+    delimiter = _delimiter_without_header(*filled[0], delimiters, format_)
+    notes.add(filled[0][0], "there is no header, so this line is a key and its value")
+    return _Layout(delimiter, ["key", "value"]), seen
+
+
+def _delimiter_without_header(number: int, line: str, delimiters: str, format_: str | None) -> str:
+    fitting = [each for each in delimiters if len(_split(line, each)) == 2]
+    if format_ is None or len(fitting) != 1:
+        expected = "a header with the columns key and value"
+        if format_ is None:
+            expected = f'JSON such as {{"key": "a", "value": "b"}}, or {expected}'
+            expected += " (two columns without a header need --format=csv or tsv)" * bool(fitting)
+        raise bad_input(number, f"expected {expected}", line)
+    return fitting[0]
+
+
+def _header(line: str, delimiters: str) -> _Layout | None:
+    if len(line) > _HEADER_LETTERS_MAX:
+        return None
+    for delimiter in delimiters:
+        names = _names(_split(line, delimiter))
+        if {"key", "value"} <= {*map(_role, names)}:
+            return _Layout(delimiter, names, f"{delimiter} " in line)
+    return None
+
+
+def _split(line: str, delimiter: str) -> list[str]:
+    return next(csv.reader([line], delimiter=delimiter), [])
+
+
+def _names(cells: list[str]) -> list[str]:
+    """The column names in a header. A synonym counts only if the proper name is missing."""
+    names = [cell[:100].removeprefix(BOM).strip() for cell in cells]
+    roles = {*map(_role, names)}
+    synonyms = {name: role for name, role in _SYNONYMS.items() if role not in roles}
+    return [synonyms.get(name.lower(), name) for name in names]
+
+
+def _role(name: str) -> str:
+    return plain_name(name).removesuffix("base64")
+
+
+def _fields(names: list[str], cells: list[str]) -> list[tuple[str, str]]:
+    """Empty cells are left out, but for an empty value."""
+    pairs = [*zip(names, cells, strict=False)]
+    fields = [(name, cell) for name, cell in pairs if cell]
+    has_value = any(_role(name) == "value" for name, _ in fields)
+    return fields if has_value else [*fields, ("value", "")]
+
+
+def _cells(
+    source: Source, lines: Iterable[_Line], layout: _Layout
+) -> Iterator[tuple[int, list[str], str]]:
+    """The cells of each row, with the number and the start of its first line."""
+    first, written, length = 0, "", 0
+
+    def texts() -> Iterator[str]:
+        nonlocal first, written, length
+        for number, line in lines:
+            if length:
+                source.check_length(length + len(line), first)
+            else:
+                first, written = number, line[:200]
+            length += len(line)
+            yield line
+
+    delimiter, _, is_padded = layout
+    try:
+        for cells in csv.reader(
+            texts(), delimiter=delimiter, skipinitialspace=is_padded, strict=True
+        ):
+            yield first, cells, written
+            length = 0
+    except csv.Error as error:
+        is_open = "end of data" in str(error)
+        cause = "a quote is not closed" if is_open else 'text follows a closing quote (write "")'
+        raise bad_input(first, cause, written) from error
+    except MemoryError:
+        raise source.too_long_for_memory(first) from None

@@ -1,0 +1,186 @@
+"""Writes the records of an import chunk by chunk, and says how far it came."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from twisted.internet import threads
+from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
+
+from kvtwist.cli.data.importing.records import Record, read_records
+from kvtwist.cli.data.importing.rows import Notes
+from kvtwist.cli.data.many_keys import AT_ONCE
+from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.show import Printer, counted
+from kvtwist.cli.source import Source
+from kvtwist.client import Client
+from kvtwist.client.bulk_sender import for_each
+from kvtwist.core.text import excerpt
+from kvtwist.errors import (
+    ConfigurationError,
+    KvtwistError,
+    ManyFailed,
+    OutcomeUnknown,
+    Refused,
+    TooLarge,
+)
+from kvtwist.node.limits import Limits
+
+CHUNK_BYTES: Final = 8 << 20
+"""A chunk ends after so many bytes, or `AT_ONCE` records."""
+
+_Chunk = dict[bytes, Record]
+
+
+class Transfer:
+    """One import. A chunk is written only if all its lines are good."""
+
+    def __init__(self, source: Source, format_: str | None) -> None:
+        self._source = source
+        self._notes = Notes()
+        self._records = read_records(source, self._notes, format_)
+        self._first: _Chunk | ConfigurationError | None = None
+        self._progress = ProgressLine(sys.stderr)
+        self._written = 0
+        self._last_place = ""
+
+    def read_ahead(self) -> None:
+        """Read the first chunk now, while Ctrl-C still ends a wait for the input at once."""
+        try:
+            self._first = self._next_chunk()
+        except ConfigurationError as error:
+            self._first = error
+
+    def check(self, printer: Printer) -> int:
+        """Read everything, and write nothing.
+
+        :raises TooLarge: at the end, if a node with the default limits would refuse a record.
+        """
+        count, limits, too_large = 0, Limits(), None
+        try:
+            while chunk := self._next_chunk():
+                for record in chunk.values():
+                    too_large = too_large or _over_limits(record, limits)
+                count += len(chunk)
+                self._progress.show(f"{counted(count, 'key')} checked")
+        finally:
+            self._progress.clear()
+        self._warn(printer)
+        if too_large is not None:
+            raise too_large
+        if printer.as_json:
+            printer.object({"written": 0, "checked": count})
+        else:
+            printer.line(f"{counted(count, 'key')} checked, nothing written")
+        return EXIT_OK
+
+    async def write(self, client: Client, printer: Printer) -> int:
+        try:
+            while chunk := await threads.deferToThread(self._next_chunk):
+                await self._write(client, chunk)
+                self._progress.show(f"{counted(self._written, 'key')} written")
+        except KvtwistError as error:
+            self._progress.clear()
+            if self._written:
+                self._warn(printer)
+            raise self._with_extent(error) from None
+        self._progress.clear()
+        self._warn(printer)
+        if printer.as_json:
+            printer.object({"written": self._written})
+        else:
+            printer.line(f"{counted(self._written, 'key')} written")
+        return EXIT_OK
+
+    def _next_chunk(self) -> _Chunk:
+        """Empty at the end. Of two records with one key the later wins."""
+        first, self._first = self._first, None
+        if isinstance(first, ConfigurationError):
+            raise first
+        if first is not None:
+            return first
+        chunk: _Chunk = {}
+        size_bytes = 0
+        try:
+            for count, record in enumerate(self._records, 1):
+                chunk.pop(record.key, None)  # so that the chunk stays in the order of the lines
+                chunk[record.key] = record
+                size_bytes += len(record.key) + len(record.value)
+                if count == AT_ONCE or size_bytes >= CHUNK_BYTES:
+                    break
+        except MemoryError:
+            raise self._source.too_long_for_memory() from None
+        return chunk
+
+    async def _write(self, client: Client, chunk: _Chunk) -> None:
+        """Those that stay go together, and those that expire one by one."""
+        errors: dict[bytes, KvtwistError] = {}
+        staying = {key: each.value for key, each in chunk.items() if each.ttl_seconds is None}
+        try:
+            await client.put_many(staying)
+        except ManyFailed as error:
+            errors = error.errors
+        self._written += len(staying) - len(errors)
+
+        def done(_: object) -> None:
+            self._written += 1
+
+        def failed(failure: Failure, key: bytes) -> None:
+            failure.trap(KvtwistError)
+            assert isinstance(failure.value, KvtwistError)
+            errors[key] = failure.value
+
+        def put(record: Record) -> Deferred[None]:
+            if errors:
+                return succeed(None)
+            writing = client.put(record.key, record.value, ttl_seconds=record.ttl_seconds)
+            return writing.addCallback(done).addErrback(failed, record.key)
+
+        await for_each([each for each in chunk.values() if each.ttl_seconds is not None], put)
+        if errors:
+            keys = [key for key in chunk if key in errors]
+            key = next((key for key in keys if isinstance(errors[key], OutcomeUnknown)), keys[0])
+            raise _reworded(errors[key], f"{_about(chunk[key])}: {errors[key]}")
+        self._last_place = next(reversed(chunk.values())).place
+
+    def _with_extent(self, error: KvtwistError) -> KvtwistError:
+        """Add what was written. After that, "not done" would be untrue of the import."""
+        if not self._written:
+            is_unknown = isinstance(error, OutcomeUnknown)
+            return error if is_unknown else _reworded(error, f"{error}; nothing was written")
+        extent = f", with everything up to line {self._last_place}" * bool(self._last_place)
+        message = f"{error}; {counted(self._written, 'key')} written{extent}"
+        if isinstance(error, ConfigurationError | Refused | OutcomeUnknown):
+            return _reworded(error, message)
+        return OutcomeUnknown(message)
+
+    def _warn(self, printer: Printer) -> None:
+        for line in self._notes.lines():
+            printer.error(line)
+
+
+def _about(record: Record) -> str:
+    return f"line {record.place}: key {excerpt(record.key, 40)}"
+
+
+def _reworded(error: KvtwistError, message: str) -> KvtwistError:
+    """The class and the details stay, for the exit code and ``--json``."""
+    error.args = (message,)
+    return error
+
+
+def _over_limits(record: Record, limits: Limits) -> TooLarge | None:
+    for name, size, limit in (
+        ("key", len(record.key), limits.key_bytes_max),
+        ("value", len(record.value), limits.value_bytes_max),
+    ):
+        if size > limit:
+            setting = f"{name}_bytes_max"
+            message = f"the {name} has {size:,} bytes; the default limit is {setting}={limit:,}"
+            return TooLarge(
+                f"{_about(record)}: {message}", setting=setting, limit=limit, actual=size
+            )
+    return None
