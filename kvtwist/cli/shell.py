@@ -32,14 +32,13 @@ from kvtwist.cli.exit_codes import (
     EXIT_NOT_FOUND,
     EXIT_OK,
     EXIT_UNKNOWN,
-    EXIT_USAGE,
 )
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
-from kvtwist.cli.source import Source, line_limit_option
-from kvtwist.cli.usage import report_usage
-from kvtwist.cli.words import commands_in, split_command
+from kvtwist.cli.source import Source, bad_input, line_limit_option
+from kvtwist.cli.usage import report_usage, usage_line
+from kvtwist.cli.words import commands_in, shown_words, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -127,29 +126,36 @@ class Shell:
         try:
             self._has_written = False
             line = input(PROMPT)
-            try:
-                words, warning = split_command(f"{line}\n", _continuation)
-            except ValueError as error:
-                self._invocation.printer.error(str(error))
-                return True
-            if warning is not None:
-                self._invocation.printer.error(f"warning: {warning}")
+            words = self._split_typed(line)
             if _is_exit(words):
                 raise EOFError
             if words:
                 self._carry_out(words)
-        except KeyboardInterrupt:
+        except click.ClickException as error:
+            report_usage(error)
+            if isinstance(error, click.UsageError) and error.ctx and error.ctx.command is cli:
+                self._invocation.printer.error(f"commands: {', '.join(sorted(cli.commands))}")
+        except (KeyboardInterrupt, click.Abort):  # the second is Ctrl-C or Ctrl-D at a question
             print()
         except EOFError:
             print()
             return False
         return True
 
+    def _split_typed(self, line: str) -> list[str]:
+        try:
+            words, warning = split_command(f"{line}\n", _continuation)
+        except ValueError as error:
+            raise click.ClickException(str(error)) from error
+        if warning is not None:
+            self._invocation.printer.error(f"warning: {warning}")
+        return words
+
     def carry_out_file(self, source: Source, at_end: Callable[[], object] = lambda: None) -> int:
         """Carry out the lines of standard input, up to the first error. Returns the exit code.
 
         :param at_end: called after the last command, while a signal is still reported rightly.
-        :raises KvtwistError: at a line that cannot be read, and at a signal after a write.
+        :raises KvtwistError: at a line that is no command, and at a signal after a write.
         """
         sys.stdin = cast(TextIO, _NoInput())
         printer = self._invocation.printer
@@ -158,7 +164,7 @@ class Shell:
             for number, words in commands_in(source, printer.error):
                 if _is_exit(words):
                     break
-                status = self._carry_out(words)
+                status = self._carry_out_line(number, words)
                 exit_code = status or exit_code
                 if status not in (EXIT_OK, EXIT_NOT_FOUND):
                     if status != EXIT_BROKEN_PIPE:
@@ -174,23 +180,17 @@ class Shell:
             end_by(signal.SIGTERM if isinstance(signalled, Terminated) else signal.SIGINT)
         return exit_code
 
-    def _carry_out(self, words: list[str]) -> int:
-        """Returns the exit code of the command."""
+    def _carry_out_line(self, number: int, words: list[str]) -> int:
         try:
-            return self._invoke(words)
+            return self._carry_out(words)
         except click.ClickException as error:
-            report_usage(error)
-            if isinstance(error, click.UsageError) and error.ctx and error.ctx.command is cli:
-                self._invocation.printer.error(f"commands: {', '.join(sorted(cli.commands))}")
-            return EXIT_USAGE
-        except click.Abort:  # Ctrl-C or Ctrl-D at a question
-            print()
-            return EXIT_NOT_FOUND
+            raise bad_input(number, usage_line(error), shown_words(words)) from error
 
     def _note_write(self) -> None:
         self._has_written = True
 
-    def _invoke(self, words: list[str]) -> int:
+    def _carry_out(self, words: list[str]) -> int:
+        """Returns the exit code of the command."""
         invocation = _SharedInvocation(self._invocation, self._client, self._wait, self._note_write)
         settings = cli.context_settings
         with click.Context(cli, info_name="kvcli", obj=invocation, **settings) as parent:

@@ -165,7 +165,7 @@ def _decoded(stream: BinaryIO, encoding: str | None) -> Iterator[str]:
     """
     read = getattr(stream, "read1", stream.read)
     data = read(_READ_BYTES)
-    while len(data) < START_BYTES and b"\n" not in data[1:] and (more := read(_READ_BYTES)):
+    while 0 < len(data) < START_BYTES and b"\n" not in data[1:] and (more := read(_READ_BYTES)):
         data += more
     encoding = encoding or encoding_of(data)
     errors = "surrogateescape" if encoding == "utf-8" else "strict"

@@ -13,11 +13,16 @@ def report_usage(error: click.ClickException) -> None:
     """Print one line about a wrong command line, or the help if that is missing."""
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         click.echo(error.format_message(), err=True)
-    elif isinstance(error, click.UsageError):
-        where = error.ctx.command_path if error.ctx else "kvcli"
-        click.echo(f"kvcli: {_explain(error)} (see {where} --help)", err=True)
     else:
-        click.echo(f"kvcli: {error.format_message()}", err=True)
+        click.echo(f"kvcli: {usage_line(error)}", err=True)
+
+
+def usage_line(error: click.ClickException) -> str:
+    """What is wrong, and where the help is."""
+    if not isinstance(error, click.UsageError):
+        return error.format_message()
+    where = error.ctx.command_path if error.ctx else "kvcli"
+    return f"{_explain(error)} (see {where} --help)"
 
 
 def _explain(error: click.UsageError) -> str:

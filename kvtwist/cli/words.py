@@ -97,6 +97,11 @@ def _read_quoted(
     raise ValueError(f"no closing quotation mark ({quote})")
 
 
+def shown_words(words: list[str]) -> str:
+    """The start of a command, for a message."""
+    return " ".join(word[:100] for word in words[:20])
+
+
 def commands_in(source: Source, warn: Callable[[str], object]) -> Iterator[tuple[int, list[str]]]:
     """The words of each command, as `sys.argv` would have them, with the number of its first line.
 

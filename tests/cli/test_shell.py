@@ -86,16 +86,11 @@ class FileTests(ShellCase):
     def test_errors(self) -> None:
         """At any other error it stops. The exit code is that of the command, and the output has the
         number of the line."""
-        for line, status, why in (
-            ("put a", 2, "Missing argument 'VALUE'. (see kvcli put --help)"),
-            (f"put a {'v' * 1001}", 4, "value_bytes_max=1,000"),
-        ):
-            code, console = self.carry_out("put a 1", "put b 'two\nlines'", line, "put a 2")
-            self.assertEqual(code, status)
-            self.assertIn(why, console.err)
-            self.assertRegex(console.err, r"kvcli: stopped at line 4\n$")
-            _, console = self.carry_out("get a", "exit", "get a")
-            self.assertEqual(console.out, "1\n")
+        line = f"put a {'v' * 1001}"
+        code, console = self.carry_out("put a 1", "put b 'two\nlines'", line, "put a 2")
+        self.assertEqual(code, 4)
+        self.assertRegex(console.err, r"value_bytes_max=1,000\nkvcli: stopped at line 4\n$")
+        self.assertEqual(self.carry_out("get a", "exit", "get a")[1].out, "1\n")
 
     def test_spellings(self) -> None:
         """Commands in upper case, numbers as in a batch, and a warning about JSON."""
@@ -105,10 +100,20 @@ class FileTests(ShellCase):
         self.assertEqual((code, console.out), (0, "5\n3\n{a:1}\n"))
         self.assertRegex(console.err, r"\Akvcli: warning: line 3: .* single quotes\n\Z")
 
-    def test_open_quote(self) -> None:
-        """The error names the line in which it was opened."""
-        error = self.assertRaises(ConfigurationError, self.carry_out, "", "put a 'b", "get a")
-        self.assertIn("line 2: no closing quotation", str(error))
+    def test_bad_lines(self) -> None:
+        """It stops with one error, which has the line, the cause and what was written. A command
+        cannot read from standard input, because it would get the next commands."""
+        readers = ("put a -", "cas a - 0", "batch", "import")
+        for line, why in (
+            ("put a", "Missing argument 'VALUE'. (see kvcli put --help)"),
+            ("put a 'b", "no closing quotation"),
+            ("gte a", "No such command 'gte'"),
+            *((command, "standard input has the commands") for command in readers),
+        ):
+            error = str(self.assertRaises(ConfigurationError, self.carry_out, "", line, "put a 1"))
+            self.assertRegex(error, rf"\Aline 2: .*: .{line}.\Z")
+            self.assertIn(why, error)
+        self.assertEqual(self.carry_out("get a")[0], 1)
 
     def test_signal_after_a_write(self) -> None:
         """It does not end the process by the signal, which would mean "not done"."""
@@ -120,21 +125,6 @@ class FileTests(ShellCase):
             error = self.assertRaises(OutcomeUnknown, self.shell.carry_out_file, Source(stream))
             self.assertIn("interrupted at line 1", str(error))
         self.assertEqual(self.result_of(self.client.get("n")).value, b"2")
-
-    def test_unknown_command(self) -> None:
-        """The error names all commands."""
-        code, console = self.carry_out("gte a")
-        self.assertEqual(code, 2)
-        self.assertIn("kvcli: No such command 'gte'", console.err)
-        self.assertIn("kvcli: commands: backup, batch, bench, cas,", console.err)
-
-    def test_standard_input(self) -> None:
-        """A command cannot read from standard input, because it would get the next commands."""
-        for command in ("put a -", "cas a - 0", "batch", "import"):
-            code, console = self.carry_out(command, "put a 1")
-            self.assertEqual(code, 2)
-            self.assertIn("standard input has the commands", console.err)
-        self.assertEqual(self.carry_out("get a")[0], 1)
 
     def test_other_commands(self) -> None:
         """A command that is not about keys runs in a process of its own, with the options of the
@@ -170,6 +160,7 @@ class ConversationTests(ShellCase):
         console = self.type("put a", "nope", "get a", "put a 1", "get a")
         self.assertTrue(console.out.endswith("Type a command, or help.\n1\n\n"), console.out)
         self.assertEqual(console.err.count("\n"), 4)
+        self.assertIn("kvcli: commands: backup, batch, bench, cas,", console.err)
 
     def test_ctrl_c(self) -> None:
         """It ends a command or a line, and not the shell. The outcome of a write is unknown."""

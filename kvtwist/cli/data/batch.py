@@ -17,7 +17,7 @@ from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.cli.source import Source, bad_input, line_limit_option
-from kvtwist.cli.words import commands_in
+from kvtwist.cli.words import commands_in, shown_words
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
@@ -85,7 +85,7 @@ def parse(source: Source, warn: Callable[[str], object]) -> tuple[list[Operation
             else:
                 operations.append(_operation(name.lower(), words))
         except ValueError as error:
-            written = " ".join(word[:100] for word in (name, *words[:10]))
+            written = shown_words([name, *words])
             raise bad_input(f"{number} of the batch", str(error), written) from error
         if len(operations) + len(conditions) > _COMMANDS_MAX:
             break  # the client refuses it, and names the limit
