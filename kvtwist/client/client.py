@@ -41,6 +41,7 @@ from kvtwist.client.leaders import LeaderGuesses
 from kvtwist.client.links import Links
 from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
 from kvtwist.client.mirror import Follower, Mirror
+from kvtwist.client.node_calls import NodeCalls
 from kvtwist.client.operations import (
     Condition,
     Consistency,
@@ -62,11 +63,8 @@ from kvtwist.client.operations import (
 )
 from kvtwist.client.results import BatchResult, Record
 from kvtwist.client.runner import (
-    ATTEMPT_MS,
     ATTEMPT_SECONDS,
-    GRACE_SECONDS,
     RequestRunner,
-    whole_ms,
 )
 from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.waits import KeyWaits
@@ -80,9 +78,6 @@ from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.errors import (
     ConfigurationError,
     KvtwistError,
-    NotDone,
-    NotLeader,
-    OutcomeUnknown,
     Refused,
     Unavailable,
     VersionMismatch,
@@ -180,6 +175,7 @@ class Client:
         self._runner = RequestRunner(
             reactor, self._links, self._leaders, seconds, random, self._timeout_seconds
         )
+        self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
         self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
         self._followers: list[Follower] = []
@@ -594,7 +590,7 @@ class Client:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         waiting = self._waits.wait(checked_bytes("key", key), known, seconds, self._timeout_seconds)
-        return Deferred.fromCoroutine(self._kept_open(waiting))
+        return self._started(waiting)
 
     def lock(
         self,
@@ -626,12 +622,12 @@ class Client:
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
-        return Deferred.fromCoroutine(self._kept_open(self._runner.topology(self._timeout_seconds)))
+        return self._started(self._runner.topology(self._timeout_seconds))
 
     def status(self, address: str | Address) -> Deferred[Values]:
         """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
         node = address if isinstance(address, Address) else parse_address(address)
-        return Deferred.fromCoroutine(self._status(node))
+        return self._started(self._calls.ask(node, commands.Status, {}, ATTEMPT_SECONDS))
 
     def ask(
         self,
@@ -647,7 +643,7 @@ class Client:
         seconds = (
             self._timeout_seconds if timeout_seconds is None else checked_timeout(timeout_seconds)
         )
-        return Deferred.fromCoroutine(self._ask(address, command, arguments, seconds))
+        return self._started(self._calls.ask(address, command, arguments, seconds))
 
     def ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values
@@ -657,14 +653,16 @@ class Client:
         Returns the leader and its answer. If the leader changes, the client asks the new one, until
         the client's timeout.
         """
-        return Deferred.fromCoroutine(self._ask_leader(partition, command, arguments))
+        return self._started(
+            self._calls.ask_leader(partition, command, arguments, self._timeout_seconds)
+        )
 
     def change_map(self, change: str, *subjects: str) -> Deferred[None]:
         """Ask the cluster for other members or settings (`kvtwist.wire.commands.ChangeMap`).
 
         The request names a result. So the client sends it again until there is an answer.
         """
-        return Deferred.fromCoroutine(self._change_map(change, subjects))
+        return self._started(self._calls.change_map(change, subjects, self._timeout_seconds))
 
     def close(self) -> Deferred[None]:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
@@ -709,7 +707,10 @@ class Client:
         sender = BulkSender(
             request, single_command, self._runner, self._leaders, self._timeout_seconds
         )
-        return Deferred.fromCoroutine(self._kept_open(sender.outcome()))
+        return self._started(sender.outcome())
+
+    def _started(self, work: Coroutine[Any, Any, _Result]) -> Deferred[_Result]:
+        return Deferred.fromCoroutine(self._kept_open(work))
 
     async def _kept_open(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Refer to this client until *work* ends, so that it does not count as dropped."""
@@ -782,74 +783,6 @@ class Client:
                 if self._seconds() >= deadline:
                     raise
         raise AssertionError("unreachable: counting never ends")
-
-    async def _status(self, address: Address) -> Values:
-        return await self._ask(address, commands.Status, {}, ATTEMPT_SECONDS)
-
-    async def _ask_leader(
-        self, partition: int, command: type[amp.Command], arguments: Values
-    ) -> tuple[Member, Values]:
-        runner = self._runner
-        deadline, partition_map = (
-            self._seconds() + self._timeout_seconds,
-            self._leaders.partition_map,
-        )
-        named, avoided = "", None
-        for attempt in count():
-            # Members may have moved since the last attempt, or new ones may have joined.
-            if partition_map is None or attempt:
-                partition_map = await runner.topology(self._timeout_seconds, deadline)
-            replicas = partition_map.replicas[partition]
-            known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
-            possible = [each for each in known if each is not None and each.name != avoided]
-            member = (possible or replicas)[0]
-            seconds = max(0.0, deadline - self._seconds())
-            try:
-                return member, await self._ask(member.address, command, dict(arguments), seconds)
-            except (NotLeader, Unavailable) as error:
-                await runner.pause(attempt, deadline)
-                if self._seconds() >= deadline or self._links.is_stopped:
-                    raise Unavailable(
-                        f"partition {partition} cannot be read from {member.name} at "
-                        f"{member.address}: {error}{runner.timeout_note(self._timeout_seconds)}",
-                        waiting_for=[member.name],
-                    ) from error
-                named, avoided = getattr(error, "leader", ""), member.name
-        raise AssertionError("unreachable: counting never ends")
-
-    async def _change_map(self, change: str, subjects: Sequence[str]) -> None:
-        deadline, may_be_done = self._seconds() + self._timeout_seconds, False
-        for attempt in count():
-            try:
-                link = await self._links.any(self._runner.attempt_seconds(deadline))
-                timeout_ms = min(ATTEMPT_MS << attempt, whole_ms(deadline - self._seconds()))
-                arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
-                await link.call(commands.ChangeMap, arguments, timeout_ms / 1000 + GRACE_SECONDS)
-                return
-            except Refused:
-                raise
-            except (NotDone, OutcomeUnknown) as error:
-                may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
-                if self._seconds() >= deadline or self._links.is_stopped:
-                    if may_be_done:
-                        raise OutcomeUnknown(
-                            f"it is unknown whether the cluster changes, so ask again: {error}"
-                        ) from error
-                    raise Unavailable(f"the cluster was not changed: {error}") from error
-            await self._runner.pause(attempt, deadline)
-
-    async def _ask(
-        self, address: Address, command: type[amp.Command], arguments: Values, seconds: float
-    ) -> Values:
-        link = self._links.to(address)
-        if link.is_first_attempt:
-            deadline = self._seconds() + seconds
-            await link.when_first_attempt_ended(min(seconds, ATTEMPT_SECONDS))
-            seconds = max(GRACE_SECONDS, deadline - self._seconds())
-        try:
-            return await link.call(command, arguments, seconds)
-        except OutcomeUnknown as error:
-            raise Unavailable(f"{address}: {error}", waiting_for=[str(address)]) from error
 
 
 def _check_held(held: object) -> None:

@@ -1,0 +1,112 @@
+"""Commands that have no key: for one node, for the leader of a partition, or for the controller."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count
+
+from twisted.protocols import amp
+
+from kvtwist.client.leaders import LeaderGuesses
+from kvtwist.client.links import Links
+from kvtwist.client.runner import (
+    ATTEMPT_MS,
+    ATTEMPT_SECONDS,
+    GRACE_SECONDS,
+    RequestRunner,
+    whole_ms,
+)
+from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import Member
+from kvtwist.errors import (
+    NotDone,
+    NotLeader,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+)
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+
+
+class NodeCalls:
+    """Carries out `kvtwist.client.Client.ask`, ``ask_leader`` and ``change_map``."""
+
+    def __init__(
+        self,
+        links: Links,
+        leaders: LeaderGuesses,
+        runner: RequestRunner,
+        seconds: Callable[[], float],
+    ) -> None:
+        self._links = links
+        self._leaders = leaders
+        self._runner = runner
+        self._seconds = seconds
+
+    async def ask_leader(
+        self, partition: int, command: type[amp.Command], arguments: Values, timeout_seconds: float
+    ) -> tuple[Member, Values]:
+        runner = self._runner
+        deadline, partition_map = (
+            self._seconds() + timeout_seconds,
+            self._leaders.partition_map,
+        )
+        named, avoided = "", None
+        for attempt in count():
+            # Members may have moved since the last attempt, or new ones may have joined.
+            if partition_map is None or attempt:
+                partition_map = await runner.topology(timeout_seconds, deadline)
+            replicas = partition_map.replicas[partition]
+            known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
+            possible = [each for each in known if each is not None and each.name != avoided]
+            member = (possible or replicas)[0]
+            seconds = max(0.0, deadline - self._seconds())
+            try:
+                return member, await self.ask(member.address, command, dict(arguments), seconds)
+            except (NotLeader, Unavailable) as error:
+                await runner.pause(attempt, deadline)
+                if self._seconds() >= deadline or self._links.is_stopped:
+                    raise Unavailable(
+                        f"partition {partition} cannot be read from {member.name} at "
+                        f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",
+                        waiting_for=[member.name],
+                    ) from error
+                named, avoided = getattr(error, "leader", ""), member.name
+        raise AssertionError("unreachable: counting never ends")
+
+    async def change_map(
+        self, change: str, subjects: Sequence[str], timeout_seconds: float
+    ) -> None:
+        deadline, may_be_done = self._seconds() + timeout_seconds, False
+        for attempt in count():
+            try:
+                link = await self._links.any(self._runner.attempt_seconds(deadline))
+                timeout_ms = min(ATTEMPT_MS << attempt, whole_ms(deadline - self._seconds()))
+                arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
+                await link.call(commands.ChangeMap, arguments, timeout_ms / 1000 + GRACE_SECONDS)
+                return
+            except Refused:
+                raise
+            except (NotDone, OutcomeUnknown) as error:
+                may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
+                if self._seconds() >= deadline or self._links.is_stopped:
+                    if may_be_done:
+                        raise OutcomeUnknown(
+                            f"it is unknown whether the cluster changes, so ask again: {error}"
+                        ) from error
+                    raise Unavailable(f"the cluster was not changed: {error}") from error
+            await self._runner.pause(attempt, deadline)
+
+    async def ask(
+        self, address: Address, command: type[amp.Command], arguments: Values, seconds: float
+    ) -> Values:
+        link = self._links.to(address)
+        if link.is_first_attempt:
+            deadline = self._seconds() + seconds
+            await link.when_first_attempt_ended(min(seconds, ATTEMPT_SECONDS))
+            seconds = max(GRACE_SECONDS, deadline - self._seconds())
+        try:
+            return await link.call(command, arguments, seconds)
+        except OutcomeUnknown as error:
+            raise Unavailable(f"{address}: {error}", waiting_for=[str(address)]) from error
