@@ -325,9 +325,10 @@ class Node(Service):
             return GatewayStart(self._reactor, self.cluster, config.settings, self._records, fail)
         if directory is not None and directory.rolled_back and directory.topology:
             return Rejoin(self._reactor, self.cluster, self.peers, directory.topology, fail)
-        if config.join and self.cluster.saved is None:
+        if config.joins and self.cluster.saved is None:
             return Join(self._reactor, self.cluster, self.peers, config.replace, fail)
-        return Bootstrap(self._reactor, self.cluster, self.peers, fail, config.join)
+        wait_seconds = config.bootstrap_wait_seconds
+        return Bootstrap(self._reactor, self.cluster, self.peers, fail, config.join, wait_seconds)
 
     def _make_cluster(
         self,
@@ -336,10 +337,12 @@ class Node(Service):
         own_features: tuple[str, ...],
     ) -> Cluster:
         config = self._config
-        identity, peers, rolled_back = self._identity, config.join or config.founders, ""
+        identity, peers, rolled_back = self._identity, config.peers, ""
         if directory is not None:
             directory.check_partitions(config.settings.partitions)
             directory.check_security(self._tls is not None, config.insecure)
+            if directory.record.restored and directory.topology is None:
+                config.check_restored()
             identity = directory.record.identity
             if directory.rolled_back and directory.topology:
                 identity, rolled_back = (
@@ -355,12 +358,13 @@ class Node(Service):
             elapsed_seconds,
             int(self._wall_seconds() * 1000),
             own_features,
-            bool(config.join or rolled_back),
+            config.joins or bool(rolled_back),
             config.zone,
             *_saved_arguments(directory, config.data_dir),
             self._engine.name if self._engine else "",
             rolled_back,
             config.cluster_version_max,
+            config.bootstrap_wait_seconds > 0,
         )
 
     def _make_data(

@@ -40,18 +40,20 @@ EXPLAINS = "(see twistd kvnode --help)"
 
 MISTAKES: list[tuple[list[str], list[str]]] = [
     # the list of peers
-    (["--id=a", "--peers=:8002,:8003"], ["127.0.0.1:8001", ":8002", "lacks", "list every node"]),
-    (["--id=a", "--addr=:8004", "--peers=:8001,:8002"], ["127.0.0.1:8004", "lacks"]),
+    (
+        ["--id=a", "--memory", "--peers=:8002,:8003"],
+        ["127.0.0.1:8001", ":8002", "lacks", "list every node"],
+    ),
+    (["--id=a", "--memory", "--addr=:8004", "--peers=:8001,:8002"], ["127.0.0.1:8004", "lacks"]),
     (["--id=a", "--peers=:8001,:8001"], ["127.0.0.1:8001", "twice"]),
     (["--id=a", "--peers=:8001,localhost:8001"], ["127.0.0.1:8001", "twice"]),
     (["--id=a", "--peers="], ["''", "HOST:PORT"]),
-    (["--id=a", "--peers=:8001,"], ["''", "HOST:PORT"]),
     (["--id=a", "--peers=:8001,nonsense"], ["'nonsense'", "HOST:PORT"]),
     (["--peers=:8001"], ["--peers needs --id"]),
     # joining
     (["--join=:8001"], ["--join needs --id"]),
     (["--id=a", "--replace"], ["--replace needs --join"]),
-    (["--id=a", "--join=:8002", "--peers=:8001,:8002"], ["--peers bootstraps", "--join adds"]),
+    (["--id=a", "--replace", "--peers=:8001"], ["--peers=127.0.0.1:8001 is this node itself"]),
     (["--id=a", "--join=:8002", "--memory"], ["in memory", "members are fixed"]),
     (["--id=a", "--join=:8001"], ["--join=127.0.0.1:8001 is this node itself", "--addr"]),
     (["--id=a", "--join=10.0.0.1:8001"], ["only programs on its own machine", "--advertise"]),
@@ -64,7 +66,7 @@ MISTAKES: list[tuple[list[str], list[str]]] = [
     (["--advertise=0.0.0.0:8001"], ["--advertise=0.0.0.0:8001", "cannot be reached"]),
     (["--advertise=[::]:8001"], ["--advertise=[::]:8001", "cannot be reached"]),
     (
-        ["--id=a", "--advertise=10.0.0.9:8001", "--peers=:8001,:8002"],
+        ["--id=a", "--memory", "--advertise=10.0.0.9:8001", "--peers=:8001,:8002"],
         ["10.0.0.9:8001", "lacks"],
     ),
     # names and addresses
@@ -92,6 +94,9 @@ MISTAKES: list[tuple[list[str], list[str]]] = [
     (["--replicas=all"], ["--replicas=all", "whole number"]),
     (["--value-bytes-max=-1"], ["--value-bytes-max=-1"]),
     (["--value-bytes-max=0"], ["--value-bytes-max=0"]),
+    (["--data-bytes-max=1GiBs"], ["--data-bytes-max=1GiBs", "no size"]),
+    (["--idle-seconds-max=1500ms"], ["--idle-seconds-max=1500ms", "whole seconds"]),
+    (["--connections-max=1KiB"], ["--connections-max=1KiB", "whole number"]),
     # the form
     (["--nope"], ["--nope"]),
     (["--nope=1"], ["--nope"]),
@@ -248,6 +253,17 @@ class OptionsTests(TapTestCase):
             self.assertEqual(
                 self.parse(f"--{option}={at}").limits, Limits(**{each.name: at}), option
             )
+
+    def test_units(self) -> None:
+        limits = self.parse("--data-bytes-max=2GiB", "--idle-seconds-max=1h30m").limits
+        self.assertEqual(limits, Limits(data_bytes_max=2 << 30, idle_seconds_max=5400))
+
+    def test_bootstrap_wait(self) -> None:
+        """Across machines, initial members listen for an existing cluster by default."""
+        across = ("--id=a", "--insecure", "--addr=10.0.0.1:1", "--peers=10.0.0.1:1,10.0.0.2:1")
+        self.assertEqual(self.parse(*across).bootstrap_wait_seconds, 5)
+        self.assertEqual(self.parse(*across, "--bootstrap-wait=0").bootstrap_wait_seconds, 0)
+        self.assertEqual(self.parse("--id=a", "--peers=:8001,:8002").bootstrap_wait_seconds, 0)
 
     def test_mistakes(self) -> None:
         """Each wrong option is one line that says what to do, with exit code 2."""
@@ -417,7 +433,7 @@ class FileNamesTests(TapTestCase):
         """T2: after a wrong option, twistd's file names are unchanged."""
         parent = self.twistd(nodaemon=0)
         with self.assertRaises(SystemExit):
-            self.parse(parent, "--id=node-2", "--peers=:8002")
+            self.parse(parent, "--id=node-2", "--peers=8002")
         self.assertEqual(parent, self.twistd(nodaemon=0))
 
 

@@ -54,9 +54,10 @@ class NodeConfig:
     :ivar name: its ``--id``.
     :ivar listen: the address on which it listens.
     :ivar advertise: the address that other nodes and clients connect to. Default: *listen*.
-    :ivar founders: the addresses of all nodes that found the cluster, including this one. Default:
-        only this one.
-    :ivar join: addresses of members of a cluster. The node joins that cluster at its first start.
+    :ivar founders: the addresses of the initial members, which bootstrap the cluster. Default: only
+        this node. A node with a disk that is not among them joins their cluster.
+    :ivar join: addresses of members of a cluster. The node joins that cluster at its first start,
+        and never bootstraps one, even if it is among the *founders*.
     :ivar replace: whether it then takes the place of a member that has the same name, and whose
         disk is lost.
     :ivar zone: nodes in the same zone can fail together. Default: the node keeps the zone that it
@@ -76,6 +77,8 @@ class NodeConfig:
     :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
         can be downgraded. 0 sets no limit.
     :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
+    :ivar bootstrap_wait_seconds: how long an initial member listens for members of an existing
+        cluster before it bootstraps.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
     :raises ConfigurationError: when a value is invalid, or two values contradict each other.
 
@@ -101,6 +104,7 @@ class NodeConfig:
     settings: ClusterSettings = field(init=False)
     cluster_version_max: int = 0
     tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
+    bootstrap_wait_seconds: float = field(default=0.0, kw_only=True)
 
     def __post_init__(self) -> None:
         check_name(self.name)
@@ -140,7 +144,7 @@ class NodeConfig:
                 f"init, kvcli cert node {self.name}, then --cert={self.name}.pem). With --insecure "
                 "every program that reaches it can read, change and delete all data"
             )
-        if elsewhere := [each for each in (*self.founders, *self.join) if not each.is_loopback]:
+        if elsewhere := [each for each in self.peers if not each.is_loopback]:
             raise ConfigurationError(
                 f"{elsewhere[0]} is on another machine: this node needs a certificate to connect "
                 f"to it (kvcli cert init, kvcli cert node {self.name}, then --cert={self.name}.pem)"
@@ -179,21 +183,17 @@ class NodeConfig:
                 )
 
     def _check_join(self) -> None:
-        if self.replace and not self.join:
+        if self.replace and not self.peers:
             raise ConfigurationError("--replace needs --join with a member of the cluster")
-        if not self.join:
+        if not (self.join or self.replace):
             return
-        if self.founders:
-            raise ConfigurationError(
-                "--peers bootstraps a cluster, and --join adds a node to one that exists: "
-                "use one of them"
-            )
         if self.memory:
             raise ConfigurationError(FIXED_IN_MEMORY)
-        me, others = self.advertised_address, {*self.join} - {self.advertised_address}
+        me, others = self.advertised_address, {*self.peers} - {self.advertised_address}
         if not others:
+            option = "--join" if self.join else "--peers"
             raise ConfigurationError(
-                f"--join={me} is this node itself: give the address of a member, and choose "
+                f"{option}={me} is this node itself: give the address of a member, and choose "
                 "another --addr"
             )
         if me.is_loopback and not all(each.is_loopback for each in others):
@@ -201,6 +201,30 @@ class NodeConfig:
                 f"{self.name} is at {me}, where only programs on its own machine reach it: use "
                 "--addr=HOST:PORT or --advertise=HOST:PORT"
             )
+
+    def check_restored(self) -> None:
+        """Check the first start of a directory that was restored from a backup. A node that joins
+        drops that data, so only a plain ``--join`` may ask for it.
+
+        :raises ConfigurationError: when the node would join for another reason.
+        """
+        if self.joins and (self.founders or self.replace):
+            raise ConfigurationError(
+                f"{self.data_dir} was restored from a backup, so it bootstraps a new cluster: list "
+                f"{self.advertised_address} in --peers, without --join or --replace. To add "
+                f"{self.name} to a running cluster, start it with an empty --data-dir"
+            )
+
+    @property
+    def peers(self) -> tuple[Address, ...]:
+        """All addresses in *founders* and *join*."""
+        return tuple(dict.fromkeys((*self.founders, *self.join)))
+
+    @property
+    def joins(self) -> bool:
+        """Whether the node joins a cluster at its first start. If not, it bootstraps one."""
+        is_listed = not self.founders or self.advertised_address in self.founders
+        return bool(self.join) or self.replace or not (is_listed or self.memory)
 
     @property
     def advertised_address(self) -> Address:

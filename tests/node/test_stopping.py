@@ -34,10 +34,10 @@ class StoppingTests(SynchronousTestCase):
         """A node that refuses its configuration closes its data directory. So the same program can
         start it with another one."""
         directory = Path(self.mktemp())
-        here, other = Address("127.0.0.1", 8001), Address("127.0.0.1", 8002)
-        config = NodeConfig("node-1", here, founders=(other,), data_dir=directory)
+        here, other = Address("127.0.0.1", 8001), Address("10.0.0.2", 8001)
+        config = NodeConfig("node-1", here, founders=(other,), data_dir=directory, insecure=True)
         error = self.assertRaises(
             ConfigurationError, Node(MemoryReactorClock(), config).startService
         )
-        self.assertIn("lacks this node's own address", str(error))
+        self.assertIn("only programs on its own machine", str(error))
         open_storage(None, directory, "node-1", "0" * 32).directory.close()

@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import sys
 from functools import partial
 
@@ -17,6 +18,7 @@ from tests.processes.nodes import (
     TWISTD,
     Processes,
     Program,
+    environment,
     free_ports,
 )
 
@@ -254,7 +256,42 @@ class QuickStartTests(SynchronousTestCase):
         command = (*TWISTD, "kvnode", "--id=other", f"--addr=:{self.processes.ports[0]}")
         second = self.processes.run(command, "other")
         self.assertEqual(second.wait(), 1)
-        self.assertIn("cannot listen on", second.output)
+        self.assertRegex(second.output, r"\Akvnode: cannot listen on .* another --addr\n\Z")
+
+    def test_a_directory_in_use_for_a_daemon(self) -> None:
+        """Also a later error reaches the terminal whole."""
+        self.processes.start(1).wait_for("listens on")
+        command = (*TWISTD, "kvnode", "--id=node-1", f"--addr=:{self.processes.ports[1]}")
+        second = self.processes.run(command, "second")
+        self.assertEqual(second.wait(), 1)
+        self.assertRegex(second.output, r"\Akvnode: .*/node-1.kvtwist is in use .*\n\Z")
+
+    def test_hangup_of_a_daemon(self) -> None:
+        """A daemon lets go of the pipes of its caller, and outlives SIGHUP."""
+        directory, address = self.processes.directory, f":{self.processes.ports[0]}"
+        subprocess.run(
+            (*TWISTD, "kvnode", f"--addr={address}"),
+            cwd=directory,
+            env=environment(),
+            capture_output=True,
+            timeout=20,
+            check=True,
+        )
+        pid = int((directory / "node-1.kvtwist/lock").read_text())
+        self.addCleanup(os.kill, pid, signal.SIGKILL)
+        os.kill(pid, signal.SIGHUP)
+        self.assertEqual(self.processes.kvcli("put", "a", "b", peers=address).returncode, 0)
+        self.assertIn("SIGHUP is ignored", (directory / "kvnode-node-1.log").read_text())
+
+    def test_hangup_in_the_foreground(self) -> None:
+        """A node whose terminal closes stops cleanly."""
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
+        self.processes.found()
+        node = self.processes.nodes[1]
+        node.signal(signal.SIGHUP)
+        node.wait()
+        self.assertIn("node-1 has stopped", node.output)
+        self.assertEqual((self.processes.directory / "node-1.kvtwist/lock").read_text(), "")
 
     def test_a_second_node_of_one_name_in_one_directory(self) -> None:
         """A second process in the same data directory ends, and names the first one."""
@@ -293,7 +330,7 @@ class QuickStartTests(SynchronousTestCase):
         for options, said in (
             (("--frob",), "--frob not recognized"),
             (("--id=",), "--id is empty"),
-            (("--peers=:1,:2", "--id=a"), "lacks this node's own address"),
+            (("--peers=:1,:2", "--id=a", "--memory"), "lacks this node's own address"),
         ):
             program = self.processes.run((*TWISTD, "-n", "kvnode", *options), "wrong")
             self.assertEqual(program.wait(), 2)

@@ -32,6 +32,11 @@ gets a new id, too. Restored founders raise their revisions (`kvtwist.core.clust
 and those of 0.1.0 do not, so the two would diverge. A tag before the digest keeps them from
 agreeing.
 
+**No second cluster.** All founders may have lost their disks, or left, while later members live on.
+These keep calling the founders' addresses. A founder that such a member has called proposes no
+other record than that member's (`BootstrapRules.note_member`), so no founder accepts one. To give
+them time to call, a founder can propose nothing at first (`BootstrapRules.end_wait`).
+
 **The caller must keep the order of views.** A node that restarts sends a new view. It must reach
 `BootstrapRules.receive_view` after the old one. So ask only over connections that *this* node
 opened: there is one at a time for each address.
@@ -125,6 +130,7 @@ class BootstrapRules:
     :param restored: the digest of the backup that this node was restored from. Empty if it was not
         restored, or belongs to a cluster already.
     :param data_dir: this node's data directory, for messages; empty for a node in memory.
+    :param waits: whether it proposes nothing before `end_wait`.
     :raises ConfigurationError: when the list lacks this node's address.
 
     **Invariant:** once ``record`` is set it never changes.
@@ -138,6 +144,7 @@ class BootstrapRules:
         record: FoundingRecord | None = None,
         restored: str = "",
         data_dir: str = "",
+        waits: bool = False,
     ) -> None:
         self.me = me
         self.peers = tuple(sorted(peers))
@@ -146,6 +153,8 @@ class BootstrapRules:
         self.restored = restored and _FLOOR_TAG + restored
         self.record = record
         self._data_dir = data_dir
+        self._waits = waits
+        self._existing: dict[str, str] = {}  # an address for each cluster whose member has called
         if record is None and me.address not in self.founders:
             listed = ", ".join(map(str, self.founders))
             raise ConfigurationError(
@@ -179,7 +188,7 @@ class BootstrapRules:
         if self.record is not None:
             return
         if view.record is not None:
-            self._join(address, view.record)
+            self._join(address, view.record, view.cluster_id)
             return
         self._views[address] = view
         self._unreachable.pop(address, None)
@@ -188,6 +197,17 @@ class BootstrapRules:
     def note_unreachable(self, address: Address, why: str) -> None:
         """Note that this node cannot reach *address*. An earlier view of that node still counts."""
         self._unreachable[address] = why
+
+    def note_member(self, address: str, cluster_id: str) -> None:
+        """A member of a cluster has called from *address*. This counts until the node restarts."""
+        if self.record is None and self.settings.durable and len(self._existing) < 2:
+            self._existing[cluster_id] = address  # two are enough to contradict any record
+
+    def end_wait(self) -> None:
+        """Members of an existing cluster have had their time to call."""
+        self._waits = False
+        if self.record is None:
+            self._accept_if_all_agree()
 
     def waiting_for(self) -> tuple[str, ...]:
         """One text for each missing founder, with the reason if it is known.
@@ -198,11 +218,19 @@ class BootstrapRules:
             return ()
         proposal = self._proposal()
         reasons = ((address, self._reason_to_wait(address, proposal)) for address in self.others)
-        return tuple(
+        missing = tuple(
             f"{self._label(address)} ({reason})" if reason else self._label(address)
             for address, reason in reasons
             if reason is not None
         )
+        existing = tuple(
+            f"an operator (cluster {cluster_id[:8]} exists, with a member at {address}: start this "
+            f"node with --join={address}, and --replace if it has lost its disk; for a new "
+            "cluster, stop the old one and restart this node)"
+            for cluster_id, address in self._existing.items()
+            if proposal is None
+        )
+        return missing + existing or ("the end of --bootstrap-wait",) * self._waits
 
     # -- the rule ---------------------------------------------------------------------------
 
@@ -215,14 +243,18 @@ class BootstrapRules:
             self.record = proposal
 
     def _proposal(self) -> FoundingRecord | None:
-        """The record that the views lead to; ``None`` while one is missing or incompatible."""
+        """The record that the views lead to; ``None`` while one is missing or incompatible, or if
+        it might be a second cluster."""
+        if self._waits:
+            return None
         if any(self._incompatibility(address) is not None for address in self.others):
             return None
         members = [self.me, *(self._views[address].me for address in self.others)]
         members.sort(key=lambda member: member.name)
-        return FoundingRecord(tuple(members), self.settings)
+        record = FoundingRecord(tuple(members), self.settings)
+        return record if self._existing.keys() <= {record.cluster_id} else None
 
-    def _join(self, address: Address, record: FoundingRecord) -> None:
+    def _join(self, address: Address, record: FoundingRecord, cluster_id: str) -> None:
         """Take over the record of the node at *address*, if the record lists this node."""
         cluster = f"the cluster at {address} ({record.cluster_id[:8]})"
         self._check_place(cluster, address, record)
@@ -239,6 +271,11 @@ class BootstrapRules:
                 f"{cluster} knows {self.me.name} with another data directory than "
                 f"{self._data_dir}: start it with that one (--data-dir). If that data is lost, the "
                 f"node gets a new replica: start it with --join={address} --replace"
+            )
+        if record.settings.durable and cluster_id not in ("", record.cluster_id):
+            raise ConfigurationError(  # the record has today's identities, and so another id
+                f"the cluster at {address} has replaced an initial member since its bootstrap: "
+                f"start {self.me.name} with --join={address}"
             )
         members = {each.address for each in record.members if each.name != self.me.name}
         members, founders = members | {self.me.address}, {*self.founders}
@@ -268,7 +305,7 @@ class BootstrapRules:
                 f"{cluster} knows {self.me.address} as {by_address[self.me.address].name}, "
                 f"not {self.me.name}: start this node with that --id"
             )
-        remedy = f"to add it, start it with --join={address} in the place of --peers"
+        remedy = f"to add it, start it with --join={address}"
         if not self.settings.durable:
             remedy = "stop all nodes, and start them with this address in --peers"
         raise ConfigurationError(

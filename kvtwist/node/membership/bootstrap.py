@@ -38,6 +38,7 @@ class Bootstrap:
     :param on_fatal_error: called with the reason when this node can never join the cluster.
     :param joined: ``--join``, if this node has joined a cluster before. No other cluster may be
         there.
+    :param wait_seconds: ``--bootstrap-wait``.
     """
 
     def __init__(
@@ -47,7 +48,10 @@ class Bootstrap:
         peers: Peers,
         on_fatal_error: OnFatalError,
         joined: Collection[Address] = (),
+        wait_seconds: float = 0.0,
     ) -> None:
+        self._wait_seconds = wait_seconds
+        self._wait: Any = None
         self._joined = joined
         self._reactor = reactor
         self._cluster = cluster
@@ -65,8 +69,17 @@ class Bootstrap:
                 self._loops, (ASK_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS), strict=True
             ):
                 loop.start(interval_seconds, now=False)
+            if self._wait_seconds:
+                self._wait = self._reactor.callLater(self._wait_seconds, self._end_wait)
+
+    def _end_wait(self) -> None:
+        self._wait = None
+        self._advance(self._cluster.end_wait)
 
     def stop(self) -> None:
+        if self._wait is not None:
+            self._wait.cancel()
+            self._wait = None
         for loop in self._loops:
             if loop.running:
                 loop.stop()
@@ -120,8 +133,11 @@ class Bootstrap:
         except KvtwistError as error:
             self._cluster.founder_unreachable(address, f"its answer is invalid: {error}")
             return
+        self._advance(lambda: self._cluster.founder_answered(address, view))
+
+    def _advance(self, step: Callable[[], None]) -> None:
         try:
-            self._cluster.founder_answered(address, view)
+            step()
         except KvtwistError as error:
             self._fail(error)
         if self._cluster.topology is not None:

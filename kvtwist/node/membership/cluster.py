@@ -49,6 +49,7 @@ class Cluster:
     :param rolled_back: the evidence that its data directory is an old copy, if it is one. The node
         then joins with a new identity.
     :param version_max: ``--cluster-version-max``; 0 if it is not given.
+    :param waits: whether the bootstrap begins only with `end_wait`.
     :raises ConfigurationError: when the founding cannot succeed, or this node has returned at an
         address that the other members cannot reach.
 
@@ -75,6 +76,7 @@ class Cluster:
         engine: str = "",
         rolled_back: str = "",
         version_max: int = 0,
+        waits: bool = False,
     ) -> None:
         self.me = me
         self.rolled_back = rolled_back
@@ -89,10 +91,10 @@ class Cluster:
             if engine
             else JoinRules(me, self._peers, settings)
             if is_joining and saved is None
-            else BootstrapRules(me, self._peers, settings, record, restored, data_dir)
+            else BootstrapRules(me, self._peers, settings, record, restored, data_dir, waits)
         )
-        if saved is not None:
-            self._check_reachable(saved)
+        if saved is not None or is_joining:
+            self._check_reachable(saved.members if saved is not None else ())
         self._data_dir = data_dir
         self._is_rejoining = saved is not None
         self._save_first_map = save_first_map
@@ -105,9 +107,9 @@ class Cluster:
         self._when_founded: list[Callable[[Topology], None]] = []
         self._when_changed: list[Callable[[Topology], None]] = []
 
-    def _check_reachable(self, saved: Topology) -> None:
+    def _check_reachable(self, known: tuple[Member, ...]) -> None:
         """Members on other machines would look for a loopback address on their own machine."""
-        members = tuple(each.address for each in saved.members if each.name != self.me.name)
+        members = tuple(each.address for each in known if each.name != self.me.name)
         elsewhere = [each for each in self.listed or members if not each.is_loopback]
         if self.me.address.is_loopback and elsewhere:
             raise ConfigurationError(
@@ -178,7 +180,12 @@ class Cluster:
         )
 
     def incompatibility(self, theirs: Handshake) -> HelloRefused | None:
-        """Why this node cannot talk to the other one; ``None`` if it can."""
+        """Why this node cannot talk to the other one; ``None`` if it can.
+
+        A caller that has a cluster keeps this node from bootstrapping another one.
+        """
+        if theirs.name and theirs.cluster_id and isinstance(self._founding, BootstrapRules):
+            self._founding.note_member(shown(theirs.address), shown(theirs.cluster_id))
         mismatch = incompatibility(self.handshake(), theirs) or self._identity_mismatch(theirs)
         return mismatch or self.version_refusal(theirs)
 
@@ -272,6 +279,15 @@ class Cluster:
         self._founding.receive_view(address, view)
         self._finish_founding()
 
+    def end_wait(self) -> None:
+        """``--bootstrap-wait`` is over.
+
+        :raises StorageError: when the first map cannot be saved.
+        """
+        assert isinstance(self._founding, BootstrapRules)
+        self._founding.end_wait()
+        self._finish_founding()
+
     def joined(self, topology: Topology) -> None:
         """The members have let this node join, and have sent their map.
 
@@ -300,6 +316,8 @@ class Cluster:
             return self.topology
         missing = self.waiting_for()
         why = "the cluster is not bootstrapped yet"
+        if type(self._founding) is JoinRules:
+            why = f"{self.me.address} is no initial member, and has not joined a cluster yet"
         if self.rolled_back:
             why = "this data directory is an old copy, and is not replaced yet"
         raise Unavailable(

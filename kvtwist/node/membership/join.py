@@ -60,6 +60,12 @@ class Join:
 
     def start(self) -> None:
         if self._cluster.topology is None:
+            _log.info(
+                "{me} at {address} bootstraps no cluster, and joins that of {members}",
+                me=self._cluster.me.name,
+                address=self._cluster.me.address,
+                members=",".join(map(str, self._cluster.others)),
+            )
             self._joining = Deferred.fromCoroutine(self._join())
             self._joining.addErrback(self._failed)
 

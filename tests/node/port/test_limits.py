@@ -410,7 +410,7 @@ class OptionTests(SynchronousTestCase):
         lines: list[str] = []
         self.patch(tap, "_complain", lines.append)
         for each in fields(Limits):
-            bad = ["-1", "x", "1.5", "", "1_0", *([] if each.default == 0 else ["0"])]
+            bad = ["-1", "x", "1.5", "", "1_", *([] if each.default == 0 else ["0"])]
             for text in bad:
                 option = f"--{each.name.replace('_', '-')}={text}"
                 ended = self.assertRaises(SystemExit, self.options, option)

@@ -1,0 +1,140 @@
+"""Options of a node that are not on its command line: ``KVNODE_`` variables, and ``--config``.
+
+Both are checked in full, also where a flag overrides them. Each error begins with its source.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+import tomllib
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from kvtwist.core.encoding import decode_text
+from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError
+from kvtwist.node.options import FLAGS, PARAMETERS, read_value
+
+PREFIX: Final = "KVNODE_"
+FILE_BYTES_MAX: Final = 1 << 20
+
+_FLAGS: Final = tuple(row[0] for row in FLAGS)
+_OPTIONS: Final = (*(row[0] for row in PARAMETERS), *_FLAGS)
+_LISTS: Final = ("peers", "join")
+_TRUTH: Final = {
+    **dict.fromkeys(("true", "yes", "on", "1"), True),
+    **dict.fromkeys(("false", "no", "off", "0"), False),
+}
+_OF_A_SERVICE: Final = re.compile(
+    r"\w*_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp)://)"
+)
+"""What Kubernetes sets in every pod for a Service whose name begins with ``kvnode``."""
+
+
+class Given(NamedTuple):
+    """The value of an option, and the variable or file that has it."""
+
+    value: Any
+    source: str
+
+
+def read_sources(environment: Mapping[str, str], config: str | None) -> dict[str, Given]:
+    """All options in *environment*, and in the file that *config* or else the environment names.
+
+    :raises ConfigurationError: when a name is unknown, a value invalid, or the file unreadable.
+    """
+    variables = _read_environment(environment)
+    if config is None and "config" in variables:
+        config = variables["config"].value
+    return variables if config is None else _read_file(config) | variables
+
+
+def with_sources(message: str, taken: Mapping[str, Given]) -> str:
+    """Add to an error where the options come from that it names, by name or by value."""
+    words = {word.rstrip(".:") for word in re.findall(r"[\w./:\[\]-]+", message)}
+    named = [
+        f"{option} is set by {given.source}"
+        for option, given in taken.items()
+        if words & {f"--{option}", option.replace("-", "_") * ("-" in option), str(given.value)}
+    ]
+    return f"{message}; {', '.join(named)}" if named else message
+
+
+def _variable(option: str) -> str:
+    return PREFIX + option.upper().replace("-", "_")
+
+
+def _read_environment(environment: Mapping[str, str]) -> dict[str, Given]:
+    options = {_variable(option): option for option in _OPTIONS}
+    found = {}
+    for name, text in sorted(environment.items()):
+        if name in options:
+            found[options[name]] = _given(options[name], text, name)
+        elif name.startswith(PREFIX) and not _OF_A_SERVICE.match(f"{name}={text}"):
+            hint = _hint(name.removeprefix(PREFIX), _variable)
+            raise ConfigurationError(f"the variable {name} is no option of a node{hint}")
+    return found
+
+
+def _read_file(name: str) -> dict[str, Given]:
+    found = {}
+    for key, value in _load(name).items():
+        option = key.replace("_", "-")
+        if option not in _OPTIONS or option == "config":
+            hint = ": write options outside any table" if isinstance(value, dict) else ""
+            hint = hint or _hint(key, str)
+            raise ConfigurationError(f"{name}: unknown key {excerpt(key)}{hint}")
+        if option in found:
+            raise ConfigurationError(f"{name}: {option} is set twice")
+        given = _given(option, _text(option, value, name), name)
+        if isinstance(given.value, Path):  # not relative to wherever the node is started
+            given = Given(Path(name).absolute().parent / given.value, name)
+        found[option] = given
+    return found
+
+
+def _load(name: str) -> dict[str, Any]:
+    try:
+        with open(name, "rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise ValueError("it is larger than 1 MiB")
+        return tomllib.loads(decode_text(data))
+    except OSError as error:
+        raise ConfigurationError(f"cannot read --config={name}: {error.strerror}") from None
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError(f"{name} cannot be read as TOML: {error}") from None
+
+
+def _text(option: str, value: object, source: str) -> str:
+    """A TOML value as it would be on the command line."""
+    if option in _LISTS and isinstance(value, list) and all(type(each) is str for each in value):
+        return ",".join(value)
+    if type(value) in (str, int, bool if option in _FLAGS else float):
+        return str(value)
+    wanted = "a list of strings" if option in _LISTS else "a string or a number"
+    raise ConfigurationError(
+        f"{source}: {option} must be {'true or false' if option in _FLAGS else wanted}"
+    )
+
+
+def _given(option: str, text: str, source: str) -> Given:
+    where = source if source == _variable(option) else f"{source}, key {option}"
+    try:
+        if "\0" in text:
+            raise ValueError("it has a NUL character")
+        if option not in _FLAGS:
+            return Given(read_value(option, text), source)
+        if (truth := _TRUTH.get(text.strip().lower())) is None:
+            raise ValueError(f"{excerpt(text)} is neither true nor false")
+        return Given(truth, source)
+    except (ValueError, ConfigurationError) as error:
+        raise ConfigurationError(f"{where}: {error}") from None
+
+
+def _hint(name: str, spelled: Callable[[str], str]) -> str:
+    options = [option for option in _OPTIONS if option != name]
+    close = difflib.get_close_matches(name[:80].lower().replace("_", "-"), options, 1)
+    return f": did you mean {spelled(close[0])}?" if close else ""

@@ -1,0 +1,361 @@
+"""The options of ``twistd kvnode``: their help, how their values are read, and the `NodeConfig`
+that they make. The tables have the form of `twisted.python.usage`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.topology import (
+    PARTITIONS_DEFAULT,
+    REPLICAS_DEFAULT,
+    check_name,
+    check_zone,
+)
+from kvtwist.core.units import parse_duration, parse_size
+from kvtwist.errors import ConfigurationError
+from kvtwist.node.config import NodeConfig
+from kvtwist.node.limits import Limits
+from kvtwist.node.monitoring import log
+from kvtwist.wire.tls import Tls
+
+BOOTSTRAP_WAIT_SECONDS: Final = 5
+"""A running member has dialled each address in its ``--peers`` again by then."""
+_LONE_NAME: Final = "node-1"
+_NUMBER_MAX: Final = 10**18
+
+_Number = TypeVar("_Number", int, float)
+
+
+def _whole_number(option: str, least: int) -> Callable[[str], int]:
+    """Return a function that parses the value of *option*."""
+
+    def read(text: str) -> int:
+        digits = text.isascii() and text.isdigit() and len(text) <= 18
+        if not digits or int(text) < least:
+            raise ValueError(f"--{option}={text[:40]} is not a whole number from {least} on")
+        return int(text)
+
+    return read
+
+
+def _reader(option: str, parse: Callable[[str], _Number], least: int) -> Callable[[str], _Number]:
+    """Return a function that parses a value with a unit."""
+
+    def read(text: str) -> _Number:
+        try:
+            number = parse(text)
+        except ValueError as error:
+            raise ValueError(f"--{option}={text[:40]}: {error}") from None
+        if not least <= number < _NUMBER_MAX:
+            raise ValueError(f"--{option}={text[:40]} is not from {least} to below 10^18")
+        return number
+
+    return read
+
+
+def _whole_seconds(text: str) -> int:
+    seconds = parse_duration(text)
+    if not seconds.is_integer():
+        raise ValueError("give whole seconds")
+    return int(seconds)
+
+
+def _limit(option: str, least: int) -> Callable[[str], int]:
+    """The name of a limit has its unit."""
+    if "bytes" in option:
+        return _reader(option, parse_size, least)
+    if "seconds" in option:
+        return _reader(option, _whole_seconds, least)
+    return _whole_number(option, least)
+
+
+def _directory(text: str) -> Path:
+    if not text:
+        raise ValueError("--data-dir is empty: give a directory")
+    return Path(text)
+
+
+def _form(text: str) -> str:
+    if text not in log.FORMS:
+        raise ValueError(f"--log={text[:40]} is not possible: use {', '.join(log.FORMS)}")
+    return text
+
+
+def _option(setting: str) -> str:
+    return setting.replace("_", "-")
+
+
+def _dialable(text: str) -> Address:
+    address = parse_address(text)
+    if address.is_wildcard:
+        raise ConfigurationError(
+            f"--advertise={text} cannot be reached: give one address of this node"
+        )
+    return address
+
+
+EXPLANATION = f"""
+Starts one node of a kvtwist cluster. Alone, it is a cluster of one. To bootstrap a cluster of
+three, start three nodes, each with its own --id and --addr, all with the same --peers:
+
+    twistd -n kvnode --id=node-1 --addr=:8001 --peers=:8001,:8002,:8003
+    twistd -n kvnode --id=node-2 --addr=:8002 --peers=:8001,:8002,:8003
+    twistd -n kvnode --id=node-3 --addr=:8003 --peers=:8001,:8002,:8003
+
+The cluster starts when all listed nodes have reached each other. An address is HOST:PORT,
+[IPV6]:PORT, or :PORT for this machine only ({DEFAULT_PORT} is the default). Then:
+
+    kvcli --peers=:8001 put user:42 alice
+
+A node that is not in --peers joins the cluster. So does one with any member in --join:
+
+    twistd -n kvnode --id=node-4 --addr=:8004 --peers=:8001,:8002,:8003
+    twistd -n kvnode --id=node-5 --addr=:8005 --join=:8001
+
+Each user of this machine can use these nodes. Nodes that other machines reach need certificates:
+
+    kvcli cert init
+    kvcli cert node node-1 node-2 node-3
+    twistd -n kvnode --cert=node-1.pem --addr=10.0.0.1:8001 --peers=10.0.0.1:8001,...
+
+If the disk of a member is lost, start a node with its --id on an empty disk, with --replace:
+
+    twistd -n kvnode --id=node-2 --addr=:8002 --join=:8001 --replace
+
+The same command lines start these nodes again.
+
+A node writes data to the disk, in --data-dir, before it acknowledges a write. Start it again with
+the same --data-dir to continue. The file "lock" there has the id of the node's process. With
+--memory nothing is on disk; use it for all nodes of a cluster, or for none.
+
+Each limit (..._max, ..._min) applies to this node only. An error about a limit has its name.
+Sizes and durations take units: --data-bytes-max=1GiB, --idle-seconds-max=10m.
+
+Each option can also come from the environment (KVNODE_DATA_DIR=/data) or from --config
+(data-dir = "/data"). Flags win over the environment, and that over the file.
+"""
+
+
+PARAMETERS: Final[list[list[Any]]] = [
+    ["config", None, None, "A TOML file with any of these options, without their dashes in front."],
+    [
+        "id",
+        None,
+        None,
+        "The node's unique name. [default: the one in --cert; without --cert and --peers: "
+        f"{_LONE_NAME}]",
+    ],
+    ["addr", None, f":{DEFAULT_PORT}", "The address on which the node listens."],
+    [
+        "advertise",
+        None,
+        None,
+        "The address for other nodes and clients, if not --addr.",
+    ],
+    [
+        "peers",
+        None,
+        None,
+        "The initial members, comma-separated. They bootstrap the cluster; any other node "
+        "joins it.",
+    ],
+    [
+        "join",
+        None,
+        None,
+        "Members of an existing cluster, comma-separated. A new node joins it, and never "
+        "bootstraps, even if it is in --peers.",
+    ],
+    [
+        "bootstrap-wait",
+        None,
+        None,
+        "How long an initial member listens for members of an existing cluster before it "
+        f"bootstraps. [default: {BOOTSTRAP_WAIT_SECONDS}s if --peers is not on loopback, else 0]",
+        _reader("bootstrap-wait", parse_duration, 0),
+    ],
+    [
+        "zone",
+        None,
+        "",
+        "The node's failure domain, such as its machine or rack. The replicas of a partition "
+        "are placed in different zones. [default: its previous zone, or one of its own]",
+        check_zone,
+    ],
+    [
+        "data-dir",
+        None,
+        None,
+        "The directory for this node's data. [default: ID.kvtwist]",
+        _directory,
+    ],
+    [
+        "engine",
+        None,
+        "",
+        "Run as a gateway to this database: etcd://HOST:PORT,... or "
+        "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
+    ],
+    [
+        "cert",
+        None,
+        None,
+        "The file with the node's certificate: 'kvcli cert node ID' makes it. Then each caller "
+        "needs a certificate, too. Other machines can reach only a node that has one.",
+        Path,
+    ],
+    [
+        "http",
+        None,
+        None,
+        "The address for HTTP: the dashboard, /health/live, /health/ready, "
+        "/metrics, /status.json. "
+        "[default: no HTTP]",
+    ],
+    [
+        "partitions",
+        None,
+        PARTITIONS_DEFAULT,
+        "The number of partitions: a power of two, the same for every node.",
+        _whole_number("partitions", 1),
+    ],
+    [
+        "replicas",
+        None,
+        REPLICAS_DEFAULT,
+        "The replication factor, the same for every node. A write waits for a majority: 3 "
+        "replicas survive the loss of 1 node, 5 of 2.",
+        _whole_number("replicas", 1),
+    ],
+    [
+        "cluster-version-max",
+        None,
+        None,
+        "Keep the cluster version from rising above this, so that an upgrade can be rolled "
+        "back. See docs/upgrades.md.",
+        _whole_number("cluster-version-max", 1),
+    ],
+    [
+        "log",
+        None,
+        None,
+        "The log format: text, json, or journal, with levels for systemd's journal. "
+        "[default: text, or journal if systemd has started the node]",
+        _form,
+    ],
+    *(
+        [
+            _option(setting.name),
+            None,
+            setting.default,
+            setting.metadata["meaning"],
+            _limit(_option(setting.name), 1 if setting.default else 0),
+        ]
+        for setting in fields(Limits)
+    ),
+]
+
+FLAGS: Final[list[list[Any]]] = [
+    ["memory", None, "Keep data in memory only, the same for every node."],
+    [
+        "insecure",
+        None,
+        "Serve other machines without a certificate. Every program that reaches the node can "
+        "then read, change and delete all data.",
+    ],
+    [
+        "replace",
+        None,
+        "Take the place of the member --id, whose disk is lost.",
+    ],
+]
+
+
+_CHECKS: Final[dict[str, Callable[[str], object]]] = {
+    "id": check_name,
+    "addr": parse_address,
+    "advertise": _dialable,
+    "http": parse_address,
+    "peers": parse_addresses,
+    "join": parse_addresses,
+}
+"""For options whose values stay text until `node_config`."""
+
+
+def read_value(option: str, text: str) -> Any:
+    """The value of a parameter, as if it were on the command line.
+
+    :raises ValueError: or `ConfigurationError`, when it is invalid.
+    """
+    _CHECKS.get(option, str)(text)
+    row = next(row for row in PARAMETERS if row[0] == option)
+    return row[4](text) if len(row) > 4 else text
+
+
+def node_config(values: Mapping[str, Any]) -> NodeConfig:
+    """Check the values of all options together.
+
+    :raises ConfigurationError: when one is invalid, or two contradict each other.
+    """
+    founders = () if values["peers"] is None else parse_addresses(values["peers"])
+    config = NodeConfig(
+        name=_name(values),
+        listen=parse_address(values["addr"]),
+        advertise=None if values["advertise"] is None else _dialable(values["advertise"]),
+        founders=founders,
+        join=() if values["join"] is None else parse_addresses(values["join"]),
+        replace=bool(values["replace"]),
+        zone=values["zone"],
+        partitions=values["partitions"],
+        replicas=values["replicas"],
+        memory=bool(values["memory"]),
+        data_dir=values["data-dir"],
+        engine=values["engine"],
+        cert=values["cert"],
+        insecure=bool(values["insecure"]),
+        http=None if values["http"] is None else parse_address(values["http"]),
+        limits=Limits(**{each.name: values[_option(each.name)] for each in fields(Limits)}),
+        cluster_version_max=values["cluster-version-max"] or 0,
+        bootstrap_wait_seconds=_wait_seconds(values["bootstrap-wait"], founders),
+    )
+    if config.data_dir is None or not config.data_dir.exists():
+        _check_founders(config)  # a node that returns may have moved
+    return config
+
+
+def _wait_seconds(chosen: float | None, founders: tuple[Address, ...]) -> float:
+    if chosen is not None:
+        return chosen
+    return 0 if all(each.is_loopback for each in founders) else BOOTSTRAP_WAIT_SECONDS
+
+
+def _name(values: Mapping[str, Any]) -> str:
+    if values["id"] is not None:
+        return check_name(values["id"])
+    if values["cert"] is not None:
+        return Tls(values["cert"]).own.principal.name
+    for option in ("peers", "join"):
+        if values[option] is not None:
+            raise ConfigurationError(f"--{option} needs --id too: every node has its own name")
+    return _LONE_NAME
+
+
+def _check_founders(config: NodeConfig) -> None:
+    """Refuse a node that can neither bootstrap nor join."""
+    founders, own_address = config.founders, config.advertised_address
+    if not founders or own_address in founders:
+        return
+    if config.listen.is_wildcard and config.advertise is None:
+        hint = "add --advertise=HOST:PORT with the address of this node"
+    elif config.memory:
+        hint = "list every node of a cluster in memory, this one included"
+    else:
+        return
+    listed = ", ".join(map(str, founders))
+    raise ConfigurationError(
+        f"--peers ({listed}) lacks this node's own address {own_address}: {hint}"
+    )
