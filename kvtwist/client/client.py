@@ -772,6 +772,8 @@ class Client:
                 if value is None:
                     if record is not None:
                         await write(None, record.version)
+                    elif held is not None:
+                        held.check()
                     return None
                 value = checked_bytes("value", value)
                 version = await write(value, 0 if record is None else record.version)

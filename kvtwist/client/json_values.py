@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, NoReturn
 
 from kvtwist.client.operations import checked_bytes
 from kvtwist.core.text import quoted
@@ -23,7 +23,11 @@ def to_json(name: str, value: Any) -> bytes:
 def from_json(key: bytes | str, value: bytes) -> Any:
     """:raises ValueError: when *value* is not JSON."""
     try:
-        return json.loads(value)
+        return json.loads(value, parse_constant=_refuse)
     except (ValueError, RecursionError) as error:
         name = quoted(checked_bytes("key", key))
         raise ValueError(f"the value of {name} is not JSON: {error}") from None
+
+
+def _refuse(constant: str) -> NoReturn:
+    raise ValueError(f"it has {constant}")

@@ -7,6 +7,7 @@ share one client, which lives until the process ends.
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import Any, Final
 
 from django.conf import settings
@@ -27,7 +28,12 @@ def shared_client(**overrides: Any) -> Client:
     :raises ImproperlyConfigured: when an option is unknown or invalid.
     """
     defaults = {"peers": os.environ.get(PEERS_VARIABLE)}
-    options = {**defaults, **getattr(settings, "KVTWIST", {}), **overrides}
+    setting = getattr(settings, "KVTWIST", {})
+    if not isinstance(setting, Mapping):
+        raise ImproperlyConfigured(
+            'the setting KVTWIST is a dictionary, such as {"peers": ":8001"}'
+        )
+    options = {**defaults, **setting, **overrides}
     name = repr(sorted(options.items()))
     if name not in _clients:
         if unknown := options.keys() - OPTIONS:

@@ -214,6 +214,10 @@ class NodeEvents:
             self.add(kind, **dict(fields), count=count)
 
     def stop(self) -> None:
+        self.add_counts()
+
+    def add_counts(self) -> None:
+        """Add the events that are being counted now, and not at the end of their second."""
         if self._counting is not None:
             self._counting.cancel()
             self._add_counts()

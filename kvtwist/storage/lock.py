@@ -71,14 +71,18 @@ def check_users(directory: Path) -> None:
     is_our_group = status.st_gid in (os.getegid(), *os.getgroups())
     is_volume = status.st_uid == 0 and is_our_group and status.st_mode & 0o070 == 0o070
     if status.st_uid != me and not is_volume:
+        remedy = "start it as that user, or use another directory"
+        if status.st_uid == 0:
+            remedy = f"run chown {me} {directory}, or give one of this user's groups write access"
         raise ConfigurationError(
             f"{directory} belongs to user {status.st_uid}, but this process runs as user {me}: "
-            "start it as that user, or use another directory, such as a new one inside of it"
+            f"{remedy}"
         )
     if status.st_mode & (0o002 if is_our_group else 0o022):
         remedy = f"chmod {700 if status.st_uid == me else 770} {directory}"
+        who = "all" if status.st_mode & 0o002 else f"group {status.st_gid}, which is not ours"
         raise ConfigurationError(
-            f"other users can write in {directory}: check that they have changed nothing, "
+            f"other users can write in {directory} ({who}): check that they have changed nothing, "
             f"then run: {remedy}"
         )
 

@@ -136,9 +136,10 @@ def _versions(mine: Handshake, theirs: Handshake) -> HelloRefused | None:
 def _clusters(mine: Handshake, theirs: Handshake) -> HelloRefused | None:
     if not mine.cluster_id or not theirs.cluster_id or mine.cluster_id == theirs.cluster_id:
         return None
+    advice = "check --peers" + ("" if theirs.name else ", or restart the client after a restore")
     return HelloRefused(
         f"{mine.display_name} belongs to cluster {shown(mine.cluster_id[:8])}, "
-        f"{theirs.display_name} to cluster {shown(theirs.cluster_id[:8])}: check --peers",
+        f"{theirs.display_name} to cluster {shown(theirs.cluster_id[:8])}: {advice}",
         reason="cluster",
     )
 

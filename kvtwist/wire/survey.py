@@ -19,7 +19,7 @@ from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller.members import FIXED_IN_MEMORY
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.status import ClusterStatus
-from kvtwist.errors import KvtwistError, Refused, Unavailable
+from kvtwist.errors import Forbidden, KvtwistError, Refused, Unavailable
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.codecs.replica_status import read_replicas
@@ -91,6 +91,7 @@ class Survey(ClusterStatus):
         """Ask the member with the latest map for it.
 
         :raises Refused: the cluster is in memory, so its map never changes.
+        :raises Forbidden: the certificate is not an admin's.
         :raises Unavailable: no member sends its map.
         """
         assert self.partition_map is not None
@@ -101,6 +102,8 @@ class Survey(ClusterStatus):
             try:
                 answer = await self._ask(address, commands.ReadTopology, {}, ASK_SECONDS)
                 return decode(answer["topology"], answer["epoch"])
+            except Forbidden:
+                raise
             except KvtwistError as error:
                 troubles.append(f"{address} ({brief(error, address)})")
         raise Unavailable(f"no member sends its map: {', '.join(troubles)}")

@@ -97,7 +97,12 @@ class UpdateTests(ClusterCase):
         self.assertIsNone(self.result(kv.get("{a}")))
         self.result(kv.delete("{a}lock"))
         self.assertRaises(LockLost, self.result, kv.update("{a}", lambda _: "late", held=held))
+        self.assertRaises(LockLost, self.result, kv.update("{a}", lambda _: None, held=held))
         self.assertIsNone(self.result(kv.get("{a}")))
+
+    def test_nan_is_not_json(self):
+        self.result(self.kv.put("a", "[NaN]"))
+        self.assertRaises(ValueError, self.result, self.kv.get_json("a"))
 
     def test_default_is_copied(self):
         """A function that modifies its argument may run again."""

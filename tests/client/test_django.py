@@ -155,6 +155,8 @@ class CacheTests(DjangoCase):
         for name in ("timeout", "timeout_seconds"):
             with self.assertRaisesRegex(ImproperlyConfigured, name):
                 KvtwistCache(self.node.peers, {"OPTIONS": {name: "5", "MAX_ENTRIES": 5}})
+        with override_settings(KVTWIST=":8001"), self.assertRaises(ImproperlyConfigured):
+            clients.shared_client()
 
     def test_forked_workers(self):
         program = """

@@ -167,6 +167,12 @@ def _member_lines(
         )
         for member in partition_map.members
     ]
+    unreached = {
+        text.partition(" ")[0] for each in answers.values() for text in each["unreachable"]
+    }
+    for at, member in enumerate(partition_map.members):
+        if member.name in answers and str(member.address) in unreached:
+            rows[at] = (*rows[at][:-1], f"{rows[at][-1]}; others cannot reach it at this address")
     head = ("MEMBER", "ADDRESS", "LIVENESS", "OWNS", "LEADS", "REPLICAS", "LAG", "KEYS", "DISK")
     return table((*head, "UP", "ANSWERS"), rows, columns_max)
 

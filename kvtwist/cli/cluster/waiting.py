@@ -8,9 +8,12 @@ from typing import Any, Final
 from twisted.internet.task import deferLater
 
 from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.show import Printer
 from kvtwist.errors import Unavailable
 
 LOOK_SECONDS: Final = 0.5
+REPORT_SECONDS: Final = 10.0
+"""Without a terminal, a line says so often what is missing, if that has changed."""
 
 
 class Wait:
@@ -24,6 +27,7 @@ class Wait:
         self._timeout_seconds = timeout_seconds
         self._started_at: float | None = None  # not yet, because the clock may still change (T1)
         self._line = ProgressLine(sys.stderr)
+        self._reported = 0.0, ""
 
     async def pause(self, missing: str) -> None:
         """Wait for the next look.
@@ -39,6 +43,10 @@ class Wait:
             self.end()
             raise Unavailable(f"not reached within {self._timeout_seconds:g} s: {missing}")
         self._line.show(missing)
+        when, what = self._reported
+        if not sys.stderr.isatty() and waited >= when + REPORT_SECONDS and missing != what:
+            self._reported = waited, missing
+            Printer(as_json=False).error(f"waiting: {missing}")
         await deferLater(self._reactor, LOOK_SECONDS, lambda: None)
 
     def end(self) -> None:

@@ -166,6 +166,8 @@ async def _run(
         except BrokenPipeError:
             raise
         except (KvtwistError, OSError) as error:
+            if output and isinstance(error, OSError):
+                error.filename = "standard output"
             return failed(printer, error)
 
 

@@ -24,6 +24,11 @@ from kvtwist.wire.connection.requests import responders
 _log = Logger(namespace="kvtwist.node")
 
 
+def described(command: str) -> str:
+    """The name of a command for people, who do not know those that only prepare theirs."""
+    return {"OpenSession": "a write", "ReadTopology": "an admin command"}.get(command, command)
+
+
 def responders_by_kind(
     all_of_them: Mapping[type[amp.Command], Responder], events: NodeEvents
 ) -> dict[Kind, Responders]:
@@ -60,7 +65,7 @@ def _refuse(command: type[amp.Command]) -> Responder:
 
     def refuse(connection: Connection, _: Arguments) -> NoReturn:
         raise Forbidden(
-            f"{command.__name__} is for {needed}, and this is the certificate of "
+            f"{described(command.__name__)} is for {needed}, and this is the certificate of "
             f"{connection.principal}"
         )
 

@@ -28,7 +28,7 @@ from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions.interface import Partitions
-from kvtwist.node.port.access import responders_by_kind
+from kvtwist.node.port.access import described, responders_by_kind
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.port.memory_limit import ConnectionMemoryLimit
 from kvtwist.node.replication.transport import RaftTransport
@@ -162,7 +162,7 @@ class Server(Factory):
             self._write_batch,
             self._run_queue,
             self._events.refused,
-            lambda command: self._events.security("forbidden", principal, command),
+            lambda command: self._events.security("forbidden", principal, described(command)),
         )
         self._admission.add(connection, host)
         connection.when_lost(lambda _: self._connection_lost(connection, host))
@@ -425,6 +425,7 @@ class Server(Factory):
     def _backup_done(self, _: Connection, arguments: Arguments) -> Arguments:
         now = self._wall_seconds()
         if abs(now - self.backup_seconds) >= COUNT_SECONDS:
+            self._events.add_counts()  # the requests for it come first
             self._events.add("backup", keys=arguments["key_count"])
             self.backup_seconds = now
         return {}

@@ -60,6 +60,8 @@ class LinkTests(EvidenceCase):
             self.assertEqual(said["summary"]["text"], text)
             self.assertIn("check --advertise of node-3", said["summary"]["more"])
         self.assertNotIn("--peers", "".join(self.status(PEERS)))
+        (row,) = [line for line in self.status(PEERS) if line.startswith("node-3  ")]
+        self.assertIn("others cannot reach it at this address", row)
 
     def test_wrong_advertise_and_no_answer(self):
         """kvcli knows only the wrong address, but the others hear the node."""

@@ -18,6 +18,7 @@ from kvtwist.errors import Forbidden, ManyFailed
 from kvtwist.node.events import NodeEvents
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.event_codec import read_events
+from kvtwist.wire.survey import Survey
 from kvtwist.wire.tls import Tls
 from tests.certificates import Certificates
 from tests.cli.test_show import Console
@@ -83,9 +84,20 @@ class SecurityEventTests(SynchronousTestCase):
         self.assertEqual(self.backup(self.client("nightly", read=(b"",))), 0)
         now = self.cluster.nodes[1]._wall_seconds()
         self.assertLess(abs(self.metric("kvtwist_backup_timestamp_seconds") - now), 0.5)
-        told = self.timeline(self.admin)
-        self.assertIn("node-1 has a request from client nightly: backup.", told)
-        self.assertIn("A backup of 1 key is complete.", told)
+        self.assertEqual(
+            self.timeline(self.admin),
+            [
+                "node-1 has forbidden 1 request from client web: OpenBackup.",
+                "node-1 has a request from client nightly: backup.",
+                "A backup of 1 key is complete.",
+            ],
+        )
+
+    def test_admin_command_of_a_client(self):
+        """It is refused, and no outage."""
+        survey = Survey(self.client("web").ask)
+        self.result(Deferred.fromCoroutine(survey.ask_status(self.cluster.addresses)))
+        self.assertRaises(Forbidden, self.result, Deferred.fromCoroutine(survey.ask_map()))
 
     def test_expiry(self):
         end_seconds = Tls(self.certificates.node("node-1")).own.end_seconds
