@@ -48,6 +48,7 @@ MISTAKES: list[tuple[list[str], list[str]]] = [
     (["--id=a", "--peers=:8001,:8001"], ["127.0.0.1:8001", "twice"]),
     (["--id=a", "--peers=:8001,localhost:8001"], ["127.0.0.1:8001", "twice"]),
     (["--id=a", "--peers="], ["''", "HOST:PORT"]),
+    (["--id=a", "--peers=,:8001"], ["''", "HOST:PORT"]),
     (["--id=a", "--peers=:8001,nonsense"], ["'nonsense'", "HOST:PORT"]),
     (["--peers=:8001"], ["--peers needs --id"]),
     # joining

@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 import zipfile
 from collections.abc import Sequence
@@ -156,6 +157,21 @@ class WheelContentTests(SynchronousTestCase):
         tops = {name.split("/")[0] for name in self.names()}
         tops = {name for name in tops if not name.endswith(".dist-info")}
         self.assertEqual(tops, {"kvtwist", "twisted"})
+
+
+class SourceDistributionTests(SynchronousTestCase):
+    def test_it_has_the_manual_and_the_files_for_operators(self) -> None:
+        folders = ("contrib", "docs", "examples")
+        copy = copy_sources(Path(self.mktemp()).absolute())
+        for name in ("MANIFEST.in", *folders):
+            _copy(CHECKOUT / name, copy / name)
+        files = (path for name in folders for path in (copy / name).rglob("*") if path.is_file())
+        wanted = {str(path.relative_to(copy)) for path in files}
+        _run([sys.executable, "-m", "build", "--sdist", copy], copy.parent)
+        with tarfile.open(*copy.glob("dist/*.tar.gz")) as archive:
+            self.assertEqual(
+                wanted - {name.partition("/")[2] for name in archive.getnames()}, set()
+            )
 
 
 class InstallTests(SynchronousTestCase):

@@ -1,0 +1,124 @@
+"""The Dockerfile, Compose file and StatefulSet of contrib/: valid, and their commands work.
+
+Each container is a test host, with the user, variables and files that its description gives it.
+"""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import yaml
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.packaging.test_install import INGREDIENTS
+from tests.processes.hosts import Hosts, require
+from tests.processes.nodes import CHECKOUT
+
+DOCKERFILE = (CHECKOUT / "contrib/docker/Dockerfile").read_text()
+COMPOSE = CHECKOUT / "contrib/docker/compose.yaml"
+MANIFEST = CHECKOUT / "contrib/kubernetes/kvtwist.yaml"
+
+
+def instruction(name):
+    return re.findall(rf"^{name} (.*)", DOCKERFILE, re.M)[-1]
+
+
+class ContainerCase(SynchronousTestCase):
+    def start(self, host, user, variables, *arguments):
+        uid, gid = user.split(":")
+        as_user = ("setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups")
+        settings = (f"{name}={value}" for name, value in variables.items())
+        entry = json.loads(instruction("ENTRYPOINT"))
+        command = shlex.join((*as_user, "env", *settings, *entry, *arguments))
+        self.hosts.run(host, f"(cd {instruction('WORKDIR')} && exec {command}) &>{host}.log &")
+
+    def assert_cluster(self, names, address):
+        """The node at *address* serves a cluster with these members."""
+        kvcli = f"kvcli --cert=admin.pem --peers={address}"
+        status = json.loads(self.hosts.run("desk", f"{kvcli} status --wait --timeout=60 --json"))
+        self.assertEqual(sorted(each["name"] for each in status["nodes"]), names)
+
+
+class DockerTests(ContainerCase):
+    def test_the_build_has_its_sources(self):
+        """It copies what the tests of packaging build a wheel from."""
+        lines = re.findall(r"^COPY (.*) \S+$", DOCKERFILE, re.M)
+        self.assertEqual({*" ".join(lines).split()}, {*INGREDIENTS})
+        ignored = (CHECKOUT / "contrib/docker/Dockerfile.dockerignore").read_text()
+        self.assertEqual({*re.findall(r"^!(.*)", ignored, re.M)}, {*INGREDIENTS})
+
+    def test_compose_is_valid(self):
+        require("docker-compose")
+        command = ("docker-compose", "-f", COMPOSE, "--profile=more", "config", "--services")
+        done = subprocess.run(command, capture_output=True, text=True)
+        self.assertEqual((done.returncode, len(done.stdout.split())), (0, 4), done.stderr)
+
+    def test_compose_runs(self):
+        compose = yaml.safe_load(COMPOSE.read_text())
+        services, user = compose["services"], instruction("USER")
+        self.hosts = Hosts(self, "desk", *services)
+        self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(services)}")
+        for name, service in services.items():
+            (secret,), (volume,) = service["secrets"], service["volumes"]
+            self.assertEqual(volume, f"{name}:{instruction('VOLUME')}")
+            file = compose["secrets"][secret["source"]]["file"]
+            owner = user.partition(":")[0]
+            self.hosts.run(
+                name,
+                f"install -D -m 600 -o {owner} {file} /run/secrets/{secret['target']}\n"
+                + instruction("RUN"),
+            )
+            self.start(name, user, service["environment"])
+        self.assert_cluster([*services], "node-4:8001")
+        self.hosts.run("node-4", shlex.join(services["node-4"]["healthcheck"]["test"][1:]))
+
+
+class KubernetesTests(ContainerCase):
+    def test_valid(self):
+        command = (Path(sys.executable).with_name("kubernetes-validate"), "--strict", MANIFEST)
+        done = subprocess.run(command, capture_output=True, text=True)
+        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 3), done.stdout)
+
+    def test_runs_and_scales(self):
+        service, _, stateful_set = yaml.safe_load_all(MANIFEST.read_text())
+        spec = stateful_set["spec"]
+        self.assertEqual(spec["serviceName"], service["metadata"]["name"])
+        pods = [f"{stateful_set['metadata']['name']}-{at}" for at in range(spec["replicas"] + 1)]
+        names = [f"{pod}.{spec['serviceName']}.shop.svc" for pod in pods]
+        self.hosts = Hosts(self, "desk", *names)
+        self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(pods)}")
+        for pod, name in zip(pods, names, strict=True):
+            self.start_pod(pod, name, spec["template"]["spec"])
+        self.assert_cluster(pods, f"{names[-1]}:8001")
+        (container,) = spec["template"]["spec"]["containers"]
+        ports = {each["name"]: each["containerPort"] for each in container["ports"]}
+        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+            get = container[probe]["httpGet"]
+            self.hosts.run(
+                "desk", f"curl -sSf http://{names[-1]}:{ports[get['port']]}{get['path']}"
+            )
+
+    def start_pod(self, pod, host, spec):
+        (container,), (secret,), context = (
+            spec["containers"],
+            spec["volumes"],
+            spec["securityContext"],
+        )
+        variables = {}
+        fields = {"metadata.name": pod, "metadata.namespace": "shop"}
+        for each in container["env"]:
+            text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+            variables[each["name"]] = re.sub(r"\$\((\w+)\)", lambda it: variables[it[1]], text)
+        mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
+        data, group, mode = mounts["data"], context["fsGroup"], secret["secret"]["defaultMode"]
+        self.hosts.run(
+            host,
+            f"mkdir {data}; mount -t tmpfs -o mode=2775,gid={group} none {data}\n"
+            f"mkdir -m 2770 {data}/lost+found\n"
+            f"install -D -g {group} -m {mode:o} -t {mounts[secret['name']]} {pod}.pem",
+        )
+        user = f"{context['runAsUser']}:{context['runAsGroup']}"
+        self.start(host, user, variables, "--bootstrap-wait=1s")

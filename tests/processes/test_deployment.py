@@ -1,0 +1,89 @@
+"""docs/deployment.md, followed to the letter on test hosts, with the units of contrib/systemd."""
+
+import json
+import re
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.processes.hosts import Hosts, require
+from tests.processes.nodes import CHECKOUT
+
+INITIAL = ("kv1", "kv2", "kv3")
+ALL = (*INITIAL, "kv4")
+IN_ETCD = {"/app/color": "green", "/app/two lines": "a\nb", "größe": '{"n": 1}'}
+
+STAND_INS = f"""
+systemctl() {{ python {CHECKOUT}/tests/processes/systemctl.py "$@"; }}
+scp() {{ cp $(printf '%s\\n' "$@" | sed -E 's|^root@([a-z0-9]+):|\\1.root|'); }}
+"""
+ETCD = """
+etcd --data-dir=/var/lib/etcd --listen-client-urls=http://0.0.0.0:2379 \
+    --advertise-client-urls=http://etcd1:2379 --listen-peer-urls=http://127.0.0.1:2380 &>etcd.out &
+"""
+
+
+def blocks_by_section():
+    page = (CHECKOUT / "docs/deployment.md").read_text()
+    return {
+        section.partition("\n")[0]: blocks
+        for section in page.split("\n## ")
+        if (blocks := re.findall(r"```sh\n# on (.*?)\n(.*?)```", section, re.S))
+    }
+
+
+class PageTests(SynchronousTestCase):
+    def setUp(self):
+        require("etcd", "etcdctl", "systemd-analyze")
+        self.hosts = Hosts(self, "desk", "etcd1", *ALL)
+        (self.hosts.directory / "contrib").symlink_to(CHECKOUT / "contrib")
+        for name in ALL:
+            (self.hosts.directory / f"{name}.root").symlink_to(f"/proc/{self.hosts.pid(name)}/root")
+        self.sections = blocks_by_section()
+        self.followed = set()
+        self.exports = ""
+
+    def follow(self, section, new_hosts=()):
+        self.followed.add(section)
+        for where, script in self.sections[section]:
+            if where == "your machine":
+                self.at_desk(script)
+                self.exports += "".join(re.findall(r"^export .*\n", script, re.M))
+            else:
+                for name in new_hosts if where == "each new host" else where.split():
+                    self.hosts.run(name, STAND_INS + script)
+
+    def at_desk(self, script):
+        return self.hosts.run("desk", STAND_INS + self.exports + script)
+
+    def assert_serves(self, host, members):
+        """Returns the cluster's id."""
+        kvcli = f"kvcli --peers={host}:8001"
+        status = json.loads(self.at_desk(f"{kvcli} status --wait --timeout=60 --json"))
+        self.assertEqual(sorted(each["name"] for each in status["nodes"]), [*members])
+        exported = map(json.loads, self.at_desk(f"{kvcli} export").splitlines())
+        self.assertEqual({each["key"]: each["value"] for each in exported}, IN_ETCD)
+        return status["cluster_id"]
+
+    def test_from_bootstrap_to_restore(self):
+        self.hosts.run("etcd1", ETCD)
+        self.follow("Install", INITIAL)
+        verify = "systemd-analyze verify --man=no /etc/systemd/system/kvtwist* 2>&1"
+        self.assertNotIn("kvtwist", self.hosts.run("kv1", verify))  # a wrong key is only a warning
+        self.follow("Certificates")
+        self.follow("Start", INITIAL)
+
+        for key, value in IN_ETCD.items():
+            self.at_desk(f"etcdctl --endpoints=etcd1:2379 put '{key}' '{value}'")
+        self.follow("Import from etcd")
+
+        self.follow("Install", ["kv4"])
+        self.follow("Add a node")
+        self.follow("Start", ["kv4"])
+        before = self.assert_serves("kv4", ALL)
+
+        self.follow("Back up")
+        self.at_desk("kvcli put after-the-backup lost")
+        self.follow("Restore")
+        self.follow("Start", ALL)
+        self.assertNotEqual(self.assert_serves("kv4", ALL), before)
+        self.assertEqual(self.followed, {*self.sections})
