@@ -103,7 +103,11 @@ class ExtendedClusterTests(TemplateCase):
         """The later member stops them, and that lasts when it goes down."""
         self.wipe(1, 2, 3)
         self.cluster.run(60)
+        later_member = self.cluster.network.host(ip_of(4))
+        later_member.freeze()  # so that it calls late
         self.start(1, 2, 3)
+        self.cluster.run(2)
+        later_member.thaw()
         self.cluster.run(20)
         self.assert_one_cluster(4)
         self.assertIn("exists, with a member at 10.0.0.4:8001", self.cluster.nodes[1].trouble())
