@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-_NEGATIVE: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")
+_NEGATIVE: Final = re.compile(r"-([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
 
 
 def global_options_first(root: click.Group, words: list[str]) -> list[str]:

@@ -21,6 +21,7 @@ from kvtwist.core.text import excerpt
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
+    from kvtwist.cli.extent import Extent
     from kvtwist.client import Client
 
 EPILOG = f"""{EXIT_CODES}
@@ -185,12 +186,15 @@ class Invocation:
         )
 
     def run(
-        self, work: Callable[[Client, Printer], Coroutine[Any, Any, int]], is_write: bool = False
+        self,
+        work: Callable[[Client, Printer], Coroutine[Any, Any, int]],
+        is_write: bool = False,
+        extent: Extent | None = None,
     ) -> None:
         """Run *work* with a client, and exit with the code that it returns."""
         from kvtwist.cli.run import run_with_client
 
-        run_with_client(self.client, self.printer, work, is_write)
+        run_with_client(self.client, self.printer, work, is_write, extent)
 
     def run_offline(self, work: Callable[[Printer], int]) -> None:
         """Like `run`, for *work* that needs no cluster."""

@@ -19,6 +19,7 @@ from kvtwist.cli.exit_codes import (
     EXIT_UNKNOWN,
     EXIT_USAGE,
 )
+from kvtwist.cli.extent import Extent
 from kvtwist.cli.show import Printer, json_of
 from kvtwist.cli.signals import Interruption, end_at_signals, end_by, hold_signals
 from kvtwist.client import Client
@@ -99,18 +100,28 @@ def _output_failed(error: OSError) -> int:
 
 
 def run_with_client(
-    make_client: MakeClient, printer: Printer, work: Work, is_write: bool = False
+    make_client: MakeClient,
+    printer: Printer,
+    work: Work,
+    is_write: bool = False,
+    extent: Extent | None = None,
 ) -> None:
     """Run *work* with a client, print its error if there is one, and exit.
 
     :param is_write: whether *work* writes. Then a signal ends the process only when it is known
         whether the write may have been done.
+    :param extent: of *work*, if it is an import.
     """
-    run(lambda reactor: _run(reactor, make_client, printer, work, is_write))
+    run(lambda reactor: _run(reactor, make_client, printer, work, is_write, extent))
 
 
 async def _run(
-    reactor: Any, make_client: MakeClient, printer: Printer, work: Work, is_write: bool
+    reactor: Any,
+    make_client: MakeClient,
+    printer: Printer,
+    work: Work,
+    is_write: bool,
+    extent: Extent | None = None,
 ) -> int:
     interruption = None
     try:
@@ -121,20 +132,21 @@ async def _run(
         if interruption is not None and interruption.number:
             raise OutcomeUnknown("interrupted")  # the signal came together with the answer
     except KvtwistError as error:
-        status = exit_code_of(error)
         if interruption is not None and interruption.number:
-            if status != EXIT_UNKNOWN:
+            if exit_code_of(error) != EXIT_UNKNOWN and not (extent and extent.written):
                 end_by(interruption.number)
             error = OutcomeUnknown("interrupted")
-        status = report(error, printer)
+        status = report(error, printer, extent)
     return status
 
 
-def report(error: KvtwistError, printer: Printer) -> int:
+def report(error: KvtwistError, printer: Printer, extent: Extent | None = None) -> int:
     """Print *error*, and return its exit code."""
+    if extent is not None:
+        error = extent.added_to(error)
     if printer.as_json:
-        printer.object(_as_object(error))
-    printer.error(explain(error))
+        printer.object(_as_object(error) | ({"written": extent.written} if extent else {}))
+    printer.error(str(error) if extent else explain(error))
     return exit_code_of(error)
 
 

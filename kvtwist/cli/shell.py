@@ -38,10 +38,11 @@ from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Terminated, end_by, hold_signals, raise_at_signals
 from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import report_usage, usage_line
-from kvtwist.cli.words import commands_in, shown_words, split_command
+from kvtwist.cli.words import commands_in, comment_hint, shown_words, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 
 if TYPE_CHECKING:
+    from kvtwist.cli.extent import Extent
     from kvtwist.client import Client
 
 PROMPT: Final = "kvcli> "
@@ -144,7 +145,7 @@ class Shell:
 
     def _split_typed(self, line: str) -> list[str]:
         try:
-            words, warning = split_command(f"{line}\n", _continuation)
+            words, warning = split_command(f"{line}\n", _continuation, joins_apostrophes=True)
         except ValueError as error:
             raise click.ClickException(str(error)) from error
         if warning is not None:
@@ -161,7 +162,7 @@ class Shell:
         printer = self._invocation.printer
         exit_code, number = EXIT_OK, 0
         try:
-            for number, words in commands_in(source, printer.error):
+            for number, words in commands_in(source, printer.error, joins_apostrophes=True):
                 if _is_exit(words):
                     break
                 status = self._carry_out_line(number, words)
@@ -184,7 +185,9 @@ class Shell:
         try:
             return self._carry_out(words)
         except click.ClickException as error:
-            raise bad_input(number, usage_line(error), shown_words(words)) from error
+            raise bad_input(
+                number, usage_line(error) + comment_hint(words), shown_words(words)
+            ) from error
 
     def _note_write(self) -> None:
         self._has_written = True
@@ -239,7 +242,10 @@ class _SharedInvocation(Invocation):
         self._wait = wait
 
     def run(
-        self, work: Callable[[Client, Printer], Coroutine[Any, Any, int]], is_write: bool = False
+        self,
+        work: Callable[[Client, Printer], Coroutine[Any, Any, int]],
+        is_write: bool = False,
+        extent: Extent | None = None,
     ) -> None:
         """Run *work*, and raise `SystemExit` with the code that it returns."""
         from kvtwist.cli.run import exit_code_after, report
@@ -248,7 +254,7 @@ class _SharedInvocation(Invocation):
             try:
                 return await work(self._client, self.printer)
             except KvtwistError as error:
-                return report(error, self.printer)
+                return report(error, self.printer, extent)
 
         if is_write:
             self._note_write()
@@ -257,7 +263,7 @@ class _SharedInvocation(Invocation):
         except KeyboardInterrupt:
             if not is_write:
                 raise
-            status = report(OutcomeUnknown("interrupted"), self.printer)
+            status = report(OutcomeUnknown("interrupted"), self.printer, extent)
         sys.exit(status)
 
 

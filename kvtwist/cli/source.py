@@ -24,6 +24,14 @@ BOM: Final = "\ufeff"
 _READ_BYTES: Final = 1 << 16
 _LINE_END: Final = re.compile(r"\r\n?|\n")
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
+_NO_TEXT: Final = (
+    (0, b"\x1f\x8b", "a gzip file: pipe it through zcat"),
+    (0, b"\x28\xb5\x2f\xfd", "a zstd file: pipe it through zstdcat"),
+    (0, b"\xfd7zXZ\0", "an xz file: pipe it through xzcat"),
+    (0, b"PK\x03\x04", "a ZIP archive or a spreadsheet: unpack it, or save it as CSV"),
+    (16, b"\xed\xda\x0c\xed", 'a snapshot of etcd: use etcdctl get "" --prefix -w json'),
+)
+"""The offset and the magic number of files that people take for input."""
 
 line_limit_option = click.option(
     "--line-bytes-max",
@@ -167,6 +175,9 @@ def _decoded(stream: BinaryIO, encoding: str | None) -> Iterator[str]:
     data = read(_READ_BYTES)
     while 0 < len(data) < START_BYTES and b"\n" not in data[1:] and (more := read(_READ_BYTES)):
         data += more
+    for offset, magic, what in _NO_TEXT:
+        if data.startswith(magic, offset):
+            raise ValueError(f"the input is {what}")
     encoding = encoding or encoding_of(data)
     errors = "surrogateescape" if encoding == "utf-8" else "strict"
     decoder = codecs.getincrementaldecoder(encoding)(errors)

@@ -1,6 +1,6 @@
 """The grammar of commands in ``kvcli batch`` and ``kvcli shell``: lines in, words out.
 
-Quotes and backslashes work as in a POSIX shell, and nothing is expanded. A line that begins with
+Quotes and backslashes work as in `shlex`, and nothing is expanded. A line that begins with
 ``#`` is a comment. Unlike `shlex`, this takes linear time.
 """
 
@@ -29,11 +29,16 @@ class Command(NamedTuple):
     warning: str | None = None
 
 
-def split_command(line: str, next_line: Callable[[], str] = str) -> Command:
+def split_command(
+    line: str, next_line: Callable[[], str] = str, joins_apostrophes: bool = False
+) -> Command:
     """Split the command that begins with *line*. Lines come with their ends.
 
     :param next_line: called while a quote is open, or after a backslash at the end of a line.
         Returns ``""`` at the end of the input.
+    :param joins_apostrophes: whether a ``'`` after a letter or digit may stay open at the end of a
+        line, with a warning. ``O'Brien`` in one line and ``O'Neil`` in the next then make one value
+        of two commands.
     :raises ValueError: when a quote is not closed.
     """
     line = line.removeprefix(BOM)  # of a file that was appended to another
@@ -58,14 +63,34 @@ def split_command(line: str, next_line: Callable[[], str] = str) -> Command:
         elif plain:
             pieces.append(plain)
         elif quote:
-            is_apostrophe = quote == "'" and line[max(at - 2, 0) : at - 1].isalnum()
-            line, at = _read_quoted(quote, line, at, pieces, next_line, is_apostrophe)
+            warning = _open_apostrophe(line, at, joins_apostrophes) or warning
+            line, at = _read_quoted(quote, line, at, pieces, next_line)
         elif escaped in ("", "\n", "\r\n"):
             line, at, start = next_line(), 0, 0
             if not line:
                 raise ValueError("the input ends after a backslash")
         else:
             pieces.append(escaped or "")
+            warning = warning or _lost_backslash(pieces[-1])
+
+
+def _open_apostrophe(line: str, at: int, is_allowed: bool) -> str | None:
+    """Warn if the quote before *at* is a ``'`` within a word that does not close in *line*."""
+    if (
+        line[at - 1] != "'"
+        or not line[max(at - 2, 0) : at - 1].isalnum()
+        or line.find("'", at) >= 0
+    ):
+        return None
+    if not is_allowed:
+        raise ValueError("no closing quotation mark (write an apostrophe as \\')")
+    return "a ' within a word quotes the next line, too (write an apostrophe as \\')"
+
+
+def _lost_backslash(escaped: str) -> str | None:
+    if not escaped.isalnum():
+        return None
+    return f"the backslash of \\{escaped} is dropped, as in a shell: use single quotes"
 
 
 def _lost_quotes(written: str, word: str) -> str | None:
@@ -75,25 +100,16 @@ def _lost_quotes(written: str, word: str) -> str | None:
 
 
 def _read_quoted(
-    quote: str,
-    line: str,
-    at: int,
-    pieces: list[str],
-    next_line: Callable[[], str],
-    is_apostrophe: bool,
+    quote: str, line: str, at: int, pieces: list[str], next_line: Callable[[], str]
 ) -> tuple[str, int]:
-    """Add the text up to the closing *quote* to *pieces*. Returns the line and index after it.
-
-    :param is_apostrophe: then it must close in this line. Otherwise ``O'Brien`` in one line and
-        ``O'Neil`` in the next would make one value of both commands.
-    """
+    """Add the text up to the closing *quote* to *pieces*. Returns the line and index after it."""
     while line:
         found = _QUOTED[quote].match(line, at)
         assert found is not None
         pieces.append(found[0] if quote == "'" else _ESCAPE.sub(r"\1", found[0]))
         if found.end() < len(line):
             return line, found.end() + 1
-        line, at = "" if is_apostrophe else next_line(), 0
+        line, at = next_line(), 0
     raise ValueError(f"no closing quotation mark ({quote})")
 
 
@@ -102,7 +118,14 @@ def shown_words(words: list[str]) -> str:
     return " ".join(word[:100] for word in words[:20])
 
 
-def commands_in(source: Source, warn: Callable[[str], object]) -> Iterator[tuple[int, list[str]]]:
+def comment_hint(words: list[str]) -> str:
+    """To append to the error of a command that may end in a comment."""
+    return " (a # comment needs a line of its own)" * any(word[:1] == "#" for word in words)
+
+
+def commands_in(
+    source: Source, warn: Callable[[str], object], joins_apostrophes: bool = False
+) -> Iterator[tuple[int, list[str]]]:
     """The words of each command, as `sys.argv` would have them, with the number of its first line.
 
     :raises ConfigurationError: when a line is too long, or a quote is not closed.
@@ -120,7 +143,7 @@ def commands_in(source: Source, warn: Callable[[str], object]) -> Iterator[tuple
     for first in lines:
         number, length = source.line - 1, len(first)
         try:
-            words, warning = split_command(first, next_line)
+            words, warning = split_command(first, next_line, joins_apostrophes)
             words = [os.fsdecode(word.encode(errors="surrogateescape")) for word in words]
         except ValueError as error:
             raise bad_input(number, str(error), first) from error

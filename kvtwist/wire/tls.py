@@ -30,6 +30,8 @@ NODE_HOST: Final = "node.kvtwist"
 _CERTIFICATE: Final = re.compile(
     "-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----\n?", re.DOTALL
 )
+_BLOCK: Final = re.compile(rb"-----BEGIN.*?(?:-----END|\Z)", re.DOTALL)
+_BLANK_LINE: Final = re.compile(rb"\n[ \t\r]*\n")
 
 _log = Logger(namespace="kvtwist.wire")
 
@@ -137,13 +139,15 @@ def read_credentials(path: Path) -> Credentials:
 
 
 def plain_pem(data: bytes) -> bytes:
-    """A PEM file as ASCII with LF, however an editor has saved it. Text between the blocks is a
-    comment, in any encoding.
+    """A PEM file as ASCII with LF and without blank lines, however an editor has saved it. Text
+    between the blocks is a comment, in any encoding.
 
     :raises ValueError: for UTF-32.
     """
     text = data.decode(encoding_of(data), "ignore").encode("ascii", "ignore")
-    return text.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    # The headers of a key in OpenSSL's traditional encryption must end with a blank line.
+    lines = (line for line in text.splitlines() if line.strip())
+    return b"".join(line + (b"\n\n" if line.startswith(b"DEK-Info:") else b"\n") for line in lines)
 
 
 def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
@@ -154,6 +158,7 @@ def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
     """
     is_utf_8 = encoding_of(data) == "utf-8"
     is_plain = is_utf_8 and codecs.BOM_UTF8 not in data and data.count(b"\r") == data.count(b"\r\n")
+    is_plain = is_plain and not any(map(_BLANK_LINE.search, _BLOCK.findall(data)))
     if is_plain or (is_utf_8 and sys.platform == "win32"):  # OpenSSL itself skips a leading BOM
         context.load_cert_chain(path, password="")
     elif sys.platform == "win32":
@@ -172,7 +177,9 @@ def _pipe_with(data: bytes) -> Iterator[str]:
         with open(writing, "wb", buffering=0) as pipe:
             os.set_blocking(writing, False)
             if pipe.write(data) != len(data):
-                raise ValueError("it is too long to convert: save it as UTF-8 without a BOM")
+                raise ValueError(
+                    "it is too long to convert: save it as UTF-8 without a BOM or blank lines"
+                )
         yield f"/dev/fd/{reading}"
     finally:
         os.close(reading)

@@ -81,6 +81,16 @@ class WordsTests(SynchronousTestCase):
     def test_apostrophes_join_no_lines(self):
         self.assertRaises(ValueError, split_command, "put a O'Brien\n", lambda: "put b O'Neil\n")
 
+    def test_apostrophes_join_lines_in_the_shell(self):
+        words, warning = split_command("put k a'b\n", lambda: "c'\n", joins_apostrophes=True)
+        self.assertEqual(words, ["put", "k", "ab\nc"])
+        self.assertIn("next line", warning)
+
+    def test_warning_about_backslashes(self):
+        self.assertIn("backslash of \\t", split_command(r"put k C:\temp\new").warning)
+        for value in (r"'C:\temp'", r'"C:\temp"', r"a\ b", r"C:\\temp", r"O\'Brien"):
+            self.assertIsNone(split_command(f"put k {value}").warning, value)
+
     def test_warning_about_json(self):
         for value in ('{"a":"b"}', '["a"]', '[1,"a"]', '"{"a":1}"', '{"a": 1}'):
             self.assertIn("single quotes", split_command(f"put k {value}").warning)

@@ -47,7 +47,7 @@ class FileTests(TlsTestCase):
         path = self.certificates.node("node-1")
         text, own, descriptors = path.read_text(), Tls(path).own, len(os.listdir("/dev/fd"))
         for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
-            for line_end in ("\n", "\r\n", "\r"):
+            for line_end in ("\n", "\r\n", "\r", "\n\n", "\r\n \r\n"):
                 path.write_bytes(text.replace("\n", line_end).encode(encoding))
                 self.assertEqual(Tls(path).own, own)
         self.assertLessEqual(len(os.listdir("/dev/fd")), descriptors)

@@ -17,7 +17,7 @@ from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.cli.source import Source, bad_input, line_limit_option
-from kvtwist.cli.words import commands_in, shown_words
+from kvtwist.cli.words import commands_in, comment_hint, shown_words
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
@@ -86,7 +86,11 @@ def parse(source: Source, warn: Callable[[str], object]) -> tuple[list[Operation
                 operations.append(_operation(name.lower(), words))
         except ValueError as error:
             written = shown_words([name, *words])
-            raise bad_input(f"{number} of the batch", str(error), written) from error
+            raise bad_input(
+                f"{number} of the batch", f"{error}{comment_hint(words)}", written
+            ) from error
+        if (option := _option_as_argument(name.lower(), words)) is not None:
+            warn(f"warning: line {number}: {excerpt(option, 40)} is taken as text, not an option")
         if len(operations) + len(conditions) > _COMMANDS_MAX:
             break  # the client refuses it, and names the limit
     if not operations and not conditions:
@@ -124,6 +128,13 @@ def _operation(name: str, words: list[str]) -> Operation:
         case (("get" | "delete"), [key]):
             return (Get if name == "get" else Delete)(os.fsencode(key))
     raise ValueError(f"no operation (write {name} {form})")
+
+
+def _option_as_argument(name: str, words: list[str]) -> str | None:
+    """The word that looks like the option of the operation, but is needed as an argument."""
+    _, count, option = _FORMS.get(name, ("", 0, None))
+    alike = (word for word in words if word[:100].partition("=")[0].lower() == option)
+    return next(alike, None) if len(words) == count else None
 
 
 def _take_option(words: list[str], option: str | None) -> tuple[list[str], str | None]:

@@ -49,7 +49,7 @@ class CertTests(CommandLineTestCase):
         self.cert("init")
         shown, serials = self.cert("show", "admin.pem"), serials_of(Path(), ["admin"])
         for path in self.directory.iterdir():
-            path.write_text(path.read_text() + "\n", "utf-16", newline="\r\n")
+            path.write_text(path.read_text().replace("\n", "\n\n"), "utf-16", newline="\r\n")
         self.assertEqual(self.cert("show", "admin.pem"), shown)
         self.assertEqual(serials_of(Path(), ["admin"]), serials)
         self.cert("node", "n", "--also-trust=ca.pem", "--days=2w")

@@ -1,7 +1,9 @@
 """``kvcli import``: its formats, its errors, and what it writes."""
 
+import gzip
 import io
 import json
+import signal
 import sys
 from itertools import islice, product
 from pathlib import Path
@@ -13,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli import run
 from kvtwist.cli.data.importing.records import read_records
 from kvtwist.cli.data.importing.rows import Notes
+from kvtwist.cli.signals import Interruption
 from kvtwist.cli.source import Source
 from kvtwist.errors import ConfigurationError
 from tests.cli.test_input import Endless, Trickle
@@ -71,13 +74,17 @@ class FormatTests(SynchronousTestCase):
             records, warnings = read(text, stream=Trickle)
             right = [(b"bin", b"\xff\0", None), (b"empty", b"", None), (b"l", b"x", None)]
             self.assertEqual(records, right)
-            self.assertRegex(warnings, r"--keys-only.*\n.*\(item 3\).*lease.*\n.*incomplete.*\Z")
-        self.assertEqual(read(json.dumps(json.loads(ETCD)["kvs"][0])), (right[:1], ""))
+            self.assertRegex(
+                warnings,
+                r"=etcd.*\n.*--keys-only.*\n.*\(item 3\).*lease.*\n.*incomplete.*\Z",
+            )
+        self.assertEqual(read(json.dumps(json.loads(ETCD)["kvs"][0]), "etcd"), (right[:1], ""))
         self.assertEqual(read('{"header":{"revision":1}}')[0], [])
 
     def test_consul(self):
         text = '[{"key":"d/","flags":0,"value":""},\n{"key":"d/a","flags":4,"value":"/wA="}]'
-        records, warnings = read(text)
+        self.assertRegex(read(text)[1], r"\Awarning: line 1 .*base64.*--format=consul.*=json")
+        records, warnings = read(text, "consul")
         self.assertEqual(records, [(b"d/", b"", None), (b"d/a", b"\xff\0", None)])
         self.assertRegex(warnings, r"\Awarning: line 2 \(item 2\): .*flags.*\Z")
         self.assertEqual(read(text, "json")[0][1], (b"d/a", b"/wA=", None))
@@ -143,6 +150,17 @@ class FormatTests(SynchronousTestCase):
                 self.assertRegex(str(error), rf"\Aline 4\b.*{cause}.{{0,220}}\Z")
                 self.assertIn(line[:8], str(error))
 
+    def test_hints(self):
+        for data, format_, hint in (
+            (ETCD.encode(), "json", "needs --format=etcd"),
+            (b"y1;1,5\ny2;2,5\n", "csv", "ambiguous.*sep=;"),
+            (b"/a\n\xff\xfe\n/b\n1\n", None, "-w json"),
+            (gzip.compress(GOOD.encode()), None, "zcat"),
+            (bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed\2" + bytes(99), None, "snapshot"),
+        ):
+            records = read_records(Source(io.BytesIO(data)), Notes(), format_)
+            self.assertRegex(str(self.assertRaises(ConfigurationError, list, records)), hint)
+
     def test_cut_off_documents(self):
         for end in range(1, len(ETCD) - 1):
             self.assertRaises(ConfigurationError, read, ETCD[:end])
@@ -192,7 +210,7 @@ class ImportTests(CommandLineTestCase):
         path.write_text("key;value;note\na;Zoë;x\n", "cp1252")
         self.assert_usage_error("import", "--dry-run", str(path), says="--encoding")
         code, out, err = self.command("import", str(path), "--encoding=cp1252", "--dry-run")
-        self.assertEqual((code, out), (0, "1 key checked, nothing written\n"))
+        self.assertEqual((code, out), (0, "1 key checked as csv, nothing written\n"))
         self.assertEqual(self.command("scan")[1], "")
         written = self.command("import", str(path), "--encoding=cp1252")
         self.assertEqual(written, (0, "1 key written\n", err))
@@ -209,7 +227,42 @@ class ImportTests(CommandLineTestCase):
             line = json.dumps({"key": "k" * length, "value": "", "ttl_seconds": ttl})
             code, _, err = self.command("import", *options, text=GOOD + line)
             self.assertEqual(code, 4, err)
-            self.assertRegex(err, r"\Akvcli: line 2: key 'k{40}'\.\.\.: .{,200}\n\Z")
+            self.assertRegex(err, r"\Akvcli: line 2: key 'k{40}'\.\.\.: .{,260}\n\Z")
+
+    def test_lines_after_a_refused_key(self):
+        text = f"key,value\na,1\n{'k' * 5000},2\nb,3\n"
+        code, out, err = self.command("import", "--json", text=text)
+        self.assertEqual((code, json.loads(out)["written"]), (4, 2))
+        self.assertIn("2 keys written; any of the lines 2 to 4 may be written", err)
+
+    def test_ctrl_c(self):
+        def read_and_interrupt(read):
+            chunk = read()
+            if b"last" in chunk:
+                signal.raise_signal(signal.SIGINT)
+            return maybeDeferred(lambda: chunk)
+
+        self.patch(run, "Interruption", self.interruption)
+        self.patch(threads, "deferToThread", read_and_interrupt)
+        code, _, err = self.command("import", text=GOOD * 1000 + '{"key":"last","value":""}')
+        self.assertEqual(code, 5, err)
+        self.assertRegex(err, r"\Akvcli: interrupted; . keys? written, .*: repeat the import\n\Z")
+
+    @staticmethod
+    def interruption(_):
+        return Interruption(lambda: None)
+
+    def test_values_that_look_like_options(self):
+        for value in ("-1e3", "-.5", "-5.", "-1.5E-3"):
+            self.assertEqual(self.command("put", "n", value), (0, "", ""))
+            self.assertEqual(self.command("get", "n")[1], f"{value}\n")
+        code, out, err = self.command("batch", text="put n --ttl=5\nget n")
+        self.assertEqual((code, out), (0, "--ttl=5\n"))
+        self.assertIn("line 1: '--ttl=5' is taken as text", err)
+        self.assertEqual(self.command("batch", text="put n -- --ttl=5"), (0, "", ""))
+
+    def test_comment_after_an_operation(self):
+        self.assertIn("comment needs a line", self.command("batch", text="put a 1 # why")[2])
 
     def test_cluster_fails_halfway(self):
         """Exit code 3 would say that nothing was changed."""
@@ -230,4 +283,4 @@ class ImportTests(CommandLineTestCase):
         self.patch(threads, "deferToThread", read_and_close)
         code, _, err = self.command("import", text=GOOD * 1000 + '{"key":"last","value":""}')
         self.assertEqual(code, 5, err)
-        self.assertIn("up to line 1000", err)
+        self.assertRegex(err, r"up to line 1000; .*: repeat the import\n\Z")

@@ -54,8 +54,9 @@ def import_(
     consul       consul kv export
 
     Each key gets a new version. Numbers and objects are stored as their JSON text. A field that
-    cannot be stored gets a warning. An import is not atomic: it stops at the first bad line, and
-    says how much was written. You can repeat it.
+    cannot be stored gets a warning. An import is not atomic. It stops at the first line that it
+    cannot read. If a node refuses a key, later lines of the same chunk may be written, too. The
+    error says how much was written. You can repeat the import.
     """
     from kvtwist.cli.data.importing.transfer import Transfer
 
@@ -70,4 +71,4 @@ def import_(
             invocation.run_offline(transfer.check)
         else:
             transfer.read_ahead()
-            invocation.run(transfer.write, is_write=True)
+            invocation.run(transfer.write, is_write=True, extent=transfer.extent)

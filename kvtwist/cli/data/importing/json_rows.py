@@ -43,12 +43,12 @@ def json_text(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def json_rows(source: Source, notes: Notes) -> Iterator[Row]:
+def json_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
     """:raises ConfigurationError: at the first thing that is not JSON, or no object."""
     while letter := _next_letter(source):
         if letter == "[":
             yield from _items(source)
-        elif _RESPONSE.match(source.peek(64)):
+        elif format_ in (None, "etcd") and _RESPONSE.match(source.peek(64)):
             yield from _response(source, notes)
         else:
             yield _row(source, str(source.line))

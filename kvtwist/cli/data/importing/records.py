@@ -21,6 +21,7 @@ _JSON_START: Final = re.compile(r'\s*(\[|\{\s*["}])')
 _OWN: Final = frozenset(("key", "key_base64", "value", "value_base64", "ttl_seconds"))
 _CONSUL_INDEXES: Final = frozenset(("createindex", "modifyindex", "lockindex"))
 _CONSUL: Final = _CONSUL_INDEXES | {"key", "value", "flags", "namespace", "partition", "session"}
+_DECODED: Final = {"etcd": "keys and values", "consul": "values"}
 
 _Fields = dict[str, Any]
 """By `plain_name`. A function removes those that it has used."""
@@ -41,14 +42,20 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
     """
     is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
     guessed: dict[str, bool] = {}
-    for row in json_rows(source, notes) if is_json else table_rows(source, notes, format_):
+    for row in (json_rows if is_json else table_rows)(source, notes, format_):
         fields, names = _fields(row, notes)
         kind = row.format or format_ or _guess(fields, guessed)
+        if kind not in notes.formats:
+            notes.formats.append(kind)
+            if format_ is None and kind in _DECODED:
+                notes.add(row.place, _decoding_note(kind, row))
         try:
             record = {"etcd": _of_etcd, "consul": _of_consul}.get(kind, _own)(fields, row, notes)
         except ValueError as error:
             is_guess = kind != "json" and not (row.format or format_)
             hint = f" (read as {kind}: --format=json reads it as text)" * is_guess
+            if format_ and "kvs" in fields:
+                hint = " (a response of etcd needs --format=etcd)"
             raise row.bad(f"{error}{hint}") from error
         except RecursionError:
             raise row.bad("nested too deeply") from None
@@ -58,6 +65,14 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
             has_hint = is_ttl and record.ttl_seconds is None
             notes.ignore(row.place, excerpt(names[name], 40) + hint * has_hint)
         yield record
+
+
+def _decoding_note(kind: str, row: Row) -> str:
+    other = ", and --format=json stores them as written" * (row.format is None)
+    return (
+        f"taken for an export of {kind}, so {_DECODED[kind]} are decoded from base64 "
+        f"(--format={kind} confirms that{other})"
+    )
 
 
 def _fields(row: Row, notes: Notes) -> tuple[_Fields, dict[str, str]]:

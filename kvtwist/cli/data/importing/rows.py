@@ -18,7 +18,7 @@ class Row(NamedTuple):
 
     :ivar place: the line number, for messages; in an array also the number of the item.
     :ivar written: its start in the input.
-    :ivar format: ``etcd`` if the document around it says so.
+    :ivar format: ``etcd``, ``csv`` or ``tsv`` if the document around it says so.
     """
 
     place: str
@@ -37,9 +37,13 @@ def plain_name(name: str) -> str:
 
 
 class Notes:
-    """Warnings about an import. Each is told once, with its first place and its count."""
+    """Warnings about an import. Each is told once, with its first place and its count.
+
+    :ivar formats: those in which rows were read, as choices of ``--format``.
+    """
 
     def __init__(self) -> None:
+        self.formats: list[str] = []
         self._places: dict[str, str] = {}
         self._counts: Counter[str] = Counter()
 

@@ -34,7 +34,7 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
     csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
     lines = _numbered(source)
     layout, read_ahead = _find_layout(lines, notes, format_)
-    names = layout.names
+    names, kind = layout.names, "tsv" if layout.delimiter == "\t" else "csv"
     first_names = {_role(names[0]), *_SYNONYMS}
     needed = 1 + max(at for at, name in enumerate(names) if _role(name) in ("key", "value"))
     for number, cells, written in _cells(source, chain(read_ahead, lines), layout):
@@ -47,12 +47,11 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
             hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
             raise bad_input(number, cause + hint, written)
         else:
-            yield Row(str(number), _fields(names, cells), written, "table")
+            yield Row(str(number), _fields(names, cells), written, kind)
 
 
 def _numbered(source: Source) -> Iterator[_Line]:
     for line in source.lines():
-        check_decoded(line, source.line - 1)
         yield source.line - 1, line
 
 
@@ -69,6 +68,7 @@ def _find_layout(
             delimiters = found[1]
             continue
         if layout := _header(line, delimiters):
+            check_decoded(line, number)
             for title, _ in filled:
                 notes.add(title, "skipped text above the header")
             return layout, []
@@ -88,11 +88,21 @@ def _find_layout(
 
 def _delimiter_without_header(number: int, line: str, delimiters: str, format_: str | None) -> str:
     fitting = [each for each in delimiters if len(_split(line, each)) == 2]
-    if format_ is None or len(fitting) != 1:
+    if format_ is not None and len(fitting) > 1:
+        likely = fitting[-1]  # a comma is the likeliest to be part of a cell
+        advice = "pass --format=tsv" if likely == "\t" else f"begin with the line 'sep={likely}'"
+        choices = " or ".join(map(repr, fitting))
+        raise bad_input(
+            number, f"the delimiter is ambiguous, {choices} ({advice}, or add a header)", line
+        )
+    if format_ is None or not fitting:
         expected = "a header with the columns key and value"
         if format_ is None:
             expected = f'JSON such as {{"key": "a", "value": "b"}}, or {expected}'
-            expected += " (two columns without a header need --format=csv or tsv)" * bool(fitting)
+            if fitting:
+                expected += " (two columns without a header need --format=csv or tsv)"
+            else:
+                expected += " (etcdctl get needs -w json)"
         raise bad_input(number, f"expected {expected}", line)
     return fitting[0]
 
@@ -140,6 +150,7 @@ def _cells(
     def texts() -> Iterator[str]:
         nonlocal first, written, length
         for number, line in lines:
+            check_decoded(line, number)
             if length:
                 source.check_length(length + len(line), first)
             else:

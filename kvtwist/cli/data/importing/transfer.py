@@ -13,6 +13,7 @@ from kvtwist.cli.data.importing.records import Record, read_records
 from kvtwist.cli.data.importing.rows import Notes
 from kvtwist.cli.data.many_keys import AT_ONCE
 from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.extent import Extent, reworded
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
@@ -24,7 +25,6 @@ from kvtwist.errors import (
     KvtwistError,
     ManyFailed,
     OutcomeUnknown,
-    Refused,
     TooLarge,
 )
 from kvtwist.node.limits import Limits
@@ -36,7 +36,7 @@ _Chunk = dict[bytes, Record]
 
 
 class Transfer:
-    """One import. A chunk is written only if all its lines are good."""
+    """One import. A chunk is written only if all its lines can be read."""
 
     def __init__(self, source: Source, format_: str | None) -> None:
         self._source = source
@@ -44,8 +44,7 @@ class Transfer:
         self._records = read_records(source, self._notes, format_)
         self._first: _Chunk | ConfigurationError | None = None
         self._progress = ProgressLine(sys.stderr)
-        self._written = 0
-        self._last_place = ""
+        self.extent = Extent()
 
     def read_ahead(self) -> None:
         """Read the first chunk now, while Ctrl-C still ends a wait for the input at once."""
@@ -71,28 +70,30 @@ class Transfer:
         self._warn(printer)
         if too_large is not None:
             raise too_large
+        formats = [*self._notes.formats]
         if printer.as_json:
-            printer.object({"written": 0, "checked": count})
+            printer.object({"written": 0, "checked": count, "formats": formats})
         else:
-            printer.line(f"{counted(count, 'key')} checked, nothing written")
+            read_as = f" as {' and '.join(formats)}" * bool(formats)
+            printer.line(f"{counted(count, 'key')} checked{read_as}, nothing written")
         return EXIT_OK
 
     async def write(self, client: Client, printer: Printer) -> int:
         try:
             while chunk := await threads.deferToThread(self._next_chunk):
                 await self._write(client, chunk)
-                self._progress.show(f"{counted(self._written, 'key')} written")
+                self._progress.show(f"{counted(self.extent.written, 'key')} written")
         except KvtwistError as error:
             self._progress.clear()
-            if self._written:
+            if self.extent.written or isinstance(error, OutcomeUnknown):
                 self._warn(printer)
-            raise self._with_extent(error) from None
+            raise
         self._progress.clear()
         self._warn(printer)
         if printer.as_json:
-            printer.object({"written": self._written})
+            printer.object({"written": self.extent.written})
         else:
-            printer.line(f"{counted(self._written, 'key')} written")
+            printer.line(f"{counted(self.extent.written, 'key')} written")
         return EXIT_OK
 
     def _next_chunk(self) -> _Chunk:
@@ -117,16 +118,20 @@ class Transfer:
 
     async def _write(self, client: Client, chunk: _Chunk) -> None:
         """Those that stay go together, and those that expire one by one."""
+        first, last = (
+            next(each).place for each in (iter(chunk.values()), reversed(chunk.values()))
+        )
+        self.extent.sent = f"the lines {first} to {last}"
         errors: dict[bytes, KvtwistError] = {}
         staying = {key: each.value for key, each in chunk.items() if each.ttl_seconds is None}
         try:
             await client.put_many(staying)
         except ManyFailed as error:
             errors = error.errors
-        self._written += len(staying) - len(errors)
+        self.extent.written += len(staying) - len(errors)
 
         def done(_: object) -> None:
-            self._written += 1
+            self.extent.written += 1
 
         def failed(failure: Failure, key: bytes) -> None:
             failure.trap(KvtwistError)
@@ -143,19 +148,8 @@ class Transfer:
         if errors:
             keys = [key for key in chunk if key in errors]
             key = next((key for key in keys if isinstance(errors[key], OutcomeUnknown)), keys[0])
-            raise _reworded(errors[key], f"{_about(chunk[key])}: {errors[key]}")
-        self._last_place = next(reversed(chunk.values())).place
-
-    def _with_extent(self, error: KvtwistError) -> KvtwistError:
-        """Add what was written. After that, "not done" would be untrue of the import."""
-        if not self._written:
-            is_unknown = isinstance(error, OutcomeUnknown)
-            return error if is_unknown else _reworded(error, f"{error}; nothing was written")
-        extent = f", with everything up to line {self._last_place}" * bool(self._last_place)
-        message = f"{error}; {counted(self._written, 'key')} written{extent}"
-        if isinstance(error, ConfigurationError | Refused | OutcomeUnknown):
-            return _reworded(error, message)
-        return OutcomeUnknown(message)
+            raise reworded(errors[key], f"{_about(chunk[key])}: {errors[key]}")
+        self.extent.complete_to, self.extent.sent = last, ""
 
     def _warn(self, printer: Printer) -> None:
         for line in self._notes.lines():
@@ -164,12 +158,6 @@ class Transfer:
 
 def _about(record: Record) -> str:
     return f"line {record.place}: key {excerpt(record.key, 40)}"
-
-
-def _reworded(error: KvtwistError, message: str) -> KvtwistError:
-    """The class and the details stay, for the exit code and ``--json``."""
-    error.args = (message,)
-    return error
 
 
 def _over_limits(record: Record, limits: Limits) -> TooLarge | None:
