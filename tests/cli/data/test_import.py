@@ -1,5 +1,6 @@
 """``kvcli import``: its formats, its errors, and what it writes."""
 
+import asyncio
 import gzip
 import io
 import json
@@ -15,6 +16,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.cli import run
 from kvtwist.cli.data.importing.records import read_records
 from kvtwist.cli.data.importing.rows import Notes
+from kvtwist.cli.data.importing.transfer import Transfer
+from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
 from kvtwist.cli.source import Source
 from kvtwist.errors import ConfigurationError
@@ -175,6 +178,24 @@ class FormatTests(SynchronousTestCase):
             records = read_records(Source(Endless(start, repeated), 1 << 20), Notes())
             error = self.assertRaises(ConfigurationError, list, records)
             self.assertIn("line 2 is too long", str(error))
+
+
+class ShellTests(CommandLineTestCase):
+    def test_without_the_global_reactor(self):
+        """The shell runs commands on an asyncio loop, and never starts Twisted's reactor."""
+        written = {}
+
+        class Client:
+            async def put_many(self, values):
+                written.update(values)
+
+        async def main():
+            transfer = Transfer(Source(io.BytesIO(GOOD.encode())), None)
+            writing = Deferred.fromCoroutine(transfer.write(Client(), Printer(False)))
+            return await asyncio.wait_for(writing.asFuture(asyncio.get_running_loop()), 10)
+
+        self.patch(sys, "stdout", io.StringIO())
+        self.assertEqual((asyncio.run(main()), written), (0, {b"c": b"1"}))
 
 
 class ImportTests(CommandLineTestCase):

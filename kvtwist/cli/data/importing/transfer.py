@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from typing import Final
 
@@ -80,7 +81,7 @@ class Transfer:
 
     async def write(self, client: Client, printer: Printer) -> int:
         try:
-            while chunk := await threads.deferToThread(self._next_chunk):
+            while chunk := await self._read_in_thread():
                 await self._write(client, chunk)
                 self._progress.show(f"{counted(self.extent.written, 'key')} written")
         except KvtwistError as error:
@@ -95,6 +96,14 @@ class Transfer:
         else:
             printer.line(f"{counted(self.extent.written, 'key')} written")
         return EXIT_OK
+
+    def _read_in_thread(self) -> Deferred[_Chunk]:
+        """``kvcli shell`` has an asyncio loop in place of the reactor that `threads` needs."""
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            return threads.deferToThread(self._next_chunk)
+        return Deferred.fromFuture(loop.run_in_executor(None, self._next_chunk))
 
     def _next_chunk(self) -> _Chunk:
         """Empty at the end. Of two records with one key the later wins."""
