@@ -33,7 +33,7 @@ def listed() -> set[str]:
 def classes(module: ModuleType) -> Iterator[type]:
     """Those that *module* defines."""
     for each in vars(module).values():
-        if isinstance(each, type) and each.__module__ == module.__name__:
+        if issubclass(type(each), type) and each.__module__ == module.__name__:
             yield each
 
 

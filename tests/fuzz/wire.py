@@ -156,7 +156,7 @@ def valid_streams(rng: random.Random) -> Iterator[bytes]:
         "keys": [b"a", b"b"], "values": [b"1", b"2"], "version_min": 1, "version_max": 1,
         "cluster_id": "", "name": "n", "identity": "i", "address": ":1", "zone": "",
         "started_ms": 1, "features": ["x"], "trace": b"t", "keyspace": 0, "after": 0,
-        "partition": 0, "backup": 1, "number": 0, "last": True,
+        "partition": 0, "backup": 1, "key_count": 1, "number": 0, "last": True,
         "cluster": b"c" * 16, "messages": RAFT, "willing": True, "epoch": 1,
         "first": 2, "count": 5, "transfer": 1,
         "delta": -3, "idle_ms": 1000, "request_id": bytes(32), "request_ids": bytes(64),

@@ -49,6 +49,11 @@ class LocalTests(SynchronousTestCase):
         self.assertEqual(self.processes.kvcli("get", "k", peers=self.peers).stdout, b"v\n")
         self.stop(local, signal.SIGTERM)
 
+    def test_options_of_another_node(self) -> None:
+        """They are in the environment, and do not reach these nodes."""
+        command = ("env", "KVNODE_CONFIG=absent", *KVCLI, "local", "2", f"--port={self.port}")
+        self.processes.run(command, "local").wait_for("2 nodes are ready")
+
     def test_more_nodes_than_before(self) -> None:
         """New nodes join the cluster, which keeps its data."""
         local = self.local(nodes=1)

@@ -46,7 +46,7 @@ class Wait:
         when, what = self._reported
         if not sys.stderr.isatty() and waited >= when + REPORT_SECONDS and missing != what:
             self._reported = waited, missing
-            Printer(as_json=False).error(f"waiting: {missing}")
+            Printer(as_json=False).error(f"not yet: {missing}")
         await deferLater(self._reactor, LOOK_SECONDS, lambda: None)
 
     def end(self) -> None:

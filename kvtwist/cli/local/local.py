@@ -155,7 +155,8 @@ class LocalCluster:
         # -P: a file in the current directory must not replace a module.
         twistd = [sys.executable, "-P", "-c", _TWISTD, "--nodaemon", "--pidfile=", "kvnode"]
         command = [*twistd, *own, f"--{how}={self.peers}", *self._options]
-        self._reactor.spawnProcess(node, sys.executable, command, env=os.environ)
+        plain = {name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")}
+        self._reactor.spawnProcess(node, sys.executable, command, env=plain)
         node.ended.addCallback(self._ended, node)
 
     # -- the buttons of the page ------------------------------------------------------------------

@@ -39,7 +39,8 @@ class MembersTestCase(ReplicatedTestCase):
 
     def lines_of(self, *command: Any, code: int = 0) -> list[str]:
         seen, console = self.run_command(*command)
-        self.assertEqual((seen, console.err), (code, ""), console.out)
+        errors = [each for each in console.err.splitlines() if "kvcli: not yet: " not in each]
+        self.assertEqual((seen, errors), (code, []), console.out)
         return console.out.splitlines()
 
     def rows(self) -> dict[str, dict[str, Any]]:

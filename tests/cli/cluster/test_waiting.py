@@ -15,4 +15,4 @@ class WaitTests(SynchronousTestCase):
         for missing in ["soon over"] * 10 + ["node-3 is away"] * 100:
             Deferred.fromCoroutine(wait.pause(missing))
             clock.advance(0.5)
-        self.assertEqual(console.err, "kvcli: waiting: node-3 is away\n")
+        self.assertEqual(console.err, "kvcli: not yet: node-3 is away\n")
