@@ -21,7 +21,7 @@ FAST_TESTS := $(filter-out $(SLOW_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py tests/*/*/*/test_*.py))
 
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
-UNIX_ONLY := storage/(lock|migrate|rocks)|cli/data/(job|job_guard)
+UNIX_ONLY := storage/(lock|migrate|new_file|restore|rocks)|cli/data/(job|job_guard)
 
 .PHONY: help run test test-all check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
 

@@ -175,7 +175,8 @@ def _pipe_with(data: bytes) -> Iterator[str]:
     reading, writing = os.pipe()
     try:
         with open(writing, "wb", buffering=0) as pipe:
-            os.set_blocking(writing, False)
+            if sys.platform != "win32":
+                os.set_blocking(writing, False)
             if pipe.write(data) != len(data):
                 raise ValueError(
                     "it is too long to convert: save it as UTF-8 without a BOM or blank lines"
