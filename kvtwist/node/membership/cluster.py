@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
@@ -12,7 +13,14 @@ from kvtwist.core.address import Address, parse_address
 from kvtwist.core.cluster.bootstrap import BootstrapRules, BootstrapView, GatewayRules, JoinRules
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, too_old
 from kvtwist.core.cluster.groups import LEAVING
-from kvtwist.core.cluster.topology import ClusterSettings, Member, Topology, check_zone
+from kvtwist.core.cluster.topology import (
+    PARTITIONS_DEFAULT,
+    REPLICAS_DEFAULT,
+    ClusterSettings,
+    Member,
+    Topology,
+    check_zone,
+)
 from kvtwist.errors import ConfigurationError, HasLeft, HelloRefused, Unavailable
 from kvtwist.wire.handshake import Handshake, incompatibility, shown
 
@@ -24,6 +32,13 @@ _VERBS: Final = {
     "founded": "founded",
     "joined": "joined",
 }
+_WAITS: Final = re.compile(r" yet: \S+ waits for ")
+"""In the error of `Cluster.founded`. The reasons of that node follow, and may quote this one's."""
+_NO_CLUSTER: Final = "it has no cluster yet"
+_NEVER_BOOTSTRAPS: Final = (
+    "or an operator (with --join or --replace, an initial member never bootstraps: start a member "
+    "that has the data, or restore a backup; for a new, empty cluster, remove these options)"
+)
 
 
 class Cluster:
@@ -96,6 +111,7 @@ class Cluster:
         if saved is not None or is_joining:
             self._check_reachable(saved.members if saved is not None else ())
         self._data_dir = data_dir
+        self._wanted = None if engine else settings
         self._is_rejoining = saved is not None
         self._save_first_map = save_first_map
         self._heard = {me.name: (me.address, zone)}
@@ -300,11 +316,19 @@ class Cluster:
         self._finish_founding()
 
     def founder_unreachable(self, address: Address, why: str) -> None:
-        self._founding.note_unreachable(address, why)
+        self._founding.note_unreachable(address, _NO_CLUSTER if _WAITS.search(why) else why)
 
     def waiting_for(self) -> tuple[str, ...]:
         """The founders that have not answered yet."""
-        return self._founding.waiting_for()
+        missing = self._founding.waiting_for()
+        is_initial = self.me.address in self._peers and not self.rolled_back
+        if self._is_joining and is_initial and any(_NO_CLUSTER in each for each in missing):
+            return (*missing, _NEVER_BOOTSTRAPS)
+        return missing
+
+    @property
+    def _is_joining(self) -> bool:
+        return type(self._founding) is JoinRules
 
     def founded(self) -> Topology:
         """The topology.
@@ -316,8 +340,8 @@ class Cluster:
             return self.topology
         missing = self.waiting_for()
         why = "the cluster is not bootstrapped yet"
-        if type(self._founding) is JoinRules:
-            why = f"{self.me.address} is no initial member, and has not joined a cluster yet"
+        if self._is_joining:
+            why = f"{self.me.address} has not joined a cluster yet"
         if self.rolled_back:
             why = "this data directory is an old copy, and is not replaced yet"
         raise Unavailable(
@@ -434,8 +458,34 @@ class Cluster:
                 place=self._data_dir or "memory",
                 addresses=",".join(map(str, self.unknown_peers)),
             )
+        self._warn_of_options(record.settings)
         for notify in self._when_founded:
             notify(self.topology)
+
+    def _warn_of_options(self, fixed: ClusterSettings) -> None:
+        """:param fixed: the settings of the bootstrap."""
+        if self._wanted is None:
+            return
+        if not (self._peers or self._is_rejoining or self.me.address.is_loopback):
+            _log.warn(
+                "{me} has no --peers, so it is a cluster of its own. To add it to another one, "
+                "start it with --peers and an empty --data-dir",
+                me=self.me.name,
+            )
+        for option, default, remedy in (
+            ("partitions", PARTITIONS_DEFAULT, "that cannot change"),
+            ("replicas", REPLICAS_DEFAULT, "kvcli cluster set replicas changes that"),
+        ):
+            wanted, actual = getattr(self._wanted, option), getattr(fixed, option)
+            if wanted not in (default, actual):
+                _log.warn(
+                    "--{option}={wanted} is ignored: the cluster was bootstrapped with {actual}, "
+                    "and {remedy}",
+                    option=option,
+                    wanted=wanted,
+                    actual=actual,
+                    remedy=remedy,
+                )
 
     def how_started(self) -> str:
         """How this node came to its cluster: see `kvtwist.core.events`."""

@@ -1,5 +1,7 @@
 """All nodes have the same ``--peers``. That bootstraps and extends one cluster, and no second."""
 
+from twisted.logger import LogLevel, capturedLogs, formatEvent
+
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
@@ -45,7 +47,7 @@ class FirstStartTests(TemplateCase):
         self.start(5, 4, 1, 2)
         self.cluster.run(20)
         self.assertEqual(self.clusters(), {})
-        self.assertIn("10.0.0.4:8001 is no initial member", self.cluster.nodes[4].trouble())
+        self.assertIn("10.0.0.4:8001 has not joined", self.cluster.nodes[4].trouble())
         self.start(3)
         self.cluster.run(10)
         self.assert_one_cluster(1, 2, 3, 4, 5)
@@ -56,6 +58,25 @@ class FirstStartTests(TemplateCase):
         self.assertIn("--bootstrap-wait", self.cluster.nodes[1].trouble())
         self.cluster.run(5)
         self.assert_one_cluster(1, 2)
+
+    def warnings_of_start(self, **changes):
+        with capturedLogs() as events:
+            self.start(1, **changes)
+            self.cluster.run(10)
+        self.assert_one_cluster(1)
+        self.cluster.crash(1)
+        return "\n".join(formatEvent(each) for each in events if each["log_level"] is LogLevel.warn)
+
+    def test_without_peers(self):
+        self.assertIn("cluster of its own", self.warnings_of_start(founders=()))
+        self.assertNotRegex(self.warnings_of_start(founders=()), "cluster of its own|is ignored")
+
+    def test_settings_that_come_too_late(self):
+        alone = self.cluster.addresses[:1]
+        self.assertNotRegex(self.warnings_of_start(founders=alone), "cluster of its own|is ignored")
+        warnings = self.warnings_of_start(founders=alone, partitions=32, replicas=5)
+        self.assertRegex(warnings, f"--partitions=32 is ignored.* with {PARTITIONS},")
+        self.assertIn("--replicas=5 is ignored", warnings)
 
     def test_stop_while_it_waits(self):
         self.start(1, founders=self.cluster.addresses[:1])
@@ -121,6 +142,11 @@ class ExtendedClusterTests(TemplateCase):
         self.start(1, 2, 3, join=self.cluster.addresses)
         self.cluster.run(30)
         self.assertEqual(self.clusters(), {})
+        trouble = self.cluster.nodes[1].trouble()
+        self.assertEqual(trouble.count("waits for"), 1)
+        self.assertRegex(trouble, r"3:8001 \(it has no cluster yet\).*remove these options")
+        self.cluster.run(10)
+        self.assertEqual(self.cluster.nodes[1].trouble(), trouble)
 
     def test_one_lost_disk(self):
         self.wipe(2)
