@@ -31,7 +31,7 @@ ETCD = (
     '{"key":"Ymlu","create_revision":4,"mod_revision":4,"version":1,"value":"/wA="},'
     '{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1},'
     '{"key":"bA==","create_revision":5,"mod_revision":5,"version":1,"value":"eA==",'
-    '"lease":4509689479187715593}],"more":true,"count":14}\n'
+    '"lease":4509689479187715593}],"count":3}\n'
 )
 
 
@@ -79,10 +79,18 @@ class FormatTests(SynchronousTestCase):
             self.assertEqual(records, right)
             self.assertRegex(
                 warnings,
-                r"=etcd.*\n.*--keys-only.*\n.*\(item 3\).*lease.*\n.*incomplete.*\Z",
+                r"=etcd.*\n.*--keys-only.*\n.*\(item 3\).*lease.*\Z",
             )
         self.assertEqual(read(json.dumps(json.loads(ETCD)["kvs"][0]), "etcd"), (right[:1], ""))
         self.assertEqual(read('{"header":{"revision":1}}')[0], [])
+
+    def test_failed_exports(self):
+        for format_, text in (("etcd", ""), ("etcd", "\n"), ("consul", "")):
+            self.assertIn("empty", str(self.assertRaises(ConfigurationError, read, text, format_)))
+        self.assertEqual(read(""), ([], ""))
+        page = ETCD.replace('"count"', '"more":true,"count"')
+        self.assertIn("--limit", str(self.assertRaises(ConfigurationError, read, page)))
+        self.assertEqual(len(read(page + ETCD)[0]), 6)
 
     def test_consul(self):
         text = '[{"key":"d/","flags":0,"value":""},\n{"key":"d/a","flags":4,"value":"/wA="}]'

@@ -45,6 +45,10 @@ def json_text(value: Any) -> str:
 
 def json_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
     """:raises ConfigurationError: at the first thing that is not JSON, or no object."""
+    if format_ in ("etcd", "consul") and not _next_letter(source):
+        raise ConfigurationError(
+            f"the input is empty, and an export of {format_} never is: check that it succeeded"
+        )
     while letter := _next_letter(source):
         if letter == "[":
             yield from _items(source)
@@ -81,7 +85,9 @@ def _response(source: Source, notes: Notes) -> Iterator[Row]:
         yield Row(str(line), [*members.items()], written)
         return
     if members.get("more") is True:
-        notes.add(line, "the export is incomplete: etcd has more keys than its --limit")
+        if not _next_letter(source):
+            raise bad_input(line, "the export is incomplete: repeat it without --limit", None)
+        notes.add(line, "this response is incomplete (--limit): the next must continue it")
     elif "kvs" not in members:
         notes.add(line, "this response of etcd has no keys")
     for name in members:
