@@ -6,7 +6,7 @@ This module does what only a program may do, and not a library:
 * It names the log file after the node (T2).
 * It ends the process after an error, with one line on standard error.
 * It lets a second SIGTERM end the process at once (T11).
-* It handles SIGHUP.
+* It handles SIGHUP and SIGUSR1.
 """
 
 from __future__ import annotations
@@ -43,6 +43,9 @@ from kvtwist.wire.clock import make_monotonic
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 _TWISTD_PIDFILE = "twistd.pid"
+_OF_TWISTD = re.compile(
+    r"option (-[nldug]|--(nodaemon|logfile|pidfile|rundir|syslog|uid|gid|umask)) not recognized"
+)
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -83,6 +86,8 @@ class Options(usage.Options):
             super().parseOptions(options)
         except (usage.UsageError, ConfigurationError) as error:
             message = str(error).removeprefix("Parameter type enforcement failed: ")
+            if found := _OF_TWISTD.match(message):
+                message = f"{found[1]} is an option of twistd: put it before kvnode"
             _exit(f"{message} (see twistd kvnode --help)", EXIT_USAGE)
 
     def getUsage(self, width: int | None = None) -> str:
@@ -124,6 +129,15 @@ class Options(usage.Options):
         if self.parent["logfile"] is None and not self.parent["nodaemon"]:
             self.parent["logfile"] = f"kvnode-{self.config.name}.log"
 
+    def check_files(self) -> None:
+        """End the process if twistd could not write its files. It would print a traceback."""
+        twistd: Mapping[str, Any] = self.parent or {}
+        logfile = None if twistd.get("syslog") else twistd.get("logfile")
+        if logfile and logfile != "-":
+            _check_writable("--logfile", logfile)
+        if self.pidfile and not twistd.get("chroot"):  # there, the path means another file
+            _check_writable("--pidfile", self.pidfile)
+
     def log_observer(self) -> LogObserver | None:
         """What writes the log in the chosen form; ``None`` if twistd does, because it is text."""
         twistd: Mapping[str, Any] = self.parent or {}
@@ -133,10 +147,24 @@ class Options(usage.Options):
         return None if form == log.TEXT else log.observer(form, path)
 
 
+def _check_writable(option: str, path: str) -> None:
+    directory = os.path.dirname(path) or "."
+    if os.path.isdir(path):
+        why = "it is a directory"
+    elif not os.path.isdir(directory):
+        why = f"there is no directory {os.path.abspath(directory)}"
+    elif not os.access(path if os.path.exists(path) else directory, os.W_OK):
+        why = "this user may not write there"
+    else:
+        return
+    _exit(f"cannot write {option}={path}: {why}")
+
+
 def makeService(options: Options) -> NodeProcess:
     """Return the service that twistd runs. twistd finds this function by its name."""
     from twisted.internet import reactor
 
+    options.check_files()
     make_monotonic(reactor)
     assert reactor.seconds is time.monotonic
     reactor.callWhenRunning(gc.freeze)  # full collections need not visit all modules again
@@ -155,8 +183,17 @@ def _handle_hangup(handle: Callable[[], object]) -> None:
         signal.signal(signal.SIGHUP, lambda *_: handle())
 
 
-class DidNotStart(Exception):
-    """Makes the process that waits for a daemon exit with 1. The reason is printed already."""
+def _outlive_rotation_signal() -> None:
+    """twistd handles SIGUSR1 only if it writes a log file itself."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+
+
+class DidNotStart(SystemExit, Exception):
+    """Makes the process that waits for a daemon exit with 1. The reason is printed already.
+
+    twistd reports only an `Exception` to that process, and only `SystemExit` logs no traceback.
+    """
 
 
 class _Terminal(io.TextIOWrapper):
@@ -226,6 +263,7 @@ class NodeProcess(MultiService):
         """
         os.umask(0o077)
         allow_more_files()
+        _outlive_rotation_signal()
         with self._ending_at_errors():
             super().startService()
         self._starting.close()  # a pipe that stayed open would block whoever reads it
@@ -240,7 +278,7 @@ class NodeProcess(MultiService):
                 _log.critical("{error}", error=error)
                 _complain(str(error))
                 self._starting.close()
-                raise DidNotStart from None
+                raise DidNotStart(EXIT_FAILED) from None
             _exit(str(error))
 
     def stopService(self) -> Deferred[None]:

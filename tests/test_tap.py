@@ -104,7 +104,8 @@ MISTAKES: list[tuple[list[str], list[str]]] = [
     (["--id"], ["--id"]),
     (["node-1"], ["'node-1'", "options start with --"]),
     (["--id=a", "8001"], ["'8001'", "options start with --"]),
-    (["-n"], ["-n"]),
+    (["-n"], ["-n is", "before kvnode"]),
+    (["--logfile=a"], ["--logfile is", "before kvnode"]),
     (["--p=1"], ["--p"]),
 ]
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kvtwist.core.encoding import decode_text
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
-from kvtwist.node.options import FLAGS, PARAMETERS, read_value
+from kvtwist.node.options import FLAGS, PARAMETERS, read_path, read_value
 
 PREFIX: Final = "KVNODE_"
 FILE_BYTES_MAX: Final = 1 << 20
@@ -90,22 +90,45 @@ def _read_file(name: str) -> dict[str, Given]:
             raise ConfigurationError(f"{name}: {option} is set twice")
         given = _given(option, _text(option, value, name), name)
         if isinstance(given.value, Path):  # not relative to wherever the node is started
-            given = Given(Path(name).absolute().parent / given.value, name)
+            if re.search(r"[\x00-\x1f]", str(given.value)):
+                raise ConfigurationError(
+                    f"{name}: {option} has a control character: put a path with backslashes in "
+                    "single quotes"
+                )
+            given = Given(read_path(name).absolute().parent / given.value, name)
         found[option] = given
     return found
 
 
 def _load(name: str) -> dict[str, Any]:
+    text = ""
     try:
-        with open(name, "rb") as file:
+        with open(read_path(name), "rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise ValueError("it is larger than 1 MiB")
-        return tomllib.loads(decode_text(data))
+        text = decode_text(data)
+        return tomllib.loads(text)
     except OSError as error:
         raise ConfigurationError(f"cannot read --config={name}: {error.strerror}") from None
     except (ValueError, RecursionError) as error:
-        raise ConfigurationError(f"{name} cannot be read as TOML: {error}") from None
+        raise ConfigurationError(
+            f"{name} cannot be read as TOML: {error}{_key_at(str(error), text)}"
+        ) from None
+
+
+def _key_at(error: str, text: str) -> str:
+    """The key in the line of a syntax error. Its value may have a password."""
+    found = re.search(r"\(at (?:line (\d+),|end of document)", error)
+    if found is None:
+        return ""
+    line = text.split("\n")[int(found[1] or 0) - 1]
+    key = re.match(r"\s*([\w-]{1,80})\s*=", line)
+    if key is None:
+        return ""
+    if error.startswith("Cannot overwrite"):
+        return f": {key[1]} is set twice"
+    return f", key {key[1]}" + ": put text with backslashes in single quotes" * ("\\" in line)
 
 
 def _text(option: str, value: object, source: str) -> str:
@@ -125,6 +148,8 @@ def _given(option: str, text: str, source: str) -> Given:
     try:
         if "\0" in text:
             raise ValueError("it has a NUL character")
+        if option in _LISTS and not text.strip():
+            raise ValueError("the list is empty: give HOST:PORT of each node, or leave it out")
         if option not in _FLAGS:
             return Given(read_value(option, text), source)
         if (truth := _TRUTH.get(text.strip().lower())) is None:

@@ -3,6 +3,7 @@ that they make. The tables have the form of `twisted.python.usage`."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import fields
 from pathlib import Path
@@ -73,10 +74,15 @@ def _limit(option: str, least: int) -> Callable[[str], int]:
     return _whole_number(option, least)
 
 
+def read_path(text: str) -> Path:
+    """No shell expands the ``~`` in ``--data-dir=~/d``. A path that exists as written stays."""
+    return Path(text if os.path.exists(text) else os.path.expanduser(text))
+
+
 def _directory(text: str) -> Path:
     if not text:
         raise ValueError("--data-dir is empty: give a directory")
-    return Path(text)
+    return read_path(text)
 
 
 def _form(text: str) -> str:
@@ -206,7 +212,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         "The file with the node's certificate: 'kvcli cert node ID' makes it. Then each caller "
         "needs a certificate, too. Other machines can reach only a node that has one.",
-        Path,
+        read_path,
     ],
     [
         "http",

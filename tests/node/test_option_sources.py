@@ -79,6 +79,14 @@ class SourcesTests(TapTestCase):
             self.assertEqual(self.parse(file=text.encode(encoding)).config, expected, encoding)
         self.assertEqual(self.parse(KVNODE_CONFIG=str(self.file)).config, expected)
 
+    def test_home(self):
+        for options in (
+            self.parse("--data-dir=~/d", HOME="/home/a"),
+            self.parse(KVNODE_DATA_DIR="~/d", HOME="/home/a"),
+            self.parse(file='data-dir = "~/d"', HOME="/home/a"),
+        ):
+            self.assertEqual(options.config.data_dir, Path("/home/a/d"))
+
     def test_variables_of_others(self):
         config = self.parse(
             KVTWIST_PEERS=":8002,:8003",
@@ -98,7 +106,7 @@ class SourcesTests(TapTestCase):
                 "KVNODE_PEER is no option of a node: did you mean KVNODE_PEERS",
             ),
             ({"KVNODE_PORT": "8001"}, "KVNODE_PORT is no option"),
-            ({"KVNODE_PEERS": ""}, "KVNODE_PEERS: '' is not an address"),
+            ({"KVNODE_PEERS": ""}, "KVNODE_PEERS: the list is empty"),
             ({"KVNODE_MEMORY": "maybe"}, "KVNODE_MEMORY: 'maybe' is neither true nor false"),
             ({"KVNODE_PARTITIONS": "63"}, "partitions is set by KVNODE_PARTITIONS"),
             ({"KVNODE_ADDR": "10.0.0.1:1"}, "addr is set by KVNODE_ADDR"),
@@ -109,7 +117,11 @@ class SourcesTests(TapTestCase):
             ({"file": "data-dir = 'a'\ndata_dir = 'b'"}, "FILE: data-dir is set twice"),
             ({"file": "id = true"}, "FILE: id must be a string or a number"),
             ({"file": "peers = [1]"}, "FILE: peers must be a list of strings"),
-            ({"file": "peers = []"}, "FILE, key peers: '' is not an address"),
+            ({"file": "peers = []"}, "FILE, key peers: the list is empty"),
+            ({"file": "join = [':1']\njoin = [':1']\n"}, "join is set twice"),
+            ({"file": "join = [':1']\njoin = [':1']"}, "join is set twice"),
+            ({"file": r'data-dir = "C:\temp\new"'}, "single quotes"),
+            ({"file": r'data-dir = "C:\Users"'}, "key data-dir: put text with backslashes"),
             ({"file": 'data-dir = "\\u0000"'}, "NUL"),
             ({"file": "zone = 'a'", "KVNODE_MEMORY": "1"}, "zone is set by FILE"),
             ({"file": "\nid = a"}, "FILE cannot be read as TOML: Invalid value (at line 2"),

@@ -265,6 +265,26 @@ class QuickStartTests(SynchronousTestCase):
         second = self.processes.run(command, "second")
         self.assertEqual(second.wait(), 1)
         self.assertRegex(second.output, r"\Akvnode: .*/node-1.kvtwist is in use .*\n\Z")
+        self.assertNotIn("Traceback", (self.processes.directory / "kvnode-node-1.log").read_text())
+
+    def test_files_of_a_daemon_that_cannot_be_written(self) -> None:
+        for number, flag in enumerate(("--logfile=no/x", "--pidfile=no/x", "--logfile=.")):
+            command = (*TWISTD, flag, "kvnode", f"--addr=:{self.processes.ports[0]}")
+            daemon = self.processes.run(command, f"daemon-{number}")
+            self.assertEqual(daemon.wait(), 1)
+            self.assertRegex(daemon.output, rf"\Akvnode: cannot write {flag[:10]}.*directory.*\n\Z")
+
+    def test_rotation_signal_of_a_daemon(self) -> None:
+        """It rotates a text log, and ends no node."""
+        directory = self.processes.directory
+        for form, port in zip(("text", "json"), self.processes.ports, strict=False):
+            command = (*TWISTD, "kvnode", f"--id={form}", f"--log={form}", f"--addr=:{port}")
+            self.assertEqual(self.processes.run(command, form).wait(), 0)
+            pid = int((directory / f"{form}.kvtwist/lock").read_text())
+            self.addCleanup(os.kill, pid, signal.SIGKILL)
+            os.kill(pid, signal.SIGUSR1)
+            self.assertEqual(self.processes.kvcli("put", "a", "b", peers=f":{port}").returncode, 0)
+            self.assertEqual((directory / f"kvnode-{form}.log.1").exists(), form == "text")
 
     def test_hangup_of_a_daemon(self) -> None:
         """A daemon lets go of the pipes of its caller, and outlives SIGHUP."""
