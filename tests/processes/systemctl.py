@@ -44,8 +44,8 @@ def start(name):
 
 def stop(name):
     pid = int(Path("/run", name).read_text())
-    os.kill(pid, signal.SIGTERM)
-    with contextlib.suppress(ProcessLookupError):
+    with contextlib.suppress(ProcessLookupError):  # systemctl also stops a stopped unit
+        os.kill(pid, signal.SIGTERM)
         while True:
             os.kill(pid, 0)
             time.sleep(0.05)

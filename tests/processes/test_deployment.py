@@ -83,6 +83,11 @@ class PageTests(SynchronousTestCase):
 
         self.follow("Back up")
         self.at_desk("kvcli put after-the-backup lost")
+        self.at_desk("mv latest.backup good.backup; head -c 100 good.backup > latest.backup")
+        self.assertRaises(AssertionError, self.follow, "Restore")
+        for name in ALL:  # none of them could bootstrap an empty cluster
+            self.assertEqual(self.hosts.run(name, "grep -c ^join /etc/kvtwist/node.toml"), "1\n")
+        self.at_desk("mv good.backup latest.backup")
         self.follow("Restore")
         self.follow("Start", ALL)
         self.assertNotEqual(self.assert_serves("kv4", ALL), before)
