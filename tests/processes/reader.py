@@ -236,7 +236,8 @@ class Reader:
             os.killpg(program.pid, signal.SIGKILL)
             raise ExampleError(f"{command}\ndid not end, and printed:\n{program.output}")
         assert program.status is not None
-        return program.status, program.output
+        # On a terminal, these lines are one that disappears.
+        return program.status, re.sub("(?m)^kvcli: not yet: .*\n", "", program.output)
 
     # -- nodes --------------------------------------------------------------------------------
 

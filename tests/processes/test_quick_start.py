@@ -288,6 +288,7 @@ class QuickStartTests(SynchronousTestCase):
 
     def test_hangup_of_a_daemon(self) -> None:
         """A daemon lets go of the pipes of its caller, and outlives SIGHUP."""
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
         directory, address = self.processes.directory, f":{self.processes.ports[0]}"
         subprocess.run(
             (*TWISTD, "kvnode", f"--addr={address}"),
