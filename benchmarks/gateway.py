@@ -17,7 +17,8 @@ from harness.machine import facts
 from harness.script import Failed, progress, script, seconds
 from kvtwist.testing.processes import KVCLI, Processes, environment
 from peers import etcd
-from tests.processes.databases import EtcdMembers, Gateways, PostgresqlServer
+from tests.processes.databases import EtcdMembers, Gateways
+from tests.processes.postgresql import PostgresqlServer
 
 KEYS = 1000
 VALUE_BYTES = 100

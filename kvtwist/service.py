@@ -137,7 +137,7 @@ class Node(Service):
         self._random = random
         self._wall_seconds = wall_seconds
         self._open_storage = open_storage
-        self._engine = open_engine(reactor, config.engine) if config.engine else None
+        self._engine = GroupedEngine(open_engine(reactor, config.engine)) if config.engine else None
         self._tls = None if config.cert is None else self._open_certificate(config.cert)
         self._http = None if config.http is None else self._http_port(config.http)
         if config.memory:
@@ -253,8 +253,7 @@ class Node(Service):
         )
         self._records = None
         if self._engine is not None:
-            grouped = GroupedEngine(self._engine)
-            self._records = ExternalRecords(reactor, grouped, self._wall_seconds, random)
+            self._records = ExternalRecords(reactor, self._engine, self._wall_seconds, random)
         self._partitions, self._controller = self._make_data(
             storage, transport, liveness, witness, write_batch, elapsed_seconds
         )
@@ -379,7 +378,8 @@ class Node(Service):
         """Only a node with a disk has a control plane."""
         reactor, name, fail = self._reactor, self._config.name, self._report_fatal_error
         if self._engine is not None and self._records is not None:
-            return ExternalPartitions(reactor, name, self._engine, self._records), None
+            bytes_max = self._config.limits.watch_bytes_max
+            return ExternalPartitions(reactor, name, self._engine, self._records, bytes_max), None
         history = NodeHistory(self._config.limits.watch_bytes_max)
         if storage is None:
             first_revision = partial(secrets.randbits, FIRST_REVISION_BITS)

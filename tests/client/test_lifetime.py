@@ -83,7 +83,6 @@ with socket.create_server(("127.0.0.1", 0)) as silent:
 """
         self.assert_prints(program, "2\n")  # those of the server
 
-    def test_scan_watch_and_lock(self):
         """In a child they fail at once, and ending them leaves those of the parent alone."""
         program = """
 kv = blocking.Client(peers)

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Touch
-from kvtwist.errors import ConditionsFailed, NotANumber, OutOfRange, Refused, VersionMismatch
+from kvtwist.errors import ConditionsFailed, NotANumber, OutOfRange, VersionMismatch
 
 
 class Place(NamedTuple):
@@ -27,12 +27,7 @@ Test = Callable[[Place], Coroutine[Any, Any, None]]
 
 
 class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignore[misc]
-    """The tests. A subclass says where the data is.
-
-    :ivar can_watch: whether programs can watch keys there.
-    """
-
-    can_watch = True
+    """The tests. A subclass says where the data is."""
 
     def run_test(self, test: Test) -> None:
         raise NotImplementedError
@@ -210,18 +205,50 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
         self.run_test(test)
 
     def test_watch(self) -> None:
-        """Programs can watch keys, or are told at once that they cannot."""
+        """A watch has each kind of change in order, and neither touches nor other keys."""
 
         async def test(place: Place) -> None:
             one, two = place.clients
-            watch = two.watch("fig")
-            if not self.can_watch:
-                with self.assertRaisesRegex(Refused, "cannot be watched here: wait for"):
-                    await anext(watch)
-                return
-            change = Deferred.fromCoroutine(watch.__anext__())
+            watch = two.watch("{w}")
+            first = Deferred.fromCoroutine(watch.__anext__())
             await place.sleep(0.5)
-            await one.put("fig", "green")
-            self.assertEqual((await change).value, b"green")
+            await one.put("other", "")
+            version = await one.put("{w}fig", "green")
+            self.assertEqual(await first, ("put", b"{w}fig", b"green", version))
+            await one.touch("{w}fig", 60)
+            await one.put("{w}large", bytes(100_000))
+            await one.touch("{w}large", 60)
+            await one.delete("{w}fig")
+            await one.put("{w}short", "", ttl_seconds=1)
+            self.assertEqual(
+                [(await anext(watch))[:3] for _ in range(4)],
+                [
+                    ("put", b"{w}large", bytes(100_000)),
+                    ("deleted", b"{w}fig", b""),
+                    ("put", b"{w}short", b""),
+                    ("expired", b"{w}short", b""),
+                ],
+            )
+            await watch.aclose()
+
+        self.run_test(test)
+
+    def test_watch_goes_on(self) -> None:
+        """Another client goes on after a scan, and in the middle of a batch."""
+
+        async def test(place: Place) -> None:
+            one, two = place.clients
+            scan = one.scan("{c}")
+            self.assertEqual([item async for item in scan], [])
+            await one.batch(*[Put(f"{{c}}{number}", "") for number in range(3)])
+            await one.put("{c}end", "")
+            watch = one.watch("{c}", after=scan.cursor)
+            keys = {(await anext(watch)).key}
+            await watch.aclose()
+            watch = two.watch("{c}", after=watch.cursor)
+            while b"{c}end" not in keys:
+                keys.add((await anext(watch)).key)
+            await watch.aclose()
+            self.assertEqual(keys, {b"{c}0", b"{c}1", b"{c}2", b"{c}end"})
 
         self.run_test(test)

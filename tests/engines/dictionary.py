@@ -4,8 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import EngineUnavailable, OutcomeUnknown
-from kvtwist.storage.external import ABSENT, Entry, EntryPage, LeaseEnded, NewEntry, Transaction
+from kvtwist.storage.external import (
+    ABSENT,
+    DATA,
+    ChangePage,
+    Entry,
+    EntryChange,
+    EntryPage,
+    Forgotten,
+    LeaseEnded,
+    NewEntry,
+    Transaction,
+)
 
 
 class DictionaryEngine:
@@ -14,6 +26,8 @@ class DictionaryEngine:
     :param seconds: a clock. Entries disappear when their lease ends.
 
     :ivar is_down: whether it can do nothing.
+    :ivar is_read_only: whether it refuses writes.
+    :ivar history: the changes, by revision.
     :ivar answers_lost: so many of the next writes are done, but get no answer.
     :ivar write_count: the number of transactions that were carried out.
     """
@@ -25,7 +39,9 @@ class DictionaryEngine:
         self._revision = 0
         self._entries: dict[bytes, tuple[Entry, int]] = {}
         self._leases: dict[int, tuple[int, float]] = {}
-        self.is_down = False
+        self._lease_count = 0
+        self.history: dict[int, list[EntryChange]] = {0: []}
+        self.is_down = self.is_read_only = False
         self.answers_lost = 0
         self.write_count = 0
 
@@ -38,11 +54,45 @@ class DictionaryEngine:
             raise EngineUnavailable("the dictionary is closed")
         now = self._seconds()
         self._leases = {id: lease for id, lease in self._leases.items() if lease[1] > now}
-        self._entries = {
-            key: (entry, lease)
-            for key, (entry, lease) in self._entries.items()
-            if not lease or lease in self._leases
-        }
+        ended = [key for key, (_, id) in self._entries.items() if id and id not in self._leases]
+        if ended:
+            self._apply(dict.fromkeys(ended), EXPIRED)
+
+    def _apply(self, changes, deletion):
+        self._revision += 1
+        self.history[self._revision] = [
+            EntryChange(PUT, key, new.data) if new else EntryChange(deletion, key, b"")
+            for key, new in changes.items()
+            if key.startswith(DATA)
+        ]
+        for key, change in changes.items():
+            if change is None:
+                self._entries.pop(key, None)
+            else:
+                self._entries[key] = Entry(change.data, self._revision), change.lease
+
+    async def prepare(self) -> None:
+        self._begin()
+
+    async def revision(self) -> int:
+        self._begin()
+        return self._revision
+
+    async def changes(self, first: int) -> ChangePage:
+        self._begin()
+        if first not in self.history:
+            raise Forgotten
+        later = [each for each in self.history.items() if each[0] >= first]
+        return ChangePage(later[:20], len(later) <= 20)
+
+    async def heartbeat(self) -> None:
+        self._begin()
+        if self.is_read_only:
+            raise EngineUnavailable("the dictionary is read-only")
+
+    async def sweep(self) -> bool:
+        self._begin()
+        return False
 
     def _get(self, key: bytes) -> Entry | None:
         entry, _ = self._entries.get(key, (None, 0))
@@ -53,7 +103,7 @@ class DictionaryEngine:
         return [*map(self._get, keys)]
 
     async def write(self, transaction: Transaction) -> int | None:
-        self._begin()
+        await self.heartbeat()
         for key, revision in transaction.revisions.items():
             entry = self._get(key)
             if revision != (ABSENT if entry is None else entry.revision):
@@ -66,12 +116,7 @@ class DictionaryEngine:
         if any(each.lease and each.lease not in self._leases for each in new):
             raise LeaseEnded("there is no such lease")
         self.write_count += 1
-        self._revision += 1
-        for key, change in transaction.changes.items():
-            if change is None:
-                self._entries.pop(key, None)
-            else:
-                self._entries[key] = Entry(change.data, self._revision), change.lease
+        self._apply(transaction.changes, DELETED)
         if self.answers_lost:
             self.answers_lost -= 1
             raise OutcomeUnknown("the answer was lost")
@@ -94,9 +139,9 @@ class DictionaryEngine:
         for key in [key for key in self.all_keys() if start <= key < end]:
             del self._entries[key]
 
-    async def lease(self, seconds: int) -> int:
+    async def lease(self, seconds: int, is_renewable: bool) -> int:
         self._begin()
-        id = max(self._leases, default=0) + self._revision + 1
+        id = self._lease_count = self._lease_count + 1
         self._leases[id] = seconds, self._seconds() + seconds
         return id
 

@@ -29,11 +29,11 @@ class Gateways:
         self.fatal_errors: list[KvtwistError] = []
         self.nodes = {number: self.start(number) for number in range(1, count + 1)}
 
-    def start(self, number: int) -> Node:
+    def start(self, number: int, **options: Any) -> Node:
         address = Address(ip_of(number), PORT)
         node = Node(
             self.network.host(address.host),
-            NodeConfig(f"gate-{number}", address, engine="etcd://unused", insecure=True),
+            NodeConfig(f"gate-{number}", address, engine="etcd://unused", insecure=True, **options),
             on_fatal_error=self.fatal_errors.append,
             random=Random(number).random,
             wall_seconds=lambda: self.network.clock.now,

@@ -36,8 +36,6 @@ class MemoryTests(Contract, SynchronousTestCase):
 class GatewayTests(Contract, SynchronousTestCase):
     """Two gateways in front of one engine."""
 
-    can_watch = False
-
     def run_test(self, test: Test) -> None:
         gateways = Gateways(2)
         place = _place(gateways.network.host(CLIENT_IP), gateways.client(1), gateways.client(2))

@@ -7,6 +7,7 @@ from dataclasses import replace
 from io import StringIO
 from typing import Any
 
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.cluster.status import status
@@ -17,6 +18,7 @@ from kvtwist.core.state.commands import OpenSession, Write
 from kvtwist.core.state.operations import Increment
 from kvtwist.core.status.view import ClusterView
 from kvtwist.errors import ConfigurationError, Refused, Unavailable
+from kvtwist.node.external.records import FORGET_EVERY
 from kvtwist.service import NodeConfig
 from kvtwist.web.source import ClusterSource
 from kvtwist.wire.commands import OpenBackup, ReadTopology
@@ -100,6 +102,15 @@ class StatusTests(SynchronousTestCase):
         self.assertEqual(self.gateways.nodes[1].trouble(), "")
         self.assertEqual(network.result_of(client.get("fig")).value, b"green")
 
+    def test_no_write_is_possible(self):
+        """The gateway is not ready, although reads work."""
+        network, client = self.gateways.network, self.gateways.client(1)
+        network.result_of(client.put("fig", "green"))
+        self.gateways.engine.is_read_only = True
+        network.run(2)
+        self.assertEqual(self.gateways.nodes[1].trouble(), "the dictionary is read-only")
+        self.assertEqual(network.result_of(client.get("fig")).value, b"green")
+
     def test_other_gateway(self) -> None:
         """`kvcli status` shows each gateway that it has asked."""
         self.gateways.network.run(2)
@@ -150,14 +161,41 @@ class SessionTests(SynchronousTestCase):
         client = gateways.client(1)
 
         async def test() -> None:
-            for _ in range(200):
+            for _ in range(3 * FORGET_EVERY + 8):
                 await client.increment("hits", 1)
 
         gateways.run(test())
         sessions = [key for key in gateways.engine.all_keys() if b"sessions" in key]
-        self.assertLess(len(sessions), 80)
+        self.assertLess(len(sessions), FORGET_EVERY + 16)
         gateways.network.run(1300)
         self.assertEqual(len(gateways.engine.all_keys()), 2)  # the cluster, and "hits"
+
+    def test_session_in_use(self):
+        """It lasts, although it has few writes."""
+        gateways = Gateways(1)
+        client, sessions = gateways.client(1), set()
+        for _ in range(15):
+            gateways.network.result_of(client.increment("hits", 1))
+            sessions |= {key[:33] for key in gateways.engine.all_keys() if b"sessions" in key}
+            gateways.network.run(55)
+        self.assertEqual(len(sessions), 1)
+
+    def test_one_lease_for_many_keys(self):
+        """Also while the first one is not granted yet."""
+        gateways = Gateways(1)
+        client, lease, granted = gateways.client(1), gateways.engine.lease, []
+        gateways.network.result_of(client.put("fig", ""))
+
+        async def slow_lease(seconds, is_renewable):
+            await deferLater(gateways.network.host(ip_of(1)), 0.05)
+            granted.append(seconds)
+            return await lease(seconds, is_renewable)
+
+        self.patch(gateways.nodes[1]._engine, "lease", slow_lease)
+        keys = {f"fig:{number}": "" for number in range(500)}
+        gateways.network.result_of(client.put_many(keys, ttl_seconds=3600))
+        self.assertEqual(len(granted), 1)
+        self.assertTrue(3600 < granted[0] < 3637, granted)
 
     def test_late_write(self) -> None:
         """A write that arrives after its client has the answer to a later one is refused, although
@@ -193,7 +231,11 @@ class OptionTests(SynchronousTestCase):
             ({"founders": ":8001"}, "leave out --peers"),
             ({"data_dir": "x"}, "leave out --data-dir"),
             ({"partitions": 64}, "leave out --partitions"),
-            ({"engine": "redis://x"}, "--engine=redis://x is not possible: use etcd://HOST:PORT"),
+            ({"engine": "redis://:secret@x"}, "--engine=redis://... is not possible: use etcd://"),
+            ({"engine": "host=x password=secret"}, "--engine is not possible"),
+            ({"engine": "postgres://kv:secret@x/kv"}, "PGPASSWORD"),
+            ({"engine": "postgresql://kv:se@cret/secret@x/kv"}, "PGPASSWORD"),
+            ({"engine": "postgresql://x/kv?%70assword=secret"}, "PGPASSWORD"),
             ({"engine": "postgresql://kv:secret@x/kv"}, "PGPASSWORD"),
         ]
         for options, message in wrong:

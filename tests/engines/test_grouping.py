@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.errors import EngineUnavailable
+from kvtwist.errors import EngineUnavailable, Refused
 from kvtwist.storage.external import NewEntry, Transaction
 from kvtwist.storage.external.grouping import GroupedEngine
 from tests.engines.dictionary import DictionaryEngine
@@ -24,8 +24,28 @@ class QueueTests(SynchronousTestCase):
 
         self.patch(engine, "write", slow_write)
         grouped, put = GroupedEngine(engine), Transaction({}, {b"key": NewEntry(b"")})
-        writes = [Deferred.fromCoroutine(grouped.write(put)) for _ in range(2000)]
+        writes = [grouped.write(put) for _ in range(2000)]
         engine.is_down = True
         answer.callback(None)
         for each in writes:
             self.failureResultOf(each, EngineUnavailable)
+
+    def test_reads_over_a_limit(self):
+        """etcd may allow fewer operations in a transaction than a group has."""
+        engine, answer = DictionaryEngine(lambda: 0.0), Deferred()
+        read = engine.read
+
+        async def limited(keys, is_stale):
+            if len(keys) > 10:
+                raise Refused("too many operations")
+            if not answer.called:
+                await answer
+            return await read(keys)
+
+        self.patch(engine, "read", limited)
+        grouped = GroupedEngine(engine)
+        reads = [grouped.read([b"%d" % number]) for number in range(300)]
+        too_many = grouped.read([b"%d" % number for number in range(11)])
+        answer.callback(None)
+        self.assertEqual([*map(self.successResultOf, reads)], [[None]] * 300)
+        self.failureResultOf(too_many, Refused)

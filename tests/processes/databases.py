@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
-import subprocess
 import time
-from pathlib import Path
+from collections.abc import Callable
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
-from tests.processes.nodes import TWISTD, Processes, Program, free_ports
+from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
 
 
 class EtcdMembers:
@@ -57,81 +56,42 @@ class EtcdMembers:
         self.members[number].wait_for("ready to serve client requests")
 
 
-class PostgresqlServer:
-    """A PostgreSQL server. It refuses to run as root, so it may run as another user.
-
-    :ivar url: for ``--engine``.
-    """
-
-    def __init__(self, processes: Processes) -> None:
-        self._processes = processes
-        (port,) = free_ports(1)
-        self.url = f"postgresql://kv@127.0.0.1:{port}/postgres"
-        self._directory = processes.directory / "postgresql"
-        self._directory.mkdir()
-        self._user: tuple[str, ...] = ()
-        if os.geteuid() == 0:
-            options = ("--reuid=postgres", "--regid=postgres", "--clear-groups")
-            self._user = ("setpriv", *options, "--pdeathsig=KILL")
-            shutil.chown(self._directory, "postgres")
-            processes.directory.chmod(0o711)
-        binaries = _postgresql_binaries()
-        assert binaries is not None
-        data = f"{self._directory}/data"
-        subprocess.run(
-            (*self._user, f"{binaries}/initdb", "--auth=trust", "--username=kv", data),
-            cwd=self._directory,
-            stdout=subprocess.DEVNULL,
-            check=True,
-        )
-        self._command = (f"{binaries}/postgres", "-D", data, "-p", f"{port}", "-k", "")
-        self.server = self.start()
-
-    @staticmethod
-    def missing() -> str:
-        """Why the tests are skipped; empty if they are not."""
-        return "" if _postgresql_binaries() else "PostgreSQL is not installed"
-
-    def start(self) -> Program:
-        server = self._processes.run((*self._user, *self._command), "postgresql")
-        server.wait_for("ready to accept connections")
-        return server
-
-    def fail(self, number: int) -> None:
-        """Stop the server, and start it again. Sometimes it must recover as after a crash."""
-        self.server.signal((signal.SIGINT, signal.SIGQUIT)[number % 2])
-        self.server.wait()
-        time.sleep(0.5)
-        self.server = self.start()
-
-
-def _postgresql_binaries() -> Path | None:
-    """Debian does not have them in the search path."""
-    return max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
-
-
 class Gateways:
-    """Two gateways in front of one engine.
+    """Gateways in front of one engine.
 
     :ivar peers: the address of each.
     """
 
-    def __init__(self, processes: Processes, url: str) -> None:
-        self.ports = free_ports(2)
+    def __init__(
+        self, processes: Processes, url: str, count: int = 2, twistd: tuple[str, ...] = TWISTD
+    ) -> None:
+        self._processes, self._url, self._twistd = processes, url, twistd
+        ports = free_ports(2 * count)
+        self.ports, self._http_ports = ports[:count], ports[count:]
         self.peers = [f"127.0.0.1:{port}" for port in self.ports]
-        self.nodes = [
-            processes.run(
-                (
-                    *TWISTD,
-                    "-n",
-                    "kvnode",
-                    f"--id=gate-{port}",
-                    f"--addr=:{port}",
-                    f"--engine={url}",
-                ),
-                f"gate-{port}",
-            )
-            for port in self.ports
-        ]
+        self.nodes = [self.start(number) for number in range(count)]
         for node in self.nodes:
             node.wait_for("founded cluster")
+
+    def start(self, number: int) -> Program:
+        port = self.ports[number]
+        options = f"--id=gate-{port}", f"--addr=:{port}", f"--http=:{self._http_ports[number]}"
+        command = (*self._twistd, "-n", "kvnode", *options, f"--engine={self._url}")
+        return self._processes.run(command, f"gate-{port}")
+
+    def trouble(self, number: int = 0) -> str:
+        """Why a gateway is not ready; empty if it is."""
+        try:
+            urlopen(f"http://127.0.0.1:{self._http_ports[number]}/health/ready", timeout=30).close()
+        except HTTPError as error:
+            with error:
+                return error.read().decode()
+        return ""
+
+
+def until(condition: Callable[[], object]) -> None:
+    """Wait for something that a server does by itself."""
+    deadline = time.monotonic() + SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < deadline, "it has not happened"
+        time.sleep(0.05)

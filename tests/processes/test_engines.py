@@ -16,8 +16,9 @@ from kvtwist.client import Client, Put
 from kvtwist.client.loop_reactor import LoopReactor
 from kvtwist.errors import OutcomeUnknown, Refused, TooLarge, Unavailable
 from tests.engines.contract import Contract, Place, Test
-from tests.processes.databases import EtcdMembers, Gateways, PostgresqlServer
+from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.nodes import Processes
+from tests.processes.postgresql import PgBouncer, PostgresqlServer
 
 
 @cache
@@ -32,7 +33,6 @@ def gateways_of(database: Any) -> Gateways:
 class EtcdTests(Contract, SynchronousTestCase):
     """Three members of etcd."""
 
-    can_watch = False
     database: ClassVar[Any] = EtcdMembers
 
     def setUp(self) -> None:
@@ -104,6 +104,10 @@ class PostgresqlTests(EtcdTests):
             await client.batch(*[Put(f"{{a}}{number}", "") for number in range(128)])
 
         self.run_test(test)
+
+
+class PgBouncerTests(PostgresqlTests):
+    database = PgBouncer
 
 
 class EtcdFailureTests(SynchronousTestCase):

@@ -12,8 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
 from tests import releases
-from tests.processes.databases import EtcdMembers, Gateways, PostgresqlServer
+from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
+from tests.processes.postgresql import PostgresqlServer
 from tests.releases.stored import entries, records, stored
 
 

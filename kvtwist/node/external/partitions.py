@@ -19,23 +19,25 @@ from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.commands import Command, OpenSession, SinglePut, Write
 from kvtwist.core.state.scan import FoundPage, ScanRange
 from kvtwist.core.status.replica_status import ReplicaStatus
-from kvtwist.errors import KvtwistError, NodeFault, Refused
-from kvtwist.node.external.records import ExternalRecords, must_forget
+from kvtwist.errors import KvtwistError, NodeFault, Refused, Unavailable
+from kvtwist.node.external.feed import ChangeFeed
+from kvtwist.node.external.records import ExternalRecords
+from kvtwist.node.external.watches import GatewayWatches
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
-from kvtwist.storage.external import ExternalEngine
-from kvtwist.wire.commands import ChangeMap, ReadTopology
-from kvtwist.wire.connection.connection import Responder
+from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.wire.commands import ChangeMap, ReadTopology, Watch
+from kvtwist.wire.connection.connection import Arguments, Connection, Parked, Responder
 
 POLL_SECONDS: Final = 0.25
 """How often a gateway reads the keys that clients wait for."""
 KEYS_PER_READ: Final = 100
 """etcd allows 128."""
 CHECK_SECONDS: Final = 1.0
-"""How often a gateway checks that the engine works."""
+"""How often a gateway checks that the engine takes writes, and deletes what has expired."""
 SILENT_SECONDS: Final = 3.0
 """An engine that does not answer for so long does not work."""
 COUNT_PART: Final = 0.01
@@ -53,28 +55,40 @@ class ExternalPartitions:
     """
 
     def __init__(
-        self, reactor: Any, name: str, engine: ExternalEngine, records: ExternalRecords
+        self,
+        reactor: Any,
+        name: str,
+        engine: GroupedEngine,
+        records: ExternalRecords,
+        watch_bytes_max: int,
     ) -> None:
         self._reactor = reactor
         self._name = name
         self._engine = engine
         self._records = records
         self._parked = ParkedReads()
-        self._trouble = ""
+        self._feed = ChangeFeed(reactor, engine, watch_bytes_max)
+        self._watches = GatewayWatches(engine, self._feed if watch_bytes_max else None)
+        self._is_running = False
+        self._trouble = self._untried = f"{name} has not written to {engine.name} yet"
         self._next_count_seconds = 0.0
         self.key_count = 0
         self._loops = [
             (LoopingCall(self._check), CHECK_SECONDS),
             (LoopingCall(self._count), CHECK_SECONDS),
+            (LoopingCall(self._sweep), CHECK_SECONDS),
             (LoopingCall(self._poll), POLL_SECONDS),
         ]
 
     def start(self, topology: Topology) -> None:
+        self._is_running = True
         for loop, seconds in self._loops:
             loop.clock = self._reactor
             loop.start(seconds)
 
     def stop(self, why: KvtwistError) -> Deferred[None]:
+        self._is_running = False
+        self._feed.stop()
         for loop, _ in self._loops:
             if loop.running:
                 loop.stop()
@@ -121,7 +135,7 @@ class ExternalPartitions:
             return
         assert isinstance(command, (Write, SinglePut)), command
         request.applied(await self._records.write(command))
-        if must_forget(command):
+        if self._records.must_forget(command):
             try:
                 await self._records.forget_answers(command)
             except KvtwistError as error:  # a later write does it
@@ -144,6 +158,16 @@ class ExternalPartitions:
                 for key, record in zip(some, await self._records.get(some), strict=True):
                     self._parked.wake_key(key, record)
 
+    def _watch(self, connection: Connection, arguments: Arguments) -> Parked:
+        if not self._is_running:
+            raise Unavailable(f"{self._name} is starting or stopping")
+        return self._watches.respond(connection, arguments)
+
+    async def _sweep(self) -> None:
+        with suppress(KvtwistError):  # `_check` reports it
+            while self._is_running and await self._engine.sweep():
+                pass
+
     # -- what an engine cannot do -----------------------------------------------------------------
 
     def _refuse(self, what: str) -> NoReturn:
@@ -151,10 +175,10 @@ class ExternalPartitions:
 
     @property
     def history(self) -> NodeHistory:
-        self._refuse("keys cannot be watched here: wait for single keys instead")
+        self._refuse("its changes are there, too")
 
     def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
-        self._refuse("keys cannot be watched here: wait for single keys instead")
+        self._refuse("its changes are there, too")
 
     def catch_up(self, number: int) -> Deferred[None]:
         return succeed(None)
@@ -166,7 +190,7 @@ class ExternalPartitions:
         def refuse(*_: object) -> NoReturn:
             self._refuse("it has no other members: start more gateways with the same --engine")
 
-        return {ChangeMap: refuse, ReadTopology: refuse}
+        return {ChangeMap: refuse, ReadTopology: refuse, Watch: self._watch}
 
     def on_full(self, notify: Callable[[], None]) -> None:
         """Never: there is no disk."""
@@ -174,18 +198,19 @@ class ExternalPartitions:
     # -- status -----------------------------------------------------------------------------------
 
     async def _check(self) -> None:
-        """Find out whether the engine works."""
-        reading = Deferred.fromCoroutine(self._records.get([b""]))
+        """Find out whether the engine takes writes."""
+        writing = Deferred.fromCoroutine(self._engine.heartbeat())
         try:
-            await reading.addTimeout(SILENT_SECONDS, self._reactor)
+            await writing.addTimeout(SILENT_SECONDS, self._reactor)
             trouble = ""
         except TimeoutError:
-            trouble = f"{self._engine.name} does not answer"
+            trouble = f"{self._engine.name} confirms no write"
         except KvtwistError as error:
             trouble = str(error)
-        if trouble and not self._trouble:
+        had_trouble = self._trouble not in ("", self._untried)
+        if trouble and not had_trouble and self._is_running:
             _log.warn("{trouble}", trouble=trouble)
-        elif self._trouble and not trouble:
+        elif had_trouble and not trouble:
             _log.info("{engine} works again", engine=self._engine.name)
         self._trouble = trouble
 

@@ -128,7 +128,6 @@ class Server(Factory):
                 commands.Hello: self._hello,
                 commands.Ping: lambda _, __: {},
                 commands.RaftMessages: transport.receive,
-                **partitions.responders(),
                 **(controller.responders() if controller else {}),
                 commands.GetBootstrapState: lambda _, __: write_view(cluster.view()),
                 commands.DescribeTopology: lambda _, __: self._topology(),
@@ -142,6 +141,7 @@ class Server(Factory):
                 **Scans(router, partitions).responders(),
                 **Watches(reactor, router, partitions, timeouts).responders(),
                 **Waits(router, partitions).responders(),
+                **partitions.responders(),  # last: a gateway has its own for some commands
             },
             events,
         )

@@ -18,7 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults, mayb
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.state.changes import ChangeReader
+from kvtwist.core.state.changes import Change, ChangeReader
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused
 from kvtwist.node.partitions.interface import Partitions
@@ -27,6 +27,7 @@ from kvtwist.wire.commands import Watch
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked, Responder
 from kvtwist.wire.connection.timeouts import Timeouts
 
+NO_HISTORY: Final = "no key can be watched: start the nodes without --watch-bytes-max=0"
 PREFIX_LENGTHS_MAX: Final = 256
 """The prefixes of all waiting requests can have so many different lengths."""
 WAKE_SECONDS: Final = 0.0005
@@ -145,7 +146,7 @@ class Watches:
                 connection.principal.reading, number, prefix, after_prefix(prefix)
             )
         if not self._partitions.history.bytes_max:
-            raise Refused("no key can be watched: start the nodes without --watch-bytes-max=0")
+            raise Refused(NO_HISTORY)
         if known is not None and len(known) != len(numbers):
             raise MalformedRequest("Watch needs a revision for each partition")
         revisions = dict(zip(numbers, known or (None,) * len(numbers), strict=True))
@@ -222,13 +223,13 @@ class Watches:
                 forgotten.append(number)
         is_incomplete = len(reached) < len(revisions)
         if must_answer or is_incomplete or reader.changes or reader.is_full:
-            return _as_arguments(reader, reached, forgotten)
+            return watch_answer(reader.changes, reached, forgotten)
         revisions.update(reached)
         return None
 
 
-def _as_arguments(reader: ChangeReader, reached: dict[int, int], forgotten: list[int]) -> Arguments:
-    changes = reader.changes
+def watch_answer(changes: list[Change], reached: dict[int, int], forgotten: list[int]) -> Arguments:
+    """:param reached: by partition, the revision after these changes."""
     return {
         "watched": [*reached],
         "revisions": [*reached.values()],

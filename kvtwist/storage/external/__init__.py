@@ -9,6 +9,11 @@ Rules for an engine:
 1. `ExternalEngine.write` is one transaction: all conditions and all changes, or nothing.
 2. Reads see every write that was answered before, at any gateway, unless they may be stale.
 3. "Not done" means certainly not done. If there is any doubt, a write raises `OutcomeUnknown`.
+4. A write has a higher revision than all that were answered before it began. That also holds after
+   the database went back in time, by a restore or a failover. Concurrent writes of different keys
+   may have the same one.
+5. Every call ends within seconds, also if the database is frozen.
+6. No error and no name has a secret.
 """
 
 from __future__ import annotations
@@ -16,18 +21,25 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from urllib.parse import unquote
 
-from kvtwist.errors import ConfigurationError, Unavailable
+from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 
 ABSENT: Final = 0
 """The revision in a condition that there is no such key."""
 NO_LEASE: Final = 0
+DATA: Final = b"kvtwist/data/"
+"""The prefix of the keys whose changes an engine reports."""
 
 
 class LeaseEnded(Unavailable):
     """The lease of an entry has ended, so nothing was written."""
 
     code = ""
+
+
+class Forgotten(KvtwistError):
+    """The changes since a revision are gone, or the database went back to a time before it."""
 
 
 class Entry(NamedTuple):
@@ -65,12 +77,35 @@ class EntryPage(NamedTuple):
     """A part of a range of keys, as it was at one moment.
 
     :ivar is_complete: whether the range has no more entries.
-    :ivar revision: the revision of the latest write at that moment, or an earlier one.
+    :ivar revision: the page has all writes up to this one, as `ExternalEngine.revision` says.
     """
 
     entries: Sequence[tuple[bytes, Entry]]
     is_complete: bool
     revision: int
+
+
+class EntryChange(NamedTuple):
+    """A change of a key that begins with `DATA`.
+
+    :ivar kind: of `kvtwist.core.state.changes`. ``EXPIRED``: its lease has ended.
+    :ivar data: empty after a deletion. An engine may leave out long data: ``None``.
+    """
+
+    kind: int
+    key: bytes
+    data: bytes | None
+
+
+class ChangePage(NamedTuple):
+    """Consecutive revisions, each with all its changes. Those without changes may be left out.
+
+    :ivar revisions: ascending. The first one is always the one that was asked for.
+    :ivar is_complete: whether the engine had no later ones.
+    """
+
+    revisions: Sequence[tuple[int, Sequence[EntryChange]]]
+    is_complete: bool
 
 
 class ExternalEngine(Protocol):
@@ -81,6 +116,12 @@ class ExternalEngine(Protocol):
     """
 
     name: str
+
+    async def prepare(self) -> None:
+        """Create or migrate what the engine needs. It comes first, and is repeated after an error.
+
+        :raises ConfigurationError: when trying again is of no use.
+        """
 
     async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> Sequence[Entry | None]:
         """The entries of these keys at one moment.
@@ -105,8 +146,25 @@ class ExternalEngine(Protocol):
     async def delete(self, start: bytes, end: bytes) -> None:
         """Delete a range. It need not be atomic."""
 
-    async def lease(self, seconds: int) -> int:
-        """A new lease, which lasts at least so long. Its number is positive."""
+    async def revision(self) -> int:
+        """A recent revision. All writes up to it are complete: later reads see them."""
+
+    async def changes(self, first: int) -> ChangePage:
+        """Some megabytes of the changes from revision *first* on. It may wait a second for some.
+
+        :param first: of a write, a page or `revision`, at any gateway.
+        :raises Forgotten: when the engine does not know them.
+        """
+
+    async def heartbeat(self) -> None:
+        """Make a small durable write, to see whether writes work. Called once a second."""
+
+    async def lease(self, seconds: int, is_renewable: bool) -> int:
+        """A new lease, which lasts at least so long. Its number is random, positive, and has at
+        most 63 bits. `sweep` ends one that is not renewable within seconds of its time."""
+
+    async def sweep(self) -> bool:
+        """Delete a bounded number of entries whose leases are over. Return whether more wait."""
 
     async def renew(self, lease: int) -> None:
         """Let the lease begin again. If it has ended already, nothing happens."""
@@ -118,7 +176,8 @@ class ExternalEngine(Protocol):
 OpenEngine: TypeAlias = Callable[[Any, str], ExternalEngine]
 """Takes a reactor and the text of ``--engine``."""
 
-SCHEMES: Final = ("etcd", "postgresql")
+SCHEMES: Final = {"etcd": "etcd", "postgresql": "postgresql", "postgres": "postgresql"}
+_PASSWORD_ADVICE: Final = {"etcd": "ETCD_PASSWORD", "postgresql": "~/.pgpass or PGPASSWORD"}
 
 
 def open_engine(reactor: Any, url: str) -> ExternalEngine:
@@ -133,7 +192,7 @@ def open_engine(reactor: Any, url: str) -> ExternalEngine:
 
         return open_etcd(reactor, url)
     try:
-        from kvtwist.storage.external.postgresql import open_postgresql
+        from kvtwist.storage.external.postgresql.engine import open_postgresql
     except ImportError as error:
         raise ConfigurationError(
             f"--engine=postgresql://... needs another package ({error}): pip install 'kvtwist[sql]'"
@@ -142,20 +201,21 @@ def open_engine(reactor: Any, url: str) -> ExternalEngine:
 
 
 def check_url(url: str) -> str:
-    """The scheme of *url*.
+    """The engine of *url*. No error repeats more of it than its scheme.
 
-    :raises ConfigurationError: when no engine has it, or the URL has a password.
+    :raises ConfigurationError: when there is no such engine, or the URL has a password.
     """
     scheme, separator, rest = url.partition("://")
     if not separator or scheme not in SCHEMES:
+        shown = f"={scheme}://..." if separator and scheme.isalnum() else ""
         raise ConfigurationError(
-            f"--engine={url[:60]} is not possible: use etcd://HOST:PORT,... or "
+            f"--engine{shown} is not possible: use etcd://HOST:PORT,... or "
             "postgresql://USER@HOST:PORT/DATABASE"
         )
-    user, at, _ = rest.partition("@")
-    if (at and ":" in user) or "password=" in rest:
+    user, at, _ = rest.rpartition("@")
+    if (at and ":" in user) or "password=" in unquote(rest):
         raise ConfigurationError(
             "--engine has a password, which other users of this machine can see: leave it out, and "
-            "put it into ~/.pgpass or PGPASSWORD"
+            f"put it into {_PASSWORD_ADVICE[SCHEMES[scheme]]}"
         )
-    return scheme
+    return SCHEMES[scheme]

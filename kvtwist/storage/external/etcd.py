@@ -189,7 +189,7 @@ class Etcd:
         body = {"key": _text(start), "range_end": _text(end)}
         await self._ask("kv/deleterange", body, is_write=True)
 
-    async def lease(self, seconds: int) -> int:
+    async def lease(self, seconds: int, is_renewable: bool) -> int:
         answer = await self._ask("lease/grant", {"TTL": str(seconds)})  # an unused one ends
         return int(answer["ID"])
 

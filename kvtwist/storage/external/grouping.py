@@ -5,6 +5,7 @@ transactions as one. So a gateway spends less time on each, and the engine syncs
 often. A request that comes alone never waits.
 
 If a common transaction is not carried out because of one condition, each half of it is sent again.
+So is each half of a group that is over a limit of the engine.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from twisted.python.failure import Failure
 from kvtwist.errors import Refused
 from kvtwist.storage.external import Entry, ExternalEngine, LeaseEnded, Transaction
 
-PARTS_MAX: Final = 128
-"""etcd allows so many conditions, and as many changes or reads, in one transaction."""
+PARTS_MAX: Final = 120
+"""etcd allows 128 conditions, and as many changes or reads, in one transaction. The engine needs a
+few for itself."""
 BYTES_MAX: Final = 256 << 10
 """A larger transaction goes alone."""
 
@@ -31,7 +33,7 @@ _Keys: TypeAlias = Sequence[bytes]
 
 
 class GroupedEngine:
-    """An `ExternalEngine` in front of another one."""
+    """Has the methods of the `ExternalEngine` behind it."""
 
     def __init__(self, engine: ExternalEngine) -> None:
         self.name = engine.name
@@ -39,25 +41,33 @@ class GroupedEngine:
         self._reads = _Queue[_Keys](_take_keys, lambda group: self._read(group, False))
         self._stale_reads = _Queue[_Keys](_take_keys, lambda group: self._read(group, True))
         self._writes = _Queue[Transaction](_take_transactions, self._write)
+        self.prepare = engine.prepare
         self.scan = engine.scan
         self.count = engine.count
         self.delete = engine.delete
+        self.revision = engine.revision
+        self.changes = engine.changes
+        self.heartbeat = engine.heartbeat
+        self.sweep = engine.sweep
         self.lease = engine.lease
         self.renew = engine.renew
         self.close = engine.close
 
-    async def read(self, keys: _Keys, is_stale: bool = False) -> Sequence[Entry | None]:
-        found: Sequence[Entry | None]
-        found = await (self._stale_reads if is_stale else self._reads).add(keys)
-        return found
+    def read(self, keys: _Keys, is_stale: bool = False) -> Deferred[Sequence[Entry | None]]:
+        return (self._stale_reads if is_stale else self._reads).add(keys)
 
-    async def write(self, transaction: Transaction) -> int | None:
-        revision: int | None = await self._writes.add(transaction)
-        return revision
+    def write(self, transaction: Transaction) -> Deferred[int | None]:
+        return self._writes.add(transaction)
 
     async def _read(self, group: Sequence[_Waiting[_Keys]], is_stale: bool) -> None:
         wanted = [*dict.fromkeys(key for keys, _ in group for key in keys)]
-        found = dict(zip(wanted, await self._engine.read(wanted, is_stale), strict=True))
+        try:
+            found = dict(zip(wanted, await self._engine.read(wanted, is_stale), strict=True))
+        except Refused:
+            if len(group) == 1:
+                raise
+            await _in_halves(group, lambda half: self._read(half, is_stale))
+            return
         for keys, waiting in group:
             waiting.callback([found[key] for key in keys])
 
@@ -72,16 +82,20 @@ class GroupedEngine:
         except (LeaseEnded, Refused):  # one of them is the reason
             revision = None
         if revision is None:
-            middle = len(group) // 2
-            halves = group[:middle], group[middle:]
-            sending = [
-                Deferred.fromCoroutine(self._write(half)).addErrback(partial(_fail, half))
-                for half in halves
-            ]
-            await DeferredList(sending)
+            await _in_halves(group, self._write)
             return
         for _, waiting in group:
             waiting.callback(revision)
+
+
+def _in_halves(
+    group: Sequence[_Waiting[_Item]], send: Callable[[Sequence[_Waiting[_Item]]], Any]
+) -> Deferred[Any]:
+    middle = len(group) // 2
+    return DeferredList(
+        Deferred.fromCoroutine(send(half)).addErrback(partial(_fail, half))
+        for half in (group[:middle], group[middle:])
+    )
 
 
 class _Queue(Generic[_Item]):
@@ -152,6 +166,7 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
         keys = transaction.revisions.keys() | transaction.changes.keys()
         conditions = len(transaction.revisions) + len(transaction.at_most)
         parts += max(conditions, len(transaction.changes))
+        size_bytes += 2 * sum(map(len, keys))
         size_bytes += sum(len(each.data) for each in transaction.changes.values() if each)
         if group and (parts > PARTS_MAX or size_bytes > BYTES_MAX or used & keys):
             break

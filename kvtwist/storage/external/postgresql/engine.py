@@ -1,0 +1,296 @@
+"""The requests of a gateway to PostgreSQL. `kvtwist.storage.external.postgresql.schema` has the
+reasons."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, Final
+
+from kvtwist.core.state.changes import DELETED, EXPIRED
+from kvtwist.errors import (
+    DiskFull,
+    EngineUnavailable,
+    KvtwistError,
+    OutcomeUnknown,
+    Refused,
+    TooLarge,
+)
+from kvtwist.storage.external import (
+    ChangePage,
+    Entry,
+    EntryPage,
+    Forgotten,
+    LeaseEnded,
+    Transaction,
+)
+from kvtwist.storage.external.postgresql import schema
+from kvtwist.storage.external.postgresql.change_log import read_changes, write_changes
+from kvtwist.storage.external.postgresql.pool import (
+    SILENT_SECONDS,
+    Argument,
+    NoAnswer,
+    Pool,
+    Rows,
+    StatementFailed,
+    bigints,
+    byteas,
+)
+
+ATTEMPTS_MAX: Final = 5
+"""For statements that met another one."""
+LONG_SECONDS: Final = 60.0
+"""For counting all keys, and for the migration."""
+HISTORY_SECONDS: Final = 300
+WRITER_SECONDS: Final = 60
+"""The row of a gateway that has not written for so long is deleted. It makes a new one."""
+SWEPT_TOGETHER: Final = 500
+CHANGE_ROWS_MAX: Final = 1000
+CHANGE_BYTES_MAX: Final = 1 << 20
+
+# What may be lost in a crash waits for no disk or standby. The next write makes it durable.
+_NO_SYNC: Final = "RETURNING set_config('synchronous_commit', 'off', true)::bytea"
+_NO_WAIT: Final = "FOR UPDATE SKIP LOCKED"
+_ON_STANDBY: Final = "UNION ALL SELECT NULL, NULL, NULL WHERE pg_is_in_recovery()"
+"""A pooler can lead to a standby, although it was the primary when the connection was made."""
+_RANGE: Final = "FROM kvtwist_entry WHERE key >= $1 AND key < $2"
+_ENDED: Final = "SELECT lease FROM kvtwist_expiry WHERE ends_at < now() AND seconds = 0"
+
+_READ: Final = f"SELECT key, data, revision FROM kvtwist_entry WHERE key = ANY($1) {_ON_STANDBY}"
+_SCAN: Final = f"""
+SELECT key, CASE WHEN sum(size) OVER (ORDER BY key) - size <= $4 THEN data END, revision FROM (
+    SELECT key, data, revision, octet_length(key) + octet_length(data) AS size {_RANGE}
+    ORDER BY key LIMIT $3
+) AS page {_ON_STANDBY} ORDER BY 1
+"""
+_CHANGES: Final = f"""
+SELECT revision, CASE WHEN dense_rank() OVER (ORDER BY revision) <= 2
+    OR sum(size) OVER (ORDER BY revision) <= {CHANGE_BYTES_MAX} THEN changes END, writer FROM (
+    SELECT revision, writer, changes, octet_length(changes) AS size FROM kvtwist_change
+    WHERE revision BETWEEN $1 AND greatest($1, $2) ORDER BY revision LIMIT {CHANGE_ROWS_MAX}
+) AS page {_ON_STANDBY} ORDER BY 1
+"""
+_NEW_WRITER: Final = f"""
+INSERT INTO kvtwist_writer SELECT $1, coalesce(max(revision), 0) FROM kvtwist_writer {_NO_SYNC}
+"""
+_OLDER_THAN: Final = "revision < (SELECT max(revision) FROM kvtwist_writer) - 1000000::bigint *"
+_TIDY: Final = f"""
+SET LOCAL synchronous_commit = off;
+SET LOCAL lock_timeout = '1s';
+UPDATE kvtwist_expiry SET seconds = 0 WHERE lease IN (
+    SELECT lease FROM kvtwist_expiry WHERE ends_at < now() AND seconds > 0 LIMIT 1000 {_NO_WAIT}
+);
+DELETE FROM kvtwist_expiry WHERE lease IN (
+    SELECT lease FROM kvtwist_expiry x WHERE ends_at < now() - interval '1 minute' AND seconds = 0
+    AND NOT EXISTS (SELECT 1 FROM kvtwist_entry e WHERE e.lease = x.lease) LIMIT 1000 {_NO_WAIT}
+);
+DELETE FROM kvtwist_writer WHERE id IN (
+    SELECT id FROM kvtwist_writer WHERE {_OLDER_THAN} {WRITER_SECONDS} {_NO_WAIT}
+);
+DELETE FROM kvtwist_change WHERE revision <= (SELECT max(revision) FROM (
+    SELECT revision FROM kvtwist_change WHERE {_OLDER_THAN} {HISTORY_SECONDS}
+    ORDER BY revision LIMIT 10000
+) AS old);
+"""
+_EXPIRED: Final = f"""
+SELECT e.key, e.revision FROM ({_ENDED}) AS x, LATERAL (
+    SELECT key, revision FROM kvtwist_entry WHERE lease = x.lease LIMIT {SWEPT_TOGETHER}
+) AS e LIMIT {SWEPT_TOGETHER}
+"""
+
+_MET_ANOTHER: Final = ("40001", "40P01")
+_READ_ONLY: Final = "25006"
+_MADE_BY_ANOTHER: Final = ("23505", "42710", "42P07", "42P01")
+_NOT_NOW: Final = ("40", "53", "55", "57", "58", "42P01", "42P10", "42883", _READ_ONLY)
+"""SQLSTATEs and their classes. Tables, keys and functions are missing during a restore."""
+
+
+def open_postgresql(reactor: Any, url: str) -> Postgresql:
+    """The engine for ``postgresql://USER@HOST:PORT/DATABASE``."""
+    return Postgresql(Pool(reactor, url), url.partition("://")[2].partition("?")[0])
+
+
+class Postgresql:
+    """An `kvtwist.storage.external.ExternalEngine`."""
+
+    def __init__(self, pool: Pool, place: str) -> None:
+        self.name = f"PostgreSQL at {place}"
+        self._pool = pool
+        self._writer = _random_id()
+
+    async def prepare(self) -> None:
+        """It looks first, because DDL needs the owner of the tables, and stops all writers."""
+        if await self._run(schema.IS_CURRENT):
+            return
+        try:
+            await self._pool.run(schema.CREATE, None, LONG_SECONDS)
+        except NoAnswer as error:
+            raise _unavailable(error) from error
+        except StatementFailed as error:
+            if error.code not in _MADE_BY_ANOTHER or not await self._run(schema.IS_CURRENT):
+                raise _meaning(error) from error
+
+    async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> list[Entry | None]:
+        rows = await self._of_primary(_READ, byteas(keys))
+        found = {key: Entry(data, revision) for key, data, revision in rows}
+        return [found.get(key) for key in keys]
+
+    async def write(self, transaction: Transaction, deletion: int = DELETED) -> int | None:
+        changes, revisions, at_most = (
+            transaction.changes,
+            transaction.revisions,
+            transaction.at_most,
+        )
+        keys = sorted({*changes, *revisions, *at_most})
+        entries = [changes.get(key) for key in keys]
+        leases = [
+            entry.lease if entry else schema.DELETE if key in changes else schema.KEEP
+            for key, entry in zip(keys, entries, strict=True)
+        ]
+        arguments = (
+            byteas(keys),
+            bigints([revisions.get(key, schema.NO_CONDITION) for key in keys]),
+            byteas([at_most.get(key) for key in keys]),
+            byteas([entry.data if entry else b"" for entry in entries]),
+            bigints(leases),
+            bigints([lease for lease in {*leases} if lease > 0]),
+            write_changes(changes, deletion),
+        )
+        sql = "SELECT kvtwist_write($1, $2, $3, $4, $5, $6, $7, $8)"
+        seconds = SILENT_SECONDS + len(arguments[3].data) / (4 << 20)
+        for _ in range(ATTEMPTS_MAX):
+            writer = self._writer
+            [[outcome]] = await self._run(sql, writer, *arguments, is_write=True, seconds=seconds)
+            if outcome == schema.LEASE_ENDED:
+                raise LeaseEnded("there is no such lease")
+            if outcome != schema.NO_WRITER:
+                return None if outcome == schema.FAILED else int(outcome)
+            new = _random_id()  # a restore may be about to bring the old one back
+            await self._run(_NEW_WRITER, new)
+            self._writer = new if self._writer == writer else self._writer
+        raise _unavailable("it loses the row of this gateway")
+
+    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
+        revision = await self.revision()
+        rows = await self._of_primary(_SCAN, start, end, entries_max, bytes_max)
+        entries = [(key, Entry(data, at)) for key, data, at in rows if data is not None]
+        return EntryPage(entries, len(entries) == len(rows) < entries_max, revision)
+
+    async def count(self, start: bytes, end: bytes) -> int:
+        [[count]] = await self._run(f"SELECT count(*) {_RANGE}", start, end, seconds=LONG_SECONDS)
+        return int(count)
+
+    async def delete(self, start: bytes, end: bytes) -> None:
+        sql = f"""
+        WITH gone AS (
+            DELETE FROM kvtwist_entry WHERE key = ANY(ARRAY(SELECT key {_RANGE} {_NO_WAIT}))
+            RETURNING 1
+        ) SELECT set_config('synchronous_commit', 'off', true)::bytea
+        """
+        await self._run(sql, start, end)
+
+    async def revision(self) -> int:
+        [[revision]] = await self._run("SELECT coalesce(kvtwist_complete(), 0)")
+        return int(revision)
+
+    async def changes(self, first: int) -> ChangePage:
+        rows = await self._of_primary(_CHANGES, first, await self.revision())
+        if not rows or rows[0][0] != first:
+            raise Forgotten(f"PostgreSQL has no write with revision {first}")
+        is_complete = len(rows) < CHANGE_ROWS_MAX and rows[-1][1] is not None
+        if not is_complete:  # a revision comes with all its rows, and the first two always do
+            cut = next((revision for revision, log, _ in rows if log is None), rows[-1][0])
+            rows = [row for row in rows if row[0] < cut]
+        return ChangePage(
+            [
+                (revision, [each for _, log, _ in same for each in read_changes(log)])
+                for revision, same in groupby(rows, key=lambda row: row[0])
+            ],
+            is_complete,
+        )
+
+    async def heartbeat(self) -> None:
+        try:
+            await self.write(Transaction({}, {}))
+        except OutcomeUnknown as error:
+            raise _unavailable(f"it confirms no write: {error.__cause__}") from error
+
+    async def lease(self, seconds: int, is_renewable: bool) -> int:
+        lease, ends_at = _random_id(), "now() + $2 * interval '1 second'"
+        sql = f"INSERT INTO kvtwist_expiry VALUES ($1, $2, {ends_at}) {_NO_SYNC}"
+        await self._run(sql, lease, seconds)
+        return lease
+
+    async def renew(self, lease: int) -> None:
+        sql = f"""
+        UPDATE kvtwist_expiry SET ends_at = now() + seconds * interval '1 second'
+        WHERE lease = $1 AND seconds > 0 {_NO_SYNC}
+        """
+        await self._run(sql, lease)
+
+    async def sweep(self) -> bool:
+        try:
+            await self._pool.run(_TIDY, None)
+        except (NoAnswer, StatementFailed) as error:
+            raise _unavailable(error) from error
+        revisions = {row[0]: row[1] for row in await self._run(_EXPIRED)}
+        if not revisions:
+            return False
+        written = await self.write(Transaction(revisions, dict.fromkeys(revisions)), EXPIRED)
+        return written is not None and len(revisions) == SWEPT_TOGETHER
+
+    def close(self) -> None:
+        self._pool.close()
+
+    async def _of_primary(self, sql: str, *arguments: Argument) -> Rows:
+        """Run a statement that has `_ON_STANDBY`."""
+        rows = await self._run(sql, *arguments)
+        if any(row[0] is None for row in rows):
+            self._pool.drop_idle()
+            raise _unavailable("the server is a standby")
+        return rows
+
+    async def _run(
+        self,
+        sql: str,
+        *arguments: Argument,
+        is_write: bool = False,
+        seconds: float = SILENT_SECONDS,
+    ) -> Rows:
+        """:param is_write: whether its outcome matters to a client."""
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await self._pool.run(sql, arguments, seconds)
+            except NoAnswer as error:
+                if not is_write:
+                    raise _unavailable(error) from error
+                raise OutcomeUnknown(
+                    "the write was sent to PostgreSQL, and its outcome is unknown: read the key to "
+                    "check"
+                ) from error
+            except StatementFailed as error:
+                if error.code == _READ_ONLY:
+                    self._pool.drop_idle()  # another server may be the primary now
+                if error.code not in _MET_ANOTHER:
+                    raise _meaning(error) from error
+        raise _unavailable("other transactions use the same rows")
+
+
+def _random_id() -> int:
+    return secrets.randbits(62) | 1 << 62
+
+
+def _unavailable(why: object) -> EngineUnavailable:
+    return EngineUnavailable(f"PostgreSQL does not work ({why})")
+
+
+def _meaning(error: StatementFailed) -> KvtwistError:
+    """What an error of the database means for a request. Nothing was done."""
+    if error.code == "53100":
+        return DiskFull(f"PostgreSQL accepts no writes: {error}")
+    if error.code == "54000":
+        return TooLarge(f"PostgreSQL takes keys of up to about 2,600 bytes: {error}")
+    if error.code.startswith(_NOT_NOW):
+        return _unavailable(error)
+    return Refused(f"PostgreSQL refuses the request: {error}")

@@ -1,0 +1,304 @@
+"""Connections to PostgreSQL that the reactor drives, so that every statement has a deadline.
+
+Only connecting runs on a thread. Each statement is a transaction of its own, and none is prepared
+by name, so a pooler may give each to another backend. Values are in PostgreSQL's binary format.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+from collections.abc import Sequence
+from struct import Struct
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import psycopg
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.interfaces import IReadWriteDescriptor
+from twisted.internet.threads import deferToThreadPool
+from zope.interface import implementer
+
+from kvtwist.errors import ConfigurationError, EngineUnavailable
+
+CONNECTIONS_MAX: Final = 8
+SILENT_SECONDS: Final = 3.0
+"""A connection is closed when no byte has moved for so long during a statement."""
+
+_DEFAULTS: Final = {
+    "connect_timeout": ("PGCONNECT_TIMEOUT", "2"),
+    "fallback_application_name": ("", "kvtwist"),
+    "keepalives_idle": ("", "10"),
+}
+_BYTEA, _INT8, _BYTEA_ARRAY, _INT8_ARRAY = 17, 20, 1001, 1016
+_ARRAY: Final = Struct(">iiiii")
+_INT8_ITEM: Final = Struct(">iq")
+_UNSURE: Final = ("08", "40003", "XX")
+"""Connection exceptions, statement_completion_unknown, and internal errors."""
+_NULL: Final = b"\xff" * 4
+
+
+class Array(NamedTuple):
+    """An argument that `byteas` or `bigints` has made."""
+
+    type: int
+    data: bytes
+
+
+Argument: TypeAlias = int | bytes | Array
+Rows: TypeAlias = list[list[Any]]
+
+
+def byteas(items: Sequence[bytes | None]) -> Array:
+    parts = [_NULL if each is None else len(each).to_bytes(4) + each for each in items]
+    return Array(_BYTEA_ARRAY, _ARRAY.pack(1, 1, _BYTEA, len(items), 1) + b"".join(parts))
+
+
+def bigints(items: Sequence[int]) -> Array:
+    parts = [_INT8_ITEM.pack(8, each) for each in items]
+    return Array(_INT8_ARRAY, _ARRAY.pack(1, 0, _INT8, len(items), 1) + b"".join(parts))
+
+
+class StatementFailed(Exception):
+    """The server has rolled the statement back.
+
+    :ivar code: the SQLSTATE.
+    """
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class NoAnswer(Exception):
+    """The statement was sent, and may have been committed."""
+
+
+class Pool:
+    """The connections of one gateway.
+
+    :raises ConfigurationError: when the URL is wrong.
+    """
+
+    def __init__(self, reactor: Any, url: str) -> None:
+        try:
+            given = conninfo_to_dict(url)
+        except psycopg.Error as error:
+            why = re.sub(r'"[^"]*[:/@][^"]*"', "...", _line(error))  # it can repeat the whole URL
+            raise ConfigurationError(f"--engine is no URL of PostgreSQL: {why}") from None
+        defaults = {name: text for name, (env, text) in _DEFAULTS.items() if env not in os.environ}
+        self._options: dict[str, Any] = {**defaults, **given}
+        if given.get("target_session_attrs") != "read-write":  # a standby's reads would be stale
+            is_new = pq.version() >= 140000  # then a read-only primary still serves reads
+            self._options["target_session_attrs"] = "primary" if is_new else "read-write"
+        self._reactor = reactor
+        self._idle: list[_Session] = []
+        self._busy: set[_Session] = set()
+        self._turns = DeferredSemaphore(CONNECTIONS_MAX)
+        self._is_closed = False
+
+    async def run(
+        self, sql: str, arguments: Sequence[Argument] | None, seconds: float = SILENT_SECONDS
+    ) -> Rows:
+        """Run a statement whose columns are ``bigint`` or ``bytea``.
+
+        :param arguments: ``None`` for several statements in one transaction.
+        :raises EngineUnavailable: when it was not sent.
+        :raises StatementFailed, NoAnswer: otherwise.
+        """
+        await self._turns.acquire().addTimeout(SILENT_SECONDS, self._reactor, _no_turn)
+        try:
+            session = self._take_idle() or await self._connect()
+            self._busy.add(session)
+            try:
+                return await session.run(sql, arguments, seconds)
+            except NoAnswer:
+                self.drop_idle()  # they are lost or frozen, too
+                raise
+            finally:
+                self._busy.discard(session)
+                if session.is_open:
+                    self._idle.append(session)
+        finally:
+            self._turns.release()
+
+    def drop_idle(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self.drop_idle()
+        for session in tuple(self._busy):
+            session.lose("the gateway stops")
+
+    def _take_idle(self) -> _Session | None:
+        while self._idle:
+            session = self._idle.pop()
+            if not session.has_input():  # else the server has closed it, or is about to
+                return session
+            session.close()
+        return None
+
+    async def _connect(self) -> _Session:
+        reactor = self._reactor
+        self._check_open()
+        try:
+            connection = await deferToThreadPool(
+                reactor, reactor.getThreadPool(), psycopg.connect, **self._options
+            )
+        except psycopg.Error as error:
+            raise EngineUnavailable(f"PostgreSQL does not work ({_line(error)})") from error
+        if self._is_closed:
+            connection.close()
+        self._check_open()
+        return _Session(reactor, connection)
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise EngineUnavailable("the gateway stops")
+
+
+def _no_turn(result: object, _: float) -> object:
+    if isinstance(result, DeferredSemaphore):
+        return result
+    raise EngineUnavailable("PostgreSQL does not work (all connections are busy)")
+
+
+@implementer(IReadWriteDescriptor)
+class _Session:
+    """One connection. It runs one statement at a time."""
+
+    def __init__(self, reactor: Any, connection: psycopg.Connection[Any]) -> None:
+        self.is_open = True
+        self._reactor = reactor
+        self._connection = connection
+        self._pq = connection.pgconn
+        self._pq.nonblocking = 1
+        self._descriptor = self._pq.socket
+        self._answer: Deferred[Rows] | None = None
+        self._result: Rows | StatementFailed = []
+        self._timer: Any = None
+        self._seconds = 0.0
+
+    def has_input(self) -> bool:
+        poll = select.poll()
+        poll.register(self._descriptor, select.POLLIN)
+        return bool(poll.poll(0))
+
+    def run(self, sql: str, arguments: Sequence[Argument] | None, seconds: float) -> Deferred[Rows]:
+        answer: Deferred[Rows] = Deferred(lambda _: self.close())
+        self._answer, self._result, self._seconds = answer, [], seconds
+        self._timer = self._reactor.callLater(seconds, self.lose, "it does not answer")
+        self._reactor.addReader(self)
+        try:
+            if arguments is None:
+                self._pq.send_query(sql.encode())
+            else:
+                values = [*map(_binary, arguments)]
+                self._pq.send_query_params(
+                    sql.encode(),
+                    [each.data for each in values],
+                    [each.type for each in values],
+                    [pq.Format.BINARY] * len(values),
+                    pq.Format.BINARY,
+                )
+            if self._pq.flush():
+                self._reactor.addWriter(self)
+        except psycopg.Error as error:
+            self.lose(_line(error))
+        return answer
+
+    def doWrite(self) -> None:
+        self._timer.reset(self._seconds)
+        try:
+            if not self._pq.flush():
+                self._reactor.removeWriter(self)
+        except psycopg.Error as error:
+            self.lose(_line(error))
+
+    def doRead(self) -> None:
+        """Only the end of the whole answer says that the transaction has ended."""
+        try:
+            self._pq.consume_input()
+            while not self._pq.is_busy():
+                result = self._pq.get_result()
+                if result is None:
+                    break
+                self._result = _outcome(result)
+            else:
+                self._timer.reset(self._seconds)
+                return
+        except (psycopg.Error, NoAnswer) as error:
+            self.lose(_line(error))
+            return
+        answer = self._end()
+        if answer is not None and isinstance(self._result, StatementFailed):
+            answer.errback(self._result)
+        elif answer is not None and isinstance(self._result, list):
+            rows, self._result = self._result, []
+            answer.callback(rows)
+
+    def lose(self, why: str) -> None:
+        answer = self._end()
+        self.close()
+        if answer is not None:
+            answer.errback(NoAnswer(why))
+
+    def close(self) -> None:
+        self._end()
+        self.is_open = False
+        self._connection.close()
+
+    def _end(self) -> Deferred[Rows] | None:
+        answer, self._answer = self._answer, None
+        if answer is not None:
+            self._reactor.removeReader(self)
+            self._reactor.removeWriter(self)
+            if self._timer.active():
+                self._timer.cancel()
+        return answer
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def logPrefix(self) -> str:
+        return "PostgreSQL"
+
+    def connectionLost(self, reason: object) -> None:
+        self.lose("the connection was lost")
+
+
+def _binary(argument: Argument) -> Array:
+    if isinstance(argument, Array):
+        return argument
+    if isinstance(argument, bytes):
+        return Array(_BYTEA, argument)
+    return Array(_INT8, argument.to_bytes(8, signed=True))
+
+
+def _outcome(result: pq.abc.PGresult) -> Rows | StatementFailed:
+    """:raises NoAnswer: for an error that ends the connection, also after a local commit."""
+    if result.status == pq.ExecStatus.FATAL_ERROR:
+        field = pq.DiagnosticField
+        code = (result.error_field(field.SQLSTATE) or b"08").decode()
+        message = (result.error_field(field.MESSAGE_PRIMARY) or b"").decode(errors="replace")
+        if result.error_field(field.SEVERITY_NONLOCALIZED) != b"ERROR" or code.startswith(_UNSURE):
+            raise NoAnswer(message or "the connection was lost")
+        return StatementFailed(code, message)
+    columns = [(at, result.ftype(at) == _INT8) for at in range(result.nfields)]
+    value = result.get_value
+    return [
+        [
+            int.from_bytes(cell, signed=True) if (cell := value(row, at)) and is_number else cell
+            for at, is_number in columns
+        ]
+        for row in range(result.ntuples)
+    ]
+
+
+def _line(error: Exception) -> str:
+    """The first line. The others are hints, and can have values."""
+    return str(error).strip().partition("\n")[0]

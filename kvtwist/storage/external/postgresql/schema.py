@@ -1,0 +1,139 @@
+"""The tables and functions in PostgreSQL.
+
+**A write is one call of ``kvtwist_write``.** So no lock waits for a gateway, which may be frozen.
+It locks the row of its gateway in ``kvtwist_writer``, then the rows of its keys in their order. An
+absent key gets a row with revision 0 for the time of the write. Gateways that write different keys
+have no lock in common.
+
+**Revisions** are the server's time in microseconds, or one more than the latest revision of any
+gateway if that is higher. The clock keeps them from repeating after a restore or a failover, and
+the second rule keeps them growing if the clock goes back.
+
+**Writes commit in another order than that of their revisions.** But a write in flight has locked
+its gateway's row, and gets a higher revision than that row has. So ``kvtwist_complete`` knows a
+revision up to which all have ended. Each write leaves a row in ``kvtwist_change``. If the row of a
+watcher's revision is missing, it is too old, or the database has gone back in time.
+
+**A lease** ends in two steps. First its ``seconds`` become 0, and no write may use it. Only then
+its entries are deleted, so no write sees a session that has lost some of its answers.
+
+**Gateways of format 1** begin each write with an update of ``kvtwist_revision``, where a constraint
+now refuses all rows. Their reads stay right.
+
+There are no advisory locks, triggers or session settings, for the sake of connection poolers and of
+other databases with this dialect.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FAILED: Final = 0
+LEASE_ENDED: Final = -1
+NO_WRITER: Final = -2
+"""The results of ``kvtwist_write`` that are no revision."""
+
+NO_CONDITION: Final = -1
+KEEP: Final = -1
+DELETE: Final = -2
+"""In the place of a lease, for a key that gets no new data."""
+
+NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+
+IS_CURRENT: Final = """
+SELECT 1::bigint WHERE to_regclass('kvtwist_writer') IS NOT NULL
+AND to_regclass('kvtwist_lease') IS NULL
+"""
+
+# One transaction. It makes the tables of format 1 if they are missing, and migrates them.
+CREATE: Final = f"""
+SET LOCAL lock_timeout = '2s';
+CREATE TABLE IF NOT EXISTS kvtwist_revision (id int PRIMARY KEY, revision bigint NOT NULL);
+ALTER TABLE kvtwist_revision ADD CONSTRAINT upgrade_this_gateway CHECK (false) NOT VALID;
+CREATE TABLE IF NOT EXISTS kvtwist_lease (id bigint, seconds bigint, ends_at timestamptz);
+CREATE TABLE IF NOT EXISTS kvtwist_entry (
+    key bytea PRIMARY KEY,
+    data bytea NOT NULL,
+    revision bigint NOT NULL,
+    lease bigint
+);
+CREATE INDEX IF NOT EXISTS kvtwist_entry_lease ON kvtwist_entry (lease) WHERE lease IS NOT NULL;
+ALTER TABLE kvtwist_entry DROP CONSTRAINT IF EXISTS kvtwist_entry_lease_fkey;
+
+DROP TABLE IF EXISTS kvtwist_expiry, kvtwist_writer, kvtwist_change;
+CREATE TABLE kvtwist_expiry (
+    lease bigint PRIMARY KEY,
+    seconds bigint NOT NULL,
+    ends_at timestamptz NOT NULL
+);
+CREATE INDEX kvtwist_expiry_end ON kvtwist_expiry (ends_at);
+INSERT INTO kvtwist_expiry SELECT id, seconds, ends_at FROM kvtwist_lease;
+DROP TABLE kvtwist_lease;
+CREATE TABLE kvtwist_writer (id bigint PRIMARY KEY, revision bigint NOT NULL);
+INSERT INTO kvtwist_writer SELECT 0, coalesce(max(revision), 0) FROM kvtwist_revision;
+CREATE TABLE kvtwist_change (
+    revision bigint NOT NULL,
+    writer bigint NOT NULL,
+    changes bytea NOT NULL,
+    PRIMARY KEY (revision, writer)
+);
+
+CREATE OR REPLACE FUNCTION kvtwist_write(
+    me bigint, keys bytea[], revisions bigint[], limits bytea[], datas bytea[], leases bigint[],
+    used_leases bigint[], log bytea
+) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    outcome bigint;
+BEGIN
+    -- The plans are cached, also if they were made while the tables were empty.
+    PERFORM set_config('lock_timeout', '2s', true), set_config('enable_seqscan', 'off', true);
+    PERFORM 1 FROM kvtwist_writer WHERE id = me FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN {NO_WRITER};
+    END IF;
+    INSERT INTO kvtwist_entry (key, data, revision) SELECT key, '', 0 FROM unnest(keys) AS key
+        ON CONFLICT (key) DO UPDATE SET revision = 0 WHERE false;
+    IF EXISTS (
+        SELECT 1 FROM unnest(keys, revisions, limits) AS c (key, revision, most)
+        WHERE (c.revision <> {NO_CONDITION} OR c.most IS NOT NULL) AND (
+            SELECT c.revision NOT IN ({NO_CONDITION}, e.revision)
+                OR c.most IS NOT NULL AND (e.revision = 0 OR e.data > c.most)
+            FROM kvtwist_entry e WHERE e.key = c.key
+        )
+    ) THEN
+        outcome := {FAILED};
+    ELSIF cardinality(used_leases) > (
+        SELECT count(*) FROM kvtwist_expiry WHERE lease = ANY(used_leases) AND seconds > 0
+    ) THEN
+        outcome := {LEASE_ENDED};
+    ELSE
+        SELECT greatest({NOW}, max(revision) + 1) INTO outcome FROM kvtwist_writer;
+        INSERT INTO kvtwist_entry (key, data, revision, lease)
+            SELECT key, data, CASE WHEN lease = {DELETE} THEN 0 ELSE outcome END, nullif(lease, 0)
+            FROM unnest(keys, datas, leases) AS c (key, data, lease) WHERE lease <> {KEEP}
+            ON CONFLICT (key) DO UPDATE
+            SET data = excluded.data, revision = excluded.revision, lease = excluded.lease;
+        UPDATE kvtwist_writer SET revision = outcome WHERE id = me;
+        INSERT INTO kvtwist_change VALUES (outcome, me, log);
+    END IF;
+    DELETE FROM kvtwist_entry WHERE revision = 0 AND key = ANY(ARRAY(
+        SELECT key FROM unnest(keys, leases) AS c (key, lease) WHERE lease < 0 OR outcome <= 0
+    ));
+    RETURN outcome;
+END $$;
+
+CREATE OR REPLACE FUNCTION kvtwist_complete() RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    latest bigint;
+    idle bigint[];
+BEGIN
+    IF current_setting('transaction_read_only') = 'on' THEN
+        RETURN (SELECT min(revision) FROM kvtwist_writer);
+    END IF;
+    -- Writers wait for the locks below, so they must not last until a disk has synced.
+    PERFORM set_config('synchronous_commit', 'off', true);
+    SELECT max(revision) INTO latest FROM kvtwist_writer;
+    idle := ARRAY(SELECT id FROM kvtwist_writer FOR SHARE SKIP LOCKED);
+    RETURN least(latest, (SELECT min(revision) FROM kvtwist_writer WHERE id <> ALL(idle)));
+END $$;
+"""
