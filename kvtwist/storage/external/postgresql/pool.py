@@ -7,7 +7,6 @@ by name, so a pooler may give each to another backend. Values are in PostgreSQL'
 from __future__ import annotations
 
 import os
-import re
 import select
 from collections.abc import Sequence
 from struct import Struct
@@ -86,7 +85,7 @@ class Pool:
         try:
             given = conninfo_to_dict(url)
         except psycopg.Error as error:
-            why = re.sub(r'"[^"]*[:/@][^"]*"', "...", _line(error))  # it can repeat the whole URL
+            why = _line(error).partition('"')[0].rstrip(": ")  # the rest can repeat the whole URL
             raise ConfigurationError(f"--engine is no URL of PostgreSQL: {why}") from None
         defaults = {name: text for name, (env, text) in _DEFAULTS.items() if env not in os.environ}
         self._options: dict[str, Any] = {**defaults, **given}
