@@ -85,7 +85,8 @@ CREATE OR REPLACE FUNCTION kvtwist_write(
 DECLARE
     outcome bigint;
 BEGIN
-    -- The plans are cached, also if they were made while the tables were empty.
+    -- The plans are cached, also if they were made while the tables were empty. So each
+    -- statement below must be able to use an index: otherwise its cost would switch on the JIT.
     PERFORM set_config('lock_timeout', '2s', true), set_config('enable_seqscan', 'off', true);
     PERFORM 1 FROM kvtwist_writer WHERE id = me FOR UPDATE;
     IF NOT FOUND THEN
@@ -107,7 +108,8 @@ BEGIN
     ) THEN
         outcome := {LEASE_ENDED};
     ELSE
-        SELECT greatest({NOW}, max(revision) + 1) INTO outcome FROM kvtwist_writer;
+        SELECT greatest({NOW}, max(revision) + 1) INTO outcome FROM kvtwist_writer
+            WHERE id >= 0;
         INSERT INTO kvtwist_entry (key, data, revision, lease)
             SELECT key, data, CASE WHEN lease = {DELETE} THEN 0 ELSE outcome END, nullif(lease, 0)
             FROM unnest(keys, datas, leases) AS c (key, data, lease) WHERE lease <> {KEEP}
