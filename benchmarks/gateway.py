@@ -8,6 +8,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
@@ -22,6 +23,7 @@ from tests.processes.postgresql import PostgresqlServer
 
 KEYS = 1000
 VALUE_BYTES = 100
+COMMIT_SECONDS = 0.02
 CELLS = [("put", 1), ("get", 1), ("put", 64), ("get", 64)]
 """Each operation with so many requests in flight."""
 
@@ -29,7 +31,7 @@ Measure = Callable[[str, int, float], float]
 """Takes an operation, the requests in flight and the length in seconds. Returns the rate."""
 
 
-def gateway_load(gateways: Gateways) -> Measure:
+def gateway_load(gateways: Gateways, number: int = 0) -> Measure:
     """``kvcli bench`` through one gateway."""
 
     def measure(operation: str, in_flight: int, length_seconds: float) -> float:
@@ -38,12 +40,13 @@ def gateway_load(gateways: Gateways) -> Measure:
             "in-flight": in_flight,
             "seconds": length_seconds,
             "keys": KEYS,
+            "prefix": f"gate-{number}:",
             "value-bytes": VALUE_BYTES,
         }
         words = (f"--{name}={value}" for name, value in options.items())
         command = (
             *KVCLI,
-            f"--peers={gateways.peers[0]}",
+            f"--peers={gateways.peers[number]}",
             "--timeout=60",
             "--json",
             "bench",
@@ -137,14 +140,38 @@ def measure_database(
         yield f"{row:<32}{ours:>10,.0f}{theirs:>12,.0f}{ours / theirs:>8.2f}"
 
 
+def measure_scaling(options: argparse.Namespace) -> list[str]:
+    """One writer at one gateway, and one at each of four, while each commit takes longer."""
+    if why := PostgresqlServer.missing():
+        return [why]
+    with ExitStack() as stack:
+        processes = Processes(nodes=0)
+        stack.callback(processes.close)
+        server = PostgresqlServer(processes)
+        gateways = Gateways(processes, server.url, count=4)
+        server.delay_commits(COMMIT_SECONDS)
+        threads = stack.enter_context(ThreadPoolExecutor(4))
+
+        def put(number: int) -> float:
+            return gateway_load(gateways, number)("put", 1, options.seconds)
+
+        rounds = [(put(0), sum(threads.map(put, range(4)))) for _ in range(options.rounds)]
+    one, four = (median(each) for each in zip(*rounds, strict=True))
+    return [
+        f"puts per second with {COMMIT_SECONDS * 1000:g} ms added to each commit of PostgreSQL",
+        f"1 gateway {one:,.0f}, 4 gateways {four:,.0f}, ratio {four / one:.2f}",
+    ]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Gateways beside the databases' own clients")
     parser.add_argument("--seconds", type=seconds, default=3.0, help="for each measurement (3)")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(5)")
+    parser.add_argument("--scaling", action="store_true", help="compare four gateways with one")
     options = parser.parse_args()
     about = facts("etcd")
     with script():
-        print(*measure_all(options), about, sep="\n")
+        print(*(measure_scaling if options.scaling else measure_all)(options), about, sep="\n")
 
 
 if __name__ == "__main__":

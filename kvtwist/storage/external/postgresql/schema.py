@@ -21,7 +21,7 @@ its entries are deleted, so no write sees a session that has lost some of its an
 now refuses all rows. Their reads stay right.
 
 There are no advisory locks, triggers or session settings, for the sake of connection poolers and of
-other databases with this dialect.
+other databases with this dialect. CockroachDB also lacks ``PERFORM`` and ``FOUND``.
 """
 
 from __future__ import annotations
@@ -84,12 +84,13 @@ CREATE OR REPLACE FUNCTION kvtwist_write(
 ) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     outcome bigint;
+    unused text;
 BEGIN
     -- The plans are cached, also if they were made while the tables were empty. So each
     -- statement below must be able to use an index: otherwise its cost would switch on the JIT.
-    PERFORM set_config('lock_timeout', '2s', true), set_config('enable_seqscan', 'off', true);
-    PERFORM 1 FROM kvtwist_writer WHERE id = me FOR UPDATE;
-    IF NOT FOUND THEN
+    unused := set_config('enable_seqscan', 'off', true) || set_config('lock_timeout', '2s', true);
+    SELECT revision INTO outcome FROM kvtwist_writer WHERE id = me FOR UPDATE;
+    IF outcome IS NULL THEN
         RETURN {NO_WRITER};
     END IF;
     INSERT INTO kvtwist_entry (key, data, revision) SELECT key, '', 0 FROM unnest(keys) AS key
@@ -128,12 +129,13 @@ CREATE OR REPLACE FUNCTION kvtwist_complete() RETURNS bigint LANGUAGE plpgsql AS
 DECLARE
     latest bigint;
     idle bigint[];
+    unused text;
 BEGIN
     IF current_setting('transaction_read_only') = 'on' THEN
         RETURN (SELECT min(revision) FROM kvtwist_writer);
     END IF;
     -- Writers wait for the locks below, so they must not last until a disk has synced.
-    PERFORM set_config('synchronous_commit', 'off', true);
+    unused := set_config('synchronous_commit', 'off', true);
     SELECT max(revision) INTO latest FROM kvtwist_writer;
     idle := ARRAY(SELECT id FROM kvtwist_writer FOR SHARE SKIP LOCKED);
     RETURN least(latest, (SELECT min(revision) FROM kvtwist_writer WHERE id <> ALL(idle)));
