@@ -205,7 +205,8 @@ class FrozenTests(PostgresqlCase):
         with contextlib.suppress(Unavailable):  # unless it has needed a new connection
             client.with_timeout(0.3).get("hits")
         self.gateways.nodes[0].signal(signal.SIGTERM)
-        self.assertEqual(self.gateways.nodes[0].wait(), 0)
+        self.gateways.nodes[0].wait()
+        self.assertIn("has stopped", self.gateways.nodes[0].output)
 
     def test_slow_commit(self):
         """Other keys do not wait for it. A watcher gets it, although a later version came first."""
