@@ -203,7 +203,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         "engine",
         None,
         "",
-        "Run as a gateway to this database: etcd://HOST:PORT,... or "
+        "Run as a gateway to this database: etcd://HOST:PORT,..., etcds://... for TLS, or "
         "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
     ],
     [

@@ -81,7 +81,7 @@ class EtcdTests(Contract, SynchronousTestCase):
 
         async def test(place: Place) -> None:
             client, _ = place.clients
-            with self.assertRaisesRegex(TooLarge, "etcd accepts 1,572,864 at once"):
+            with self.assertRaisesRegex(TooLarge, "over etcd's --max-request-bytes"):
                 await client.put("fig", bytes(2_000_000))
             many = [Put(f"{{a}}{number}", "") for number in range(128)]
             with self.assertRaisesRegex(Refused, "^etcd refuses .*: too many operations in txn"):

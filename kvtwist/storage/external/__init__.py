@@ -176,7 +176,12 @@ class ExternalEngine(Protocol):
 OpenEngine: TypeAlias = Callable[[Any, str], ExternalEngine]
 """Takes a reactor and the text of ``--engine``."""
 
-SCHEMES: Final = {"etcd": "etcd", "postgresql": "postgresql", "postgres": "postgresql"}
+SCHEMES: Final = {
+    "etcd": "etcd",
+    "etcds": "etcd",
+    "postgresql": "postgresql",
+    "postgres": "postgresql",
+}
 _PASSWORD_ADVICE: Final = {"etcd": "ETCD_PASSWORD", "postgresql": "~/.pgpass or PGPASSWORD"}
 
 
@@ -185,12 +190,12 @@ def open_engine(reactor: Any, url: str) -> ExternalEngine:
 
     :raises ConfigurationError: when the URL is wrong, or a package is missing.
     """
-    # Each engine is imported only where it is used: twisted.web and psycopg make the start slower.
+    # Each engine is imported only where it is used: psycopg makes the start slower.
     scheme = check_url(url)
     if scheme == "etcd":
-        from kvtwist.storage.external.etcd import open_etcd
+        from kvtwist.storage.external.etcd.engine import Etcd
 
-        return open_etcd(reactor, url)
+        return Etcd(reactor, url)
     try:
         from kvtwist.storage.external.postgresql.engine import open_postgresql
     except ImportError as error:

@@ -1,0 +1,177 @@
+"""One HTTP/1.1 connection to a member, with or without TLS. It has one request at a time.
+
+Twisted's client takes several turns of the reactor for a request, and needs pyOpenSSL for TLS.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+
+HEAD_BYTES_MAX: Final = 1 << 16
+
+Reader: TypeAlias = Callable[[bytearray], bool]
+"""Gets the body so far, and may take from it. Returns whether it wants no more."""
+
+
+class Broken(Exception):
+    """The connection has ended without an answer."""
+
+
+class Rejected(Broken):
+    """TLS has failed in such a way that etcd has not seen the request."""
+
+
+class Response(NamedTuple):
+    """:ivar headers: in lower case."""
+
+    status: int
+    headers: dict[bytes, bytes]
+    body: bytearray
+
+
+class HttpConnection(Protocol):
+    """:ivar ready: fires when a request may be sent."""
+
+    transport: Any
+
+    def __init__(self, context: ssl.SSLContext | None, host: str) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls: ssl.SSLObject | None = None
+        if context is not None:
+            self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self.ready: Deferred[None] = Deferred(lambda _: self._abort())
+        self._waiting: Deferred[Any] | None = self.ready
+        self.is_open = True
+        self._is_new = True
+        self._buffer = bytearray()
+        self._response: Response | None = None
+        self._reader: Reader | None = None
+
+    def request(self, data: bytes, reader: Reader | None = None) -> Deferred[Response]:
+        """Send a whole request. If it fails or is cancelled, the connection is closed.
+
+        :param reader: for the body of a successful answer.
+        """
+        waiting: Deferred[Response] = Deferred(lambda _: self._abort())
+        self._waiting, self._reader, self._response = waiting, reader, None
+        if self._tls is not None:
+            self._tls.write(data)
+            data = self._outgoing.read()
+        self.transport.write(data)
+        return waiting
+
+    def close(self, why: str = "it does not answer") -> None:
+        self._fail(Broken(why))
+
+    def connectionMade(self) -> None:
+        self.transport.setTcpNoDelay(True)
+        if self._tls is None:
+            self._finish(None)
+        else:
+            self.dataReceived(b"")
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self.is_open = False
+        self.close("it has closed the connection")
+
+    def dataReceived(self, data: bytes) -> None:
+        try:
+            self._buffer += data if self._tls is None else self._decrypt(self._tls, data)
+            if self._buffer and self.is_open:
+                self._is_new = False
+                self._parse()
+        except ssl.SSLError as error:
+            # With TLS 1.3, a client learns only after its request that its certificate is refused.
+            reason = error.reason or ""
+            is_unseen = self._is_new and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason)
+            self._fail((Rejected if is_unseen else Broken)(_explain(error)))
+        except (ValueError, IndexError, KeyError):
+            self.close("its answer is not that of etcd")
+
+    def _decrypt(self, tls: ssl.SSLObject, data: bytes) -> bytes:
+        self._incoming.write(data)
+        pieces = []
+        try:
+            if self._waiting is self.ready:
+                tls.do_handshake()
+                self._finish(None)
+            while piece := tls.read(1 << 14):
+                pieces.append(piece)
+        except ssl.SSLWantReadError:
+            pass
+        self.transport.write(self._outgoing.read())
+        return b"".join(pieces)
+
+    def _parse(self) -> None:
+        """:raises ValueError: when it is no HTTP."""
+        if self._waiting is None:
+            raise ValueError("nothing was asked")
+        response = self._response = self._response or self._take_head()
+        if response is None:
+            return
+        if b"transfer-encoding" in response.headers:
+            is_whole = self._take_chunks(response.body)
+        else:
+            response.body.extend(self._buffer)
+            self._buffer.clear()
+            is_whole = len(response.body) >= int(response.headers.get(b"content-length", 0))
+        is_enough = response.status == 200 and self._reader and self._reader(response.body)
+        if is_whole or is_enough:
+            if not is_whole or response.headers.get(b"connection") == b"close":
+                self._abort()
+            self._finish(response)
+
+    def _take_head(self) -> Response | None:
+        end = self._buffer.find(b"\r\n\r\n")
+        if end < 0:
+            if len(self._buffer) > HEAD_BYTES_MAX:
+                raise ValueError("the head has no end")
+            return None
+        first, *lines = bytes(self._buffer[:end]).lower().split(b"\r\n")
+        del self._buffer[: end + 4]
+        headers = {name: value.strip() for name, value in (each.split(b":", 1) for each in lines)}
+        return Response(int(first.split()[1]), headers, bytearray())
+
+    def _take_chunks(self, body: bytearray) -> bool:
+        """Move whole chunks to *body*. Return whether that was all."""
+        buffer = self._buffer
+        while (line_end := buffer.find(b"\r\n")) >= 0:
+            size = int(buffer[:line_end].partition(b";")[0], 16)
+            end = buffer.find(b"\r\n\r\n", line_end) + 2 if size == 0 else line_end + 2 + size
+            if end < line_end + 2 or len(buffer) < end + 2:
+                break
+            body += buffer[line_end + 2 : line_end + 2 + size]
+            del buffer[: end + 2]
+            if size == 0:  # with its trailers
+                return True
+        return False
+
+    def _abort(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            if self.transport is not None:
+                self.transport.abortConnection()
+
+    def _fail(self, error: Broken) -> None:
+        self._abort()
+        self._finish(Failure(error))
+
+    def _finish(self, result: Response | Failure | None) -> None:
+        waiting, self._waiting, self._response = self._waiting, None, None
+        if waiting is not None and not waiting.called:
+            waiting.callback(result)
+
+
+def _explain(error: ssl.SSLError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is refused: {error.verify_message.rstrip('.')}"
+    why = (error.reason or "no reason").rpartition("ALERT_")[2].replace("_", " ").lower()
+    if "certificate" in why or "unknown ca" in why:
+        return f"it wants a client certificate that it trusts: {why}"
+    return f"TLS has failed: {why}"

@@ -1,0 +1,200 @@
+"""The methods of an external engine, as requests to etcd."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from kvtwist.errors import ConfigurationError, DiskFull, EngineUnavailable, OutcomeUnknown, Refused
+from kvtwist.storage.external import (
+    ABSENT,
+    ChangePage,
+    Entry,
+    EntryPage,
+    Forgotten,
+    LeaseEnded,
+    Transaction,
+)
+from kvtwist.storage.external.etcd.changes import read_changes
+from kvtwist.storage.external.etcd.epochs import Epochs, Timeline
+from kvtwist.storage.external.etcd.errors import Denied, NoSpace, unknown_outcome
+from kvtwist.storage.external.etcd.members import Members
+from kvtwist.storage.external.etcd.messages import (
+    DUE,
+    Body,
+    compare,
+    key_of,
+    put,
+    span,
+    text,
+    value_of,
+)
+from kvtwist.storage.external.etcd.settings import read_url
+
+FIRST_ENTRIES: Final = 8
+RANGE_ENTRIES_MAX: Final = 64
+"""etcd limits a range only by the number of entries, and each can have megabytes. So a scan asks
+for few at first, and never for more than these."""
+SWEEP_LEASES_MAX: Final = 16
+
+
+class Etcd:
+    """An `ExternalEngine`.
+
+    :raises ConfigurationError: when the URL is wrong.
+    """
+
+    def __init__(
+        self, reactor: Any, url: str, wall_seconds: Callable[[], float] = time.time
+    ) -> None:
+        settings = read_url(url)
+        self.name = f"etcd at {','.join(map(str, settings.members))}"
+        self._wall_seconds = wall_seconds
+        self._members = Members(reactor, settings)
+        self._epochs = Epochs(self._members, wall_seconds)
+        self._no_space = ""  # etcd's words, until a heartbeat works again
+
+    async def prepare(self) -> None:
+        try:
+            await self.revision()
+        except Denied as error:
+            raise ConfigurationError(str(error)) from None
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> list[Entry | None]:
+        options = {"serializable": True} if is_stale else {}
+        found, timeline, _ = await self._epochs.read([{"key": text(k), **options} for k in keys])
+        return [_entry(each["kvs"][0], timeline) if each.get("kvs") else None for each in found]
+
+    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
+        limit = min(FIRST_ENTRIES, entries_max)
+        (answer,), timeline, raw = await self._epochs.read([span(start, end, limit=limit)])
+        entries: list[tuple[bytes, Entry]] = []
+        size_bytes = largest_bytes = 0
+        while True:
+            found = answer.get("kvs", ())
+            for each in found:
+                if size_bytes > bytes_max:
+                    return EntryPage(entries, False, timeline.revision(raw))
+                key, entry = key_of(each), _entry(each, timeline)
+                entries.append((key, entry))
+                size_bytes += len(key) + len(entry.data)
+                largest_bytes = max(largest_bytes, len(key) + len(entry.data))
+            page = EntryPage(entries, not answer.get("more"), timeline.revision(raw))
+            if page.is_complete or len(entries) >= entries_max or size_bytes > bytes_max:
+                return page
+            fitting = (bytes_max - size_bytes) // largest_bytes + 1
+            limit = min(4 * limit, RANGE_ENTRIES_MAX, entries_max - len(entries), fitting)
+            wanted = span(entries[-1][0] + b"\0", end, limit=limit, revision=str(raw))
+            try:
+                (answer,), later, _ = await self._epochs.read([wanted])
+            except (EngineUnavailable, Forgotten):  # the next page begins with few again
+                return page
+            if later != timeline:
+                return page
+
+    async def count(self, start: bytes, end: bytes) -> int:
+        answer = await self._members.ask("kv/range", span(start, end, count_only=True))
+        return int(answer.get("count", 0))
+
+    async def revision(self) -> int:
+        _, timeline, raw = await self._epochs.read([])
+        return timeline.revision(raw)
+
+    async def changes(self, first: int) -> ChangePage:
+        return await read_changes(self._members, self._epochs, first)
+
+    # -- writing ----------------------------------------------------------------------------------
+
+    async def write(self, transaction: Transaction) -> int | None:
+        if self._no_space and any(transaction.changes.values()):
+            raise DiskFull(self._no_space)
+        try:
+            return await self._epochs.write(partial(_plan, transaction))
+        except NoSpace as error:
+            self._no_space = str(error)
+            raise unknown_outcome(error) from None
+
+    async def delete(self, start: bytes, end: bytes) -> None:
+        await self._epochs.write(lambda _: ([], [{"request_delete_range": span(start, end)}]))
+
+    async def heartbeat(self) -> None:
+        try:
+            await self._epochs.beat()
+        except NoSpace as error:
+            self._no_space = str(error)
+            raise DiskFull(self._no_space) from None
+        except OutcomeUnknown as error:
+            raise EngineUnavailable(f"{self.name} confirms no write") from error
+        self._no_space = ""
+
+    # -- leases -----------------------------------------------------------------------------------
+
+    async def lease(self, seconds: int, is_renewable: bool) -> int:
+        lease = secrets.randbelow(2**63 - 1) + 1
+        try:
+            await self._grant(lease, seconds)
+            if not is_renewable:  # etcd lets all leases begin again at each election
+                due = b"%s%016x/%016x" % (DUE, int(self._wall_seconds()) + 1 + seconds, lease)
+                await self._epochs.write(lambda _: ([], [put(due, b"", lease)]))
+        except NoSpace as error:
+            raise DiskFull(str(error)) from None
+        except OutcomeUnknown as error:  # an unused lease ends by itself
+            raise EngineUnavailable(f"{self.name} confirms no write") from error
+        return lease
+
+    async def _grant(self, lease: int, seconds: int) -> None:
+        try:
+            await self._members.ask("lease/grant", {"ID": str(lease), "TTL": str(seconds)})
+        except Refused as error:
+            if "already exists" not in str(error):  # the answer of another member was lost
+                raise
+
+    async def sweep(self) -> bool:
+        """A lease is due when both clocks say so: a wrong one must not delete keys."""
+        now = int(min(self._wall_seconds(), self._members.seconds()))
+        wanted = span(DUE, b"%s%016x" % (DUE, now + 1), limit=SWEEP_LEASES_MAX)
+        answer = await self._members.ask("kv/range", wanted)
+        leases = [each["lease"] for each in answer.get("kvs", ()) if "lease" in each]
+        for lease in leases:
+            with suppress(NoSpace):  # that is when it helps most
+                await self._epochs.enter()
+            with suppress(LeaseEnded):
+                await self._members.ask("kv/lease/revoke", {"ID": lease})
+        return bool(leases and answer.get("more"))
+
+    async def renew(self, lease: int) -> None:
+        await self._members.ask("lease/keepalive", {"ID": str(lease)})
+
+    def close(self) -> None:
+        self._members.close()
+
+
+def _plan(transaction: Transaction, timeline: Timeline) -> tuple[list[Body], list[Body]]:
+    conditions = [
+        # An absent key has the raw revision 0. No key has -1.
+        compare(key, "MOD", "EQUAL", mod_revision=str(_raw(revision, timeline)))
+        for key, revision in transaction.revisions.items()
+    ]
+    conditions += [
+        compare(key, "VALUE", "LESS", value=text(most + b"\0"))
+        for key, most in transaction.at_most.items()
+    ]
+    operations = [
+        {"request_delete_range": {"key": text(key)}} if entry is None else put(key, *entry)
+        for key, entry in transaction.changes.items()
+    ]
+    return conditions, operations
+
+
+def _raw(revision: int, timeline: Timeline) -> int:
+    return 0 if revision == ABSENT else timeline.raw(revision) or -1
+
+
+def _entry(found: Body, timeline: Timeline) -> Entry:
+    return Entry(value_of(found), timeline.revision(int(found["mod_revision"])))

@@ -1,0 +1,219 @@
+"""Sends requests to the members of etcd, and logs in.
+
+A request goes to one member. If that one cannot be reached, it goes to the next. A read is repeated
+there, too, if the answer is lost. A write is not.
+"""
+
+from __future__ import annotations
+
+import json
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import DeferredLock, DeferredSemaphore, TimeoutError
+from twisted.internet.endpoints import HostnameEndpoint, connectProtocol
+from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
+
+from kvtwist.core.address import Address
+from kvtwist.errors import ConfigurationError, EngineUnavailable, OutcomeUnknown, Refused
+from kvtwist.storage.external.etcd.connection import (
+    Broken,
+    HttpConnection,
+    Reader,
+    Rejected,
+    Response,
+)
+from kvtwist.storage.external.etcd.errors import Denied, NoLogin, answer_of, unknown_outcome
+from kvtwist.storage.external.etcd.messages import Body
+from kvtwist.storage.external.etcd.settings import EtcdSettings
+
+CONNECT_SECONDS: Final = 1.0
+ANSWER_SECONDS: Final = 3.0
+"""A member that does not answer for so long may be frozen."""
+IN_FLIGHT_MAX: Final = 128
+"""More requests wait for their turn. Each one takes a connection."""
+FILES_SECONDS: Final = 10.0
+"""The files of TLS are read again after so long."""
+
+_Result = TypeVar("_Result")
+
+
+class NewContact(Exception):
+    """A write was not sent, because `Members.contact` has changed."""
+
+
+class Members:
+    """:ivar contact: goes up with each connection that is made while no other is open. etcd may
+    have been restored in between."""
+
+    def __init__(self, reactor: Any, settings: EtcdSettings) -> None:
+        self._reactor = reactor
+        self._settings = settings
+        self._members = [*settings.members]  # in the order of their use
+        self._turns = DeferredSemaphore(IN_FLIGHT_MAX)
+        self._idle: dict[Address, list[HttpConnection]] = {each: [] for each in self._members}
+        self._connections: list[HttpConnection] = []
+        self._tls = settings.tls() if settings.is_secure else None
+        self._tls_seconds = reactor.seconds()
+        self._token = ""
+        self._logins = 0
+        self._logging_in = DeferredLock()
+        self._date = b""
+        self._is_closed = False
+        self.contact = 0
+
+    async def ask(self, path: str, body: Body) -> Body:
+        """Send a request that may be repeated."""
+        return await self._as_user(lambda: self._ask_each(path, body))
+
+    async def write(self, body: Body, contact: int) -> Body:
+        """Send a transaction at most once.
+
+        :raises NewContact: when *contact* is not the current one.
+        """
+        return await self._as_user(lambda: self._ask_each("kv/txn", body, contact))
+
+    async def stream(self, path: str, body: Body, reader: Reader) -> None:
+        """Give an answer to *reader*, until it has enough. Only the first member is asked."""
+        member = self._members[0]
+        try:
+            async with self._turns:
+                connection = await self._connection(member)
+                asking = connection.request(self._request(member, path, body), reader)
+                response = await self._in_time(asking, connection)
+        except Broken as error:
+            raise EngineUnavailable(f"etcd does not work ({member}: {error})") from None
+        if connection.is_open:
+            self._idle[member].append(connection)
+        if response.status != 200:
+            answer_of(response, False)
+
+    def seconds(self) -> float:
+        """The clock of a member at its latest answer, in whole seconds; infinite if unknown."""
+        try:
+            return parsedate_to_datetime(self._date.decode()).timestamp()
+        except ValueError:
+            return float("inf")
+
+    def close(self) -> None:
+        self._is_closed = True
+        for connection in tuple(self._connections):
+            connection.close("this gateway stops")
+
+    # -- logging in -------------------------------------------------------------------------------
+
+    async def _as_user(self, ask: Callable[[], Awaitable[_Result]]) -> _Result:
+        if not self._settings.user:
+            return await ask()
+        logins = self._logins
+        if logins:
+            with suppress(NoLogin):
+                return await ask()
+        async with self._logging_in:
+            if logins == self._logins:
+                await self._log_in()
+        return await ask()
+
+    async def _log_in(self) -> None:
+        self._token = ""
+        try:
+            body = {"name": self._settings.user, "password": self._settings.password()}
+            self._token = (await self._ask_each("auth/authenticate", body))["token"]
+        except ConfigurationError as error:
+            raise Denied(str(error)) from None
+        except Refused as error:
+            if "not enabled" not in str(error):  # it may be enabled later
+                raise Denied(str(error)) from None
+        self._logins += 1
+
+    # -- HTTP -------------------------------------------------------------------------------------
+
+    async def _ask_each(self, path: str, body: Body, contact: int | None = None) -> Body:
+        """:param contact: only of a write."""
+        troubles = []
+        for member in tuple(self._members):
+            try:
+                async with self._turns:
+                    response = await self._post(member, path, body, contact)
+                return answer_of(response, is_write=contact is not None)
+            except Denied:
+                raise
+            except OutcomeUnknown:
+                self._use_last(member)
+                raise
+            except (Broken, EngineUnavailable) as error:
+                troubles.append(f"{member}: {error}")
+                self._use_last(member)
+        raise EngineUnavailable(f"etcd does not work ({', '.join(troubles)})")
+
+    def _use_last(self, member: Address) -> None:
+        self._members.remove(member)
+        self._members.append(member)
+
+    async def _post(self, member: Address, path: str, body: Body, contact: int | None) -> Response:
+        connection = await self._connection(member)
+        try:
+            if contact not in (None, self.contact):
+                raise NewContact
+            asking = connection.request(self._request(member, path, body))
+            response = await self._in_time(asking, connection)
+        except Broken as error:
+            if contact is None or isinstance(error, Rejected):
+                raise
+            raise unknown_outcome(f"{member}: {error}") from None
+        finally:
+            if connection.is_open:
+                self._idle[member].append(connection)
+        self._date = response.headers.get(b"date", b"")
+        return response
+
+    def _request(self, member: Address, path: str, body: Body) -> bytes:
+        data = json.dumps(body, separators=(",", ":"), check_circular=False)
+        token = f"Authorization: {self._token}\r\n" if self._token else ""
+        return (
+            f"POST /v3/{path} HTTP/1.1\r\nHost: {member}\r\n{token}"
+            f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n\r\n{data}"
+        ).encode()
+
+    async def _in_time(self, waiting: Awaitable[_Result], connection: HttpConnection) -> _Result:
+        timer = self._reactor.callLater(ANSWER_SECONDS, connection.close)
+        try:
+            return await waiting
+        finally:
+            if timer.active():
+                timer.cancel()
+
+    async def _connection(self, member: Address) -> HttpConnection:
+        idle = self._idle[member]
+        while idle:
+            if (connection := idle.pop()).is_open:
+                return connection
+        if not self._is_closed:
+            connection = await self._connect(member)
+            if connection.is_open and not self._is_closed:
+                self._connections = [each for each in self._connections if each.is_open]
+                self.contact += not self._connections
+                self._connections.append(connection)
+                return connection
+            connection.close()
+        raise Broken("the connection is closed")
+
+    async def _connect(self, member: Address) -> HttpConnection:
+        connection = HttpConnection(self._context(), member.host)
+        endpoint = HostnameEndpoint(self._reactor, member.host, member.port, CONNECT_SECONDS)
+        try:
+            await connectProtocol(endpoint, connection).addTimeout(ANSWER_SECONDS, self._reactor)
+        except (ConnectError, ConnectingCancelledError, DNSLookupError, TimeoutError, ValueError):
+            raise Broken("it cannot be reached") from None
+        await self._in_time(connection.ready, connection)
+        return connection
+
+    def _context(self) -> ssl.SSLContext | None:
+        if self._tls is not None and self._reactor.seconds() > self._tls_seconds + FILES_SECONDS:
+            self._tls_seconds = self._reactor.seconds()
+            with suppress(ConfigurationError):  # they may be half written
+                self._tls = self._settings.tls()
+        return self._tls
