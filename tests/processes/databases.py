@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -12,41 +13,76 @@ from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_
 
 
 class EtcdMembers:
-    """Three members of etcd. Each one keeps its data when it is killed.
+    """Members of etcd. Each one keeps its data when it is killed.
+
+    :param options: more options for each. With ``--cert-file``, clients need TLS.
 
     :ivar ports: for clients.
     :ivar url: for ``--engine``.
     """
 
-    def __init__(self, processes: Processes) -> None:
-        self._processes = processes
-        self.ports, self._peers = free_ports(3), free_ports(3)
-        self.url = "etcd://" + ",".join(f"127.0.0.1:{port}" for port in self.ports)
-        self.members = [self.start(number) for number in range(3)]
-        for member in self.members:
-            member.wait_for("ready to serve client requests")
+    def __init__(self, processes: Processes, count: int = 3, options: Sequence[str] = ()) -> None:
+        self._processes, self._options = processes, options
+        ports = free_ports(2 * count)
+        self.ports, self._peers = ports[:count], ports[count:]
+        self._s = "s" if any(each.startswith("--cert-file") for each in options) else ""
+        self.url = f"etcd{self._s}://" + ",".join(f"127.0.0.1:{port}" for port in self.ports)
+        self.start_all()
 
     @staticmethod
     def missing() -> str:
         """Why the tests are skipped; empty if they are not."""
         return "" if shutil.which("etcd") else "etcd is not installed"
 
+    def start_all(self) -> None:
+        self.members = [self.start(number) for number in range(len(self.ports))]
+        for member in self.members:
+            member.wait_for("ready to serve client requests")
+
     def start(self, number: int) -> Program:
-        client, peer = (f"http://127.0.0.1:{ports[number]}" for ports in (self.ports, self._peers))
+        client = f"http{self._s}://127.0.0.1:{self.ports[number]}"
+        command = (
+            "etcd",
+            *self._identity(number),
+            f"--listen-client-urls={client}",
+            f"--advertise-client-urls={client}",
+            f"--listen-peer-urls=http://127.0.0.1:{self._peers[number]}",
+            *self._options,
+        )
+        return self._processes.run(command, f"etcd-{number}")
+
+    def _identity(self, number: int) -> tuple[str, ...]:
         cluster = ",".join(
             f"etcd-{each}=http://127.0.0.1:{port}" for each, port in enumerate(self._peers)
         )
-        options = {
-            "name": f"etcd-{number}",
-            "data-dir": f"etcd-{number}.data",
-            "listen-client-urls": client,
-            "advertise-client-urls": client,
-            "listen-peer-urls": peer,
-            "initial-advertise-peer-urls": peer,
-            "initial-cluster": cluster,
-        }
-        command = ("etcd", *(f"--{name}={value}" for name, value in options.items()))
-        return self._processes.run(command, f"etcd-{number}")
+        return (
+            f"--name=etcd-{number}",
+            f"--data-dir=etcd-{number}.data",
+            f"--initial-advertise-peer-urls=http://127.0.0.1:{self._peers[number]}",
+            f"--initial-cluster={cluster}",
+        )
+
+    def etcdctl(self, *arguments: str) -> str:
+        """Run it against the first member, and return its output."""
+        endpoint = f"--endpoints=http{self._s}://127.0.0.1:{self.ports[0]}"
+        done = subprocess.run(
+            ("etcdctl", endpoint, *arguments),
+            cwd=self._processes.directory,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS_MAX,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def restore(self, snapshot: str) -> None:
+        """Go back to a file of ``etcdctl snapshot save``. The id of the cluster stays."""
+        for number, member in enumerate(self.members):
+            member.kill()
+            shutil.rmtree(self._processes.directory / f"etcd-{number}.data")
+            self.etcdctl("snapshot", "restore", snapshot, *self._identity(number))
+        self.start_all()
 
     def fail(self, number: int) -> None:
         """Kill a member, and start it again after an election had time to take place."""

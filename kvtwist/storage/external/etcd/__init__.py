@@ -7,5 +7,6 @@ The engine's own keys begin with ``kvtwist/etcd/``, just behind the data, so one
 
 * ``epoch/OFFSET``: the beginning of an epoch.
 * ``beat/OFFSET``: the time of the latest heartbeat. Only the current epoch has one.
+* ``pulse``: each heartbeat writes it, also one whose clock is behind.
 * ``due/SECONDS/LEASE``: when a lease that is not renewable is over. It is attached to the lease.
 """

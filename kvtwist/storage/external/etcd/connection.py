@@ -78,7 +78,8 @@ class HttpConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.is_open = False
-        self.close("it has closed the connection")
+        hint = ": if it wants TLS, begin --engine with etcds://"
+        self.close("it has closed the connection" + hint * (self._is_new and self._tls is None))
 
     def dataReceived(self, data: bytes) -> None:
         try:

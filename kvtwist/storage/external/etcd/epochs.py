@@ -10,7 +10,8 @@ whenever a restore is possible:
 1. It has had no connection to etcd: it has just started, or all were closed.
 2. The latest heartbeat in etcd is older than `FRESH_SECONDS`. That also works behind a proxy.
 
-Each request has the condition that the gateway knows the current epoch.
+Each request has the condition that the gateway knows the current epoch. Epochs stay for good,
+because a key may be as old as any of them: each is a key without a value.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from kvtwist.storage.external.etcd.members import Members, NewContact
 from kvtwist.storage.external.etcd.messages import (
     BEATS,
     EPOCHS,
-    OWN_END,
+    PULSE,
     Body,
     compare,
     folder,
@@ -162,9 +163,9 @@ class Epochs:
             choice = {
                 "compare": [compare(timeline.beat, "VALUE", "LESS", value=text(now))],
                 "success": [put(timeline.beat, now)],
-                "failure": [{"request_put": {"key": text(timeline.beat), "ignore_value": True}}],
             }
-            return [], [{"request_txn": choice}]
+            # Over its quota, etcd refuses only the puts that are not nested.
+            return [], [put(PULSE, b""), {"request_txn": choice}]
 
         await self.write(plan)
 
@@ -196,7 +197,7 @@ class Epochs:
                 put(new.beat, self._clock()),
             ]
             # Not `is_current`: this also holds if somebody has deleted the heartbeat.
-            later = span(b"%s%016x" % (EPOCHS, timeline.offsets[-1] + 1), OWN_END)
+            later = span(b"%s%016x" % (EPOCHS, timeline.offsets[-1] + 1), EPOCHS + b"g")
             is_latest = later | {"target": "VERSION", "result": "EQUAL", "version": "0"}
             try:
                 body = {"compare": [is_latest], "success": operations}

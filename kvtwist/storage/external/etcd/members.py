@@ -63,6 +63,7 @@ class Members:
         self._logging_in = DeferredLock()
         self._date = b""
         self._is_closed = False
+        self._is_dismissed = False  # a proxy may announce that it closes each connection
         self.contact = 0
 
     async def ask(self, path: str, body: Body) -> Body:
@@ -81,13 +82,15 @@ class Members:
         member = self._members[0]
         try:
             async with self._turns:
-                connection = await self._connection(member)
-                asking = connection.request(self._request(member, path, body), reader)
-                response = await self._in_time(asking, connection)
+                # A new one, because it is closed afterwards: the others keep up the contact.
+                connection = await self._connect(member)
+                try:
+                    asking = connection.request(self._request(member, path, body), reader)
+                    response = await self._in_time(asking, connection)
+                finally:
+                    connection.close()
         except Broken as error:
             raise EngineUnavailable(f"etcd does not work ({member}: {error})") from None
-        if connection.is_open:
-            self._idle[member].append(connection)
         if response.status != 200:
             answer_of(response, False)
 
@@ -167,6 +170,7 @@ class Members:
         finally:
             if connection.is_open:
                 self._idle[member].append(connection)
+        self._is_dismissed = not connection.is_open
         self._date = response.headers.get(b"date", b"")
         return response
 
@@ -195,7 +199,7 @@ class Members:
             connection = await self._connect(member)
             if connection.is_open and not self._is_closed:
                 self._connections = [each for each in self._connections if each.is_open]
-                self.contact += not self._connections
+                self.contact += not (self._connections or self._is_dismissed)
                 self._connections.append(connection)
                 return connection
             connection.close()

@@ -10,6 +10,7 @@ Body: TypeAlias = dict[str, Any]
 
 EPOCHS: Final = b"kvtwist/etcd/epoch/"
 BEATS: Final = b"kvtwist/etcd/beat/"
+PULSE: Final = b"kvtwist/etcd/pulse"
 DUE: Final = b"kvtwist/etcd/due/"
 OWN_END: Final = b"kvtwist/etcd0"
 
