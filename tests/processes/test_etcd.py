@@ -322,7 +322,7 @@ class LimitTests(EtcdCase):
                 )
         keys = [DATA + b"%03d" % number for number in range(300)]
         for number, key in enumerate(keys):
-            await put(engine, key, bytes(100_000 if number >= 160 else 1))
+            await put(engine, key, bytes(100_000 if number >= 170 else 1))
         found, is_complete = [], False
         with mock.patch("json.loads", wraps=json.loads) as loads:
             while not is_complete:
@@ -437,7 +437,13 @@ class SecurityTests(EtcdCase):
         with mock.patch.dict(os.environ, ETCD_PASSWORD=SECRET):
             with self.assertRaisesRegex(ConfigurationError, "with a common name"):
                 await self.engine(f"{url}?{named}").prepare()
-            await self.use(self.engine(f"{url}?{self.certificate('plain', '/O=kv')}"))
+            url += "?" + self.certificate("plain", "/O=kv")
+            await self.use(self.engine(url))
+            gateways = Gateways(self.processes, url, 1)
+        await self.client(gateways).put("fig", "green")
+        status = self.processes.kvcli("status", peers=gateways.peers[0]).stdout.decode()
+        self.assertIn("etcd at", status)
+        self.assertNotIn("sesame", status + gateways.nodes[0].output)
 
     @with_reactor
     async def test_wrong_name(self):
@@ -452,7 +458,7 @@ class SecurityTests(EtcdCase):
         """The engine logs in when it has to, with what the file has then."""
         self.start("--auth-token-ttl=1")
         path = self.processes.directory / "password"
-        path.write_text(f"{SECRET}\r\n", "utf-8-sig")
+        path.write_text(f"{SECRET}\r\n \r\n", "utf-8-sig")
         url = self.etcd.url.replace("://", "://kv@") + f"?password-file={path}"
         engine = self.engine(url)
         await engine.heartbeat()

@@ -29,13 +29,14 @@ class EtcdSettings:
     files: Mapping[str, str]
 
     def password(self) -> str:
-        """What the file or the environment has now.
+        """The first line that the file or the environment has now.
 
         :raises ConfigurationError: when there is none.
         """
         path = self.files.get(_PASSWORD_FILE)
-        password = os.environ.get("ETCD_PASSWORD", "") if path is None else _read(path)
-        if not (password := password.rstrip("\r\n")):
+        lines = os.environ.get("ETCD_PASSWORD", "") if path is None else _read(path)
+        password = lines.partition("\n")[0].removesuffix("\r")
+        if not password:
             raise ConfigurationError(
                 f"{path} has no password"
                 if path
