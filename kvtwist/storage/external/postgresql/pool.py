@@ -176,7 +176,8 @@ class _Session:
         self._connection = connection
         self._pq = connection.pgconn
         self._pq.nonblocking = 1
-        self._descriptor = self._pq.socket
+        # libpq closes its own when the connection breaks, while the reactor still has it.
+        self._descriptor = os.dup(self._pq.socket)
         self._answer: Deferred[Rows] | None = None
         self._result: Rows | StatementFailed = []
         self._timer: Any = None
@@ -248,6 +249,8 @@ class _Session:
 
     def close(self) -> None:
         self._end()
+        if self.is_open:
+            os.close(self._descriptor)
         self.is_open = False
         self._connection.close()
 
