@@ -52,8 +52,9 @@ CHANGE_BYTES_MAX: Final = 1 << 20
 # What may be lost in a crash waits for no disk or standby. The next write makes it durable.
 _NO_SYNC: Final = "RETURNING set_config('synchronous_commit', 'off', true)::bytea"
 _NO_WAIT: Final = "FOR UPDATE SKIP LOCKED"
-_ON_STANDBY: Final = "UNION ALL SELECT NULL, NULL, NULL WHERE pg_is_in_recovery()"
-"""A pooler can lead to a standby, although it was the primary when the connection was made."""
+_ON_STANDBY: Final = "UNION ALL SELECT NULL, NULL, NULL WHERE NOT kvtwist_is_confirmed()"
+"""A pooler can lead to a standby, although it was the primary when the connection was made. And a
+primary that has restarted can show commits that its standby does not have."""
 _RANGE: Final = "FROM kvtwist_entry WHERE key >= $1 AND key < $2"
 _ENDED: Final = "SELECT lease FROM kvtwist_expiry WHERE ends_at < now() AND seconds = 0"
 
@@ -248,7 +249,7 @@ class Postgresql:
         rows = await self._run(sql, *arguments)
         if any(row[0] is None for row in rows):
             self._pool.drop_idle()
-            raise _unavailable("the server is a standby")
+            raise _unavailable("the server is a standby, or has confirmed no write since its start")
         return rows
 
     async def _run(

@@ -14,6 +14,11 @@ its gateway's row, and gets a higher revision than that row has. So ``kvtwist_co
 revision up to which all have ended. Each write leaves a row in ``kvtwist_change``. If the row of a
 watcher's revision is missing, it is too old, or the database has gone back in time.
 
+**A restart shows commits that the synchronous standby does not have**, and a promotion would lose
+them. So reads are refused until a write has committed since: the standby then has all before it.
+That write leaves the server's start time in ``kvtwist_confirmed``. The table is unlogged, because
+recovery from the crash of one backend empties it, and keeps the start time.
+
 **A lease** ends in two steps. First its ``seconds`` become 0, and no write may use it. Only then
 its entries are deleted, so no write sees a session that has lost some of its answers.
 
@@ -60,13 +65,16 @@ CREATE TABLE IF NOT EXISTS kvtwist_entry (
 CREATE INDEX IF NOT EXISTS kvtwist_entry_lease ON kvtwist_entry (lease) WHERE lease IS NOT NULL;
 ALTER TABLE kvtwist_entry DROP CONSTRAINT IF EXISTS kvtwist_entry_lease_fkey;
 
-DROP TABLE IF EXISTS kvtwist_expiry, kvtwist_writer, kvtwist_change;
+DROP TABLE IF EXISTS kvtwist_expiry, kvtwist_writer, kvtwist_change, kvtwist_confirmed;
+CREATE UNLOGGED TABLE kvtwist_confirmed (started timestamptz NOT NULL);
+CREATE INDEX kvtwist_confirmed_started ON kvtwist_confirmed (started);
 CREATE TABLE kvtwist_expiry (
     lease bigint PRIMARY KEY,
     seconds bigint NOT NULL,
     ends_at timestamptz NOT NULL
 );
 CREATE INDEX kvtwist_expiry_end ON kvtwist_expiry (ends_at);
+INSERT INTO kvtwist_confirmed VALUES (pg_postmaster_start_time());
 INSERT INTO kvtwist_expiry SELECT id, seconds, ends_at FROM kvtwist_lease;
 DROP TABLE kvtwist_lease;
 CREATE TABLE kvtwist_writer (id bigint PRIMARY KEY, revision bigint NOT NULL);
@@ -77,6 +85,14 @@ CREATE TABLE kvtwist_change (
     changes bytea NOT NULL,
     PRIMARY KEY (revision, writer)
 );
+
+CREATE OR REPLACE FUNCTION kvtwist_is_confirmed() RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RETURN false;
+    END IF;
+    RETURN EXISTS (SELECT 1 FROM kvtwist_confirmed WHERE started = pg_postmaster_start_time());
+END $$;
 
 CREATE OR REPLACE FUNCTION kvtwist_write(
     me bigint, keys bytea[], revisions bigint[], limits bytea[], datas bytea[], leases bigint[],
@@ -118,6 +134,9 @@ BEGIN
             SET data = excluded.data, revision = excluded.revision, lease = excluded.lease;
         UPDATE kvtwist_writer SET revision = outcome WHERE id = me;
         INSERT INTO kvtwist_change VALUES (outcome, me, log);
+        IF NOT kvtwist_is_confirmed() THEN
+            INSERT INTO kvtwist_confirmed VALUES (pg_postmaster_start_time());
+        END IF;
     END IF;
     DELETE FROM kvtwist_entry WHERE revision = 0 AND key = ANY(ARRAY(
         SELECT key FROM unnest(keys, leases) AS c (key, lease) WHERE lease < 0 OR outcome <= 0
