@@ -49,7 +49,7 @@ from kvtwist.core.state.outcomes import Changed, without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, FoundRecord, StateRecord, with_time_left
 from kvtwist.core.state.scan import FoundPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import ANSWERS_MAX, IDLE_MS_MAX, SESSIONS_MAX
-from kvtwist.errors import ConfigurationError, Overloaded
+from kvtwist.errors import ConfigurationError, Overloaded, Unavailable
 from kvtwist.node.external.leases import RecordLeases
 from kvtwist.node.external.record_bytes import NEW, live_record, stored_record, write_record
 from kvtwist.node.external.shared_work import SharedWork
@@ -168,7 +168,8 @@ class ExternalRecords:
         session = await self._engine.lease(idle_ms // 1000 + 1 + RENEW_SECONDS, True)
         key = _session_key(session)
         entry = NewEntry(_SEQ.pack(0), session)
-        await self._engine.write(Transaction({key: ABSENT}, {key: entry}))
+        if await self._engine.write(Transaction({key: ABSENT}, {key: entry})) is None:
+            raise Unavailable("the id of the new session is in use")  # its answers are another's
         self._note_renewal(session)
         return SessionOpened(session, GENERATION)
 

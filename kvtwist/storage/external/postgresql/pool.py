@@ -7,7 +7,8 @@ by name, so a pooler may give each to another backend. Values are in PostgreSQL'
 from __future__ import annotations
 
 import os
-import select
+import selectors
+import socket
 from collections.abc import Sequence
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -36,6 +37,7 @@ _ARRAY: Final = Struct(">iiiii")
 _INT8_ITEM: Final = Struct(">iq")
 _UNSURE: Final = ("08", "40003", "XX")
 """Connection exceptions, statement_completion_unknown, and internal errors."""
+_Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 _NULL: Final = b"\xff" * 4
 
 
@@ -177,16 +179,16 @@ class _Session:
         self._pq = connection.pgconn
         self._pq.nonblocking = 1
         # libpq closes its own when the connection breaks, while the reactor still has it.
-        self._descriptor = os.dup(self._pq.socket)
+        self._descriptor = socket.dup(self._pq.socket)
         self._answer: Deferred[Rows] | None = None
         self._result: Rows | StatementFailed = []
         self._timer: Any = None
         self._seconds = 0.0
 
     def has_input(self) -> bool:
-        poll = select.poll()
-        poll.register(self._descriptor, select.POLLIN)
-        return bool(poll.poll(0))
+        with _Selector() as selector:
+            selector.register(self._descriptor, selectors.EVENT_READ)
+            return bool(selector.select(0))
 
     def run(self, sql: str, arguments: Sequence[Argument] | None, seconds: float) -> Deferred[Rows]:
         answer: Deferred[Rows] = Deferred(lambda _: self.close())
@@ -250,7 +252,7 @@ class _Session:
     def close(self) -> None:
         self._end()
         if self.is_open:
-            os.close(self._descriptor)
+            socket.close(self._descriptor)
         self.is_open = False
         self._connection.close()
 
