@@ -85,9 +85,9 @@ simulate: $(INSTALLED) ## run SEEDS simulations of a Raft group, NODE_SEEDS of w
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180
-chaos: $(INSTALLED) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES
+chaos: $(INSTALLED) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES, ENGINE
 	$(BIN)/python -m tests.chaos --seconds $(SECONDS) $(if $(SEED),--seed $(SEED)) \
-		$(if $(CHANGES),--changes $(CHANGES))
+		$(if $(CHANGES),--changes $(CHANGES)) $(if $(ENGINE),--engine $(ENGINE))
 
 lessons: $(INSTALLED) ## record the lessons as web pages in build/lessons
 	$(BIN)/python docs/lessons/record.py build/lessons

@@ -15,7 +15,8 @@ The modules:
 * `verdict` checks a history, and `evidence` saves it.
 * `remains` compares the disks of the stopped nodes.
 * `report` collects all results, and tells whether the run was valid; pure.
-* `campaign` is one run, from the founding of the cluster to the verdict.
+* `campaign` is one run, from the founding of the cluster to the verdict. `node_campaign` has what
+  only nodes need, and `gateways` what only gateways over etcd or PostgreSQL need.
 
 The same seed gives the same schedule, but real processes behave differently each time. So look for
 the cause of a failure in the saved logs and history, and write a test in the simulators.

@@ -2,6 +2,7 @@
 
 python -m tests.chaos --seconds 180 --seed 7
 python -m tests.chaos --seed 7 --schedule
+python -m tests.chaos --engine postgresql --seconds 60
 """
 
 from __future__ import annotations
@@ -17,13 +18,18 @@ from functools import partial
 from pathlib import Path
 
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT
+from kvtwist.testing.processes import Processes
 from tests.chaos.campaign import Campaign, Plan, run_to_end
 from tests.chaos.cluster import Cluster
-from tests.chaos.evidence import FILE, read, write
+from tests.chaos.evidence import FILE, read
+from tests.chaos.gateways import schedule as of_gateways
+from tests.chaos.gateways.campaign import GatewayCampaign
+from tests.chaos.gateways.servers import ENGINES
 from tests.chaos.members import Changes
 from tests.chaos.network import Network, NotPermittedError
+from tests.chaos.node_campaign import NodeCampaign
 from tests.chaos.report import Report
-from tests.chaos.schedule import Kind, draw
+from tests.chaos.schedule import Kind, Schedule, draw
 from tests.chaos.verdict import wrong_with
 
 _STATUS = {"PASSED": 0, "FAILED": 1, "INVALID": 3}
@@ -38,7 +44,8 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--seconds", type=float, default=180.0, help="of faults (180)")
     parser.add_argument("--seed", type=int, help="of the schedule; another one each time if absent")
-    parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--engine", choices=[*ENGINES], help="the nodes are gateways over it")
+    parser.add_argument("--nodes", type=int, help="(5, or 2 gateways)")
     parser.add_argument("--clients", type=int, default=10)
     parser.add_argument("--partitions", type=int, default=16)
     parser.add_argument(
@@ -47,9 +54,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--per-second-min", type=float, default=200.0, help="with fewer it is invalid (200)"
     )
-    parser.add_argument(
-        "--faults", nargs="+", metavar="NAME", choices=[kind.name for kind in Kind], help="these"
-    )
+    parser.add_argument("--faults", nargs="+", metavar="NAME", help="only these")
     parser.add_argument(
         "--changes",
         choices=[each.value for each in Changes],
@@ -72,14 +77,23 @@ def _arguments() -> argparse.Namespace:
         "--judge", type=Path, metavar="FILE", help=f"judge the {FILE} of another run again, only"
     )
     parser.add_argument("--schedule", action="store_true", help="show the schedule only")
-    return parser.parse_args()
+    chosen = parser.parse_args()
+    if chosen.engine and chosen.memory:
+        parser.error("--memory is not for gateways")
+    chosen.nodes = chosen.nodes or (2 if chosen.engine else 5)
+    kinds = of_gateways.KINDS[chosen.engine] if chosen.engine else Kind
+    by_name = {kind.name: kind for kind in kinds}
+    if not {*(chosen.faults or ())} <= {*by_name}:
+        parser.error(f"--faults: choose from {', '.join(by_name)}")
+    chosen.faults = [by_name[name] for name in chosen.faults or by_name]
+    return chosen
 
 
 def main() -> int:
     """Return the exit code."""
     chosen = _arguments()
     if chosen.judge is not None:
-        wrong = wrong_with(read(chosen.judge), chosen.partitions)
+        wrong = wrong_with(read(chosen.judge), None if chosen.engine else chosen.partitions)
         print(*(wrong or ["PASSED"]), sep="\n")
         return _STATUS["FAILED"] if wrong else 0
     seed = random.SystemRandom().randrange(1 << 32) if chosen.seed is None else chosen.seed
@@ -87,21 +101,9 @@ def main() -> int:
         signal.signal(number, _interrupted)
     with ExitStack() as stack:
         network, why_not = _network(chosen, stack)
-        can_change = chosen.nodes > REPLICAS_DEFAULT and not chosen.memory
+        can_change = chosen.nodes > REPLICAS_DEFAULT and not (chosen.memory or chosen.engine)
         changes = Changes(chosen.changes) if can_change else None
-        kinds = [Kind[name] for name in chosen.faults] if chosen.faults else list(Kind)
-        if changes is Changes.REPLACE and Kind.KILL_SOURCE in kinds:
-            kinds.remove(Kind.KILL_SOURCE)  # a lost disk is the source of all moves
-        schedule = draw(
-            seed,
-            chosen.seconds,
-            chosen.nodes,
-            chosen.partitions,
-            has_network=network is not None,
-            has_moves=can_change,
-            has_long_pauses=changes not in (None, Changes.MOVES),
-            kinds=kinds,
-        )
+        schedule = _schedule(chosen, seed, changes, has_network=network is not None)
         plan = Plan(
             seed,
             chosen.seconds,
@@ -114,6 +116,7 @@ def main() -> int:
             changes=changes,
             options=("--memory",) if chosen.memory else (),
             no_network=why_not,
+            engine=chosen.engine or "",
         )
         if chosen.schedule:
             print(*schedule, sep="\n")
@@ -125,8 +128,30 @@ def main() -> int:
     return _STATUS[report.verdict]
 
 
+def _schedule(
+    chosen: argparse.Namespace, seed: int, changes: Changes | None, *, has_network: bool
+) -> Schedule:
+    if chosen.engine:
+        return of_gateways.draw(seed, chosen.seconds, chosen.nodes, chosen.faults)
+    kinds = [*chosen.faults]
+    if changes is Changes.REPLACE and Kind.KILL_SOURCE in kinds:
+        kinds.remove(Kind.KILL_SOURCE)  # a lost disk is the source of all moves
+    return draw(
+        seed,
+        chosen.seconds,
+        chosen.nodes,
+        chosen.partitions,
+        has_network=has_network,
+        has_moves=changes is not None,
+        has_long_pauses=changes not in (None, Changes.MOVES),
+        kinds=kinds,
+    )
+
+
 def _network(chosen: argparse.Namespace, stack: ExitStack) -> tuple[Network | None, str]:
     """Return the network, and the reason if there is none."""
+    if chosen.engine:
+        return None, "not cut"
     if chosen.no_netns:
         return None, "not cut (--no-netns)"
     try:
@@ -145,33 +170,44 @@ def _run(plan: Plan, network: Network | None, evidence: Path | None, stack: Exit
     from kvtwist.wire.clock import make_monotonic
 
     make_monotonic(reactor)
-    options = (f"--partitions={plan.partitions}", *plan.options)
-    cluster = Cluster(plan.nodes, network, options, plan.changes is Changes.JOIN)
+    if plan.engine:
+        processes = Processes(nodes=0)
+        stack.callback(processes.close)
+        servers = ENGINES[plan.engine](processes)
+        stack.callback(servers.close)
+        cluster = Cluster(plan.nodes, None, plan.options, engine=servers.url)
+    else:
+        options = (f"--partitions={plan.partitions}", *plan.options)
+        cluster = Cluster(plan.nodes, network, options, plan.changes is Changes.JOIN)
     stack.callback(cluster.close)
     print(f"data in {cluster.directory}", flush=True)
     cluster.found()
     # Create the campaign before the next line is printed. A signal during the creation could get
     # lost in a Deferred of its client, and tests send signals after that line.
-    campaign = Campaign(reactor, plan, cluster, network, partial(print, flush=True))
+    say = partial(print, flush=True)
+    campaign = (
+        GatewayCampaign(reactor, plan, cluster, servers, say)
+        if plan.engine
+        else NodeCampaign(reactor, plan, cluster, network, say)
+    )
     print(f"seed {plan.seed}: {len(plan.schedule)} faults in {plan.seconds:g} s", flush=True)
     try:
         run_to_end(reactor, campaign.run)
         campaign.stop()
         report = campaign.judge()
     except Exception:
-        print(f"evidence: {_keep(cluster, campaign, evidence)}", flush=True)
+        print(f"evidence: {_keep(campaign, evidence)}", flush=True)
         raise
     if report.verdict == "FAILED" or evidence is not None:
-        print(f"evidence: {_keep(cluster, campaign, evidence)}", flush=True)
+        print(f"evidence: {_keep(campaign, evidence)}", flush=True)
     return report
 
 
-def _keep(cluster: Cluster, campaign: Campaign, evidence: Path | None) -> Path:
+def _keep(campaign: Campaign, evidence: Path | None) -> Path:
     """Save everything that may help to find the cause."""
     if evidence is None:
         evidence = Path(tempfile.mkdtemp(prefix=f"kvtwist-evidence-{campaign.report.seed}-"))
-    cluster.keep(evidence)
-    write(evidence / FILE, campaign.history.recorder.operations())
+    campaign.keep(evidence)
     return evidence
 
 

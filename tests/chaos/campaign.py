@@ -4,47 +4,39 @@ from __future__ import annotations
 
 import signal
 import time
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, TimeoutError, gatherResults
+from twisted.internet.defer import Deferred, TimeoutError, gatherResults
 from twisted.internet.error import ReactorNotRunning
 from twisted.internet.task import LoopingCall, deferLater
 
-from kvtwist.client.client import Client
-from kvtwist.core.address import parse_address
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import StorageError
-from kvtwist.wire import commands
+from tests.chaos import evidence
 from tests.chaos.cluster import Cluster
 from tests.chaos.faults import Faults, Happened
 from tests.chaos.load import History, Keys, Worker, read_all
-from tests.chaos.members import KINDS, Changes, Members
-from tests.chaos.moves import AT_ONCE, Moves, number_of
+from tests.chaos.members import Changes
 from tests.chaos.network import Network
-from tests.chaos.outages import Span, good_times, longest, without_stalls
-from tests.chaos.remains import survey
+from tests.chaos.outages import Condition, Span, longest, without_stalls
 from tests.chaos.report import Report, counted, told, too_little
 from tests.chaos.schedule import Schedule
-from tests.chaos.verdict import wrong_with
 from tests.linearizability.history import Kind, Operation
 
 RECOVERY_SECONDS_MAX = 30.0
 END_SECONDS_MAX = 20.0
 """Much more than the deadline of 5 s that every operation has."""
 STOP_SECONDS_MAX = 15.0
-CHANGE_SECONDS_MAX = 90.0
-"""After that, the last change of the members must have ended."""
-MOVES_SECONDS_MAX = 30.0
-"""After that, all moves must have ended."""
 OUTAGE_SECONDS_MAX = 10.0
 """The limit in good times. An election takes one or two seconds, and longer on a busy machine."""
 KEYS_PER_PARTITION = 2
-_WATCH_SECONDS = 0.2
+WATCH_SECONDS = 0.2
 _STALL_SECONDS_MIN = 1.0
 _INTERRUPTIONS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
 
@@ -57,6 +49,8 @@ class Plan:
     :ivar per_second_min: a run with fewer answers is invalid.
     :ivar changes: what changes all the time; ``None`` if replicas cannot move.
     :ivar options: for every node, in addition to ``--partitions``.
+    :ivar engine: what is behind the nodes, if they are gateways. Then *partitions* only divide the
+        keys among the lanes of the clients.
     """
 
     seed: int
@@ -70,10 +64,11 @@ class Plan:
     changes: Changes | None = None
     options: tuple[str, ...] = ()
     no_network: str = ""
+    engine: str = ""
 
 
-class Campaign:
-    """A run, with a cluster that is already founded.
+class Campaign(ABC):
+    """A run, with a cluster that is already founded: what runs of nodes and of gateways share.
 
     :param say: called with the faults and the changes of the members.
 
@@ -81,6 +76,8 @@ class Campaign:
         load.
     :ivar report: complete after `judge`.
     """
+
+    _faults: Faults
 
     def __init__(
         self,
@@ -95,20 +92,10 @@ class Campaign:
         self._cluster = cluster
         self._network = network
         self._keys = Keys.of(plan.partitions, KEYS_PER_PARTITION)
-        self._control = Client(reactor, cluster.peers, timeout_seconds=1.0, insecure=True)
         self._print = say
         origin = time.monotonic()
         self._clock = lambda: time.monotonic() - origin
         self.history = History(self._clock)
-        random = Random(f"moves {plan.seed}")
-        self._moves = Moves(reactor, self._clock, cluster, self._control, self._leaders, random)
-        self._faults = Faults(
-            reactor, self._clock, cluster, network, self._leaders, self._moves.targets, self._say
-        )
-        random = Random(f"members {plan.seed}")
-        self._members = Members(
-            reactor, cluster, self._moves, self._control, self._faults.note, self._say, random
-        )
         self._began = self._ended = 0.0
         self._looked = 0.0
         self._stalls: list[Span] = []
@@ -125,28 +112,17 @@ class Campaign:
     async def run(self) -> None:
         """Run load and faults, wait for the recovery, read everything again, and stop all nodes."""
         plan = self._plan
-        self._moves.begin(await self._control.topology())
+        await self._begin()
         workers = [self._worker(number) for number in range(1, plan.clients + 1)]
         watch: LoopingCall = LoopingCall(self._look)
         watch.clock = self._reactor
         self._looked = self._clock()
-        watch.start(_WATCH_SECONDS)
+        watch.start(WATCH_SECONDS)
         working = gatherResults(
             [Deferred.fromCoroutine(worker.run()) for worker in workers], consumeErrors=True
         )
         self._began = self._clock()
-        at_once = AT_ONCE if plan.changes is Changes.MOVES else 0
-        moving = Deferred.fromCoroutine(self._moves.run(at_once))
-        changing = Deferred.fromCoroutine(self._members.run(plan.changes))
-        await self._faults.run(plan.schedule, self._began)
-        await self._sleep(self._began + plan.seconds - self._clock())
-        self._ended = self._clock()
-        self._moves.end()
-        self._members.end()
-        await moving
-        await self._recover()
-        if plan.changes is not None:
-            await self._end_changes(changing)
+        await self._disturb()
         for worker in workers:
             worker.end()
         try:
@@ -159,24 +135,16 @@ class Campaign:
         self._problems += [f"{key!r} could not be read in the end" for key in unread]
         for worker in workers:
             await worker.close()
-        await self._control.close()
+        await self._end()
         watch.stop()
         self._cluster.look()
 
     def stop(self) -> None:
-        """Stop all nodes, and compare their data. This blocks, because nothing else runs."""
+        """Stop all nodes. This blocks, because nothing else runs."""
         self._problems += self._cluster.stop_all(STOP_SECONDS_MAX)
         self._problems += self._cluster.ended_unasked
         self._problems += self._faults.problems
         self._problems += self._cluster.troubles()
-        self.report.snapshots = self._cluster.snapshots()
-        try:
-            remains = survey(self._cluster.data_directories())
-        except StorageError as error:
-            self._problems.append(f"what is left cannot be looked at: {error}")
-        else:
-            self.report.remains = str(remains)
-            self._problems += remains.problems
 
     def judge(self) -> Report:
         """Complete the report: counts, outages, and the results of the checker."""
@@ -191,17 +159,14 @@ class Campaign:
         report.errors = dict(self.history.errors)
         report.visit_errors = dict(self.history.visit_errors)
         report.error_examples = dict(self.history.examples)
-        happened = self._faults.happened
+        happened = self._happened()
         report.faults = dict(Counter(each.fault.kind.value for each in happened))
         report.skipped = {kind.value: n for kind, n in self._faults.skipped.items()}
         report.stops_seconds = _rounded(self._faults.stops_seconds)
         report.starts_seconds = _rounded(self._faults.starts_seconds)
-        if plan.changes is not None:
-            kinds = {kind: self._members.ended[kind] for kind in KINDS[plan.changes]}
-            report.changes = {"move": self._moves.ended, **kinds}
         self._measure_outages(operations, happened)
         began = time.monotonic()
-        report.wrong = wrong_with(operations, plan.partitions)
+        report.wrong = self._wrong_with(operations)
         report.judged = (
             f"{len(operations):,} operations on {len(self._keys.all)} keys, "
             f"{time.monotonic() - began:.1f} s"
@@ -209,12 +174,44 @@ class Campaign:
         report.too_little = too_little(report, plan.schedule, operations, plan.per_second_min)
         return report
 
+    def keep(self, directory: Path) -> None:
+        """Save everything that may help to find the cause of a failure."""
+        self._cluster.keep(directory)
+        evidence.write(directory / evidence.FILE, self.history.recorder.operations())
+
+    @abstractmethod
+    async def _begin(self) -> None:
+        """Called before the load begins."""
+
+    @abstractmethod
+    async def _disturb(self) -> None:
+        """Make the faults, and call `_last` and `_recover`. The load ends afterwards."""
+
+    @abstractmethod
+    async def _end(self) -> None:
+        """Called after the last read."""
+
+    @abstractmethod
+    def _good_times(self, conditions: list[Condition]) -> list[list[Span]]:
+        """Return for each partition when it had to accept writes."""
+
+    @abstractmethod
+    def _wrong_with(self, operations: tuple[Operation, ...]) -> list[str]:
+        """Return all errors in what the clients saw."""
+
+    def _happened(self) -> list[Happened]:
+        return self._faults.happened
+
+    async def _last(self) -> None:
+        """Wait until the planned time is over."""
+        await self._sleep(self._began + self._plan.seconds - self._clock())
+        self._ended = self._clock()
+
     def _measure_outages(self, operations: tuple[Operation, ...], happened: list[Happened]) -> None:
         report, whole = self.report, (self._began, self._ended)
         measured = longest(operations, whole, [[whole]] * self._plan.partitions)
         report.stalls_seconds = _rounded([ended - began for began, ended in self._stalls])
-        conditions = without_stalls(self._faults.conditions, self._stalls)
-        good = [good_times(row, conditions, self._ended) for row in self._moves.rows]
+        good = self._good_times(without_stalls(self._faults.conditions, self._stalls))
         in_good_times = longest(operations, whole, good)
         report.outages_seconds = _rounded([each.seconds for each in measured])
         report.outages_in_good_times_seconds = _rounded([each.seconds for each in in_good_times])
@@ -222,7 +219,7 @@ class Campaign:
         report.longest_in_good_times = told(in_good_times, happened)
         self._problems += [
             f"partition {each.partition} took no write for {each.seconds:.1f} s from "
-            f"{each.began:.1f} s on, though a majority of its replicas was well"
+            f"{each.began:.1f} s on, though enough servers were well"
             for each in in_good_times
             if each.seconds > OUTAGE_SECONDS_MAX
         ]
@@ -235,25 +232,6 @@ class Campaign:
 
     def _say(self, what: str) -> None:
         self._print(f"{self._clock():7.2f} s  {what}")
-
-    async def _leaders(self) -> tuple[int, ...]:
-        """Return the node that leads each partition, according to most nodes; 0 if none does. In
-        memory, it is the owner."""
-        up = [number for number in self._cluster.numbers if self._cluster.is_up(number)]
-        asked = [
-            self._control.ask(
-                parse_address(self._cluster.peers[number - 1]), commands.DescribeTopology, {}
-            )
-            for number in up
-        ]
-        answers: Any = await DeferredList(asked, consumeErrors=True)
-        votes: list[Counter[int]] = [Counter() for _ in range(self._plan.partitions)]
-        for answer in (answer for is_told, answer in answers if is_told):
-            numbers = [0, *(number_of(member["name"]) for member in answer["members"])]
-            owners = [row[0] + 1 for row in answer["placement"]]
-            for vote, leader in zip(votes, answer.get("leaders") or owners, strict=True):
-                vote.update([numbers[leader]] if leader else [])
-        return tuple(vote.most_common(1)[0][0] if vote else 0 for vote in votes)
 
     def _look(self) -> None:
         """Check whether a node has ended, and whether this process itself was delayed."""
@@ -278,27 +256,8 @@ class Campaign:
                     "everything was healed"
                 )
                 return
-            await self._sleep(_WATCH_SECONDS)
+            await self._sleep(WATCH_SECONDS)
         self.report.recovery_seconds = round(self._clock() - began, 2)
-
-    async def _end_changes(self, changing: Deferred[None]) -> None:
-        """Wait until the members do not change any more, all replicas are at their places, and all
-        nodes know that."""
-        try:
-            await changing.addTimeout(CHANGE_SECONDS_MAX, self._reactor)
-        except TimeoutError:
-            self._problems.append(
-                f"{self._members.doing}: this did not end within {CHANGE_SECONDS_MAX:g} s"
-            )
-            return
-        end = self._clock() + MOVES_SECONDS_MAX
-        while trouble := await self._moves.trouble():
-            if self._clock() > end:
-                self._problems.append(
-                    f"moves did not end within {MOVES_SECONDS_MAX:g} s: {trouble}"
-                )
-                return
-            await self._sleep(_WATCH_SECONDS)
 
     def _without_write(self, first: int) -> set[int]:
         """Return the partitions without an acknowledged write since the operation *first*."""

@@ -33,6 +33,7 @@ class Cluster:
     :param network: each node has its own host there; ``None`` if all are on this host.
     :param options: for every node.
     :param has_spare: whether the last node is no founder. It can join later.
+    :param engine: the URL of an external engine, if the nodes are gateways.
     :ivar peers: the addresses of the nodes.
     :ivar directory: has their data, and the output of each process.
     :ivar away: the nodes that must not run now.
@@ -47,6 +48,7 @@ class Cluster:
         network: Network | None,
         options: tuple[str, ...],
         has_spare: bool = False,
+        engine: str = "",
     ) -> None:
         self.numbers = range(1, nodes + 1)
         self._processes = Processes(nodes)
@@ -61,7 +63,7 @@ class Cluster:
         ]
         founders = ",".join(self.peers[: nodes - has_spare])
         self._origins: dict[int, tuple[str, ...]] = dict.fromkeys(
-            self.numbers, (f"--peers={founders}",)
+            self.numbers, (f"--engine={engine}" if engine else f"--peers={founders}",)
         )
         self._lives: dict[int, list[Program]] = {number: [] for number in self.numbers}
         self.away = {nodes} if has_spare else set()

@@ -42,7 +42,9 @@ class Report:
     :ivar stops_seconds: the duration of each stop after SIGTERM.
     :ivar starts_seconds: for each start, the time until the node was part of the cluster.
     :ivar stalls_seconds: how long the campaign's own process was delayed.
-    :ivar snapshots: how many snapshots the replicas installed.
+    :ivar snapshots: how many snapshots the replicas installed; ``None`` for gateways.
+    :ivar engine: what is behind the nodes, if they are gateways.
+    :ivar watched: what the watcher of gateways saw.
     :ivar problems: errors of the cluster or its clients.
     :ivar wrong: errors in the history.
     :ivar too_little: why the run is invalid (X1).
@@ -70,7 +72,9 @@ class Report:
     stops_seconds: list[float] = field(default_factory=list)
     starts_seconds: list[float] = field(default_factory=list)
     stalls_seconds: list[float] = field(default_factory=list)
-    snapshots: int = 0
+    snapshots: int | None = 0
+    engine: str = ""
+    watched: str = ""
     judged: str = ""
     remains: str = ""
     problems: list[str] = field(default_factory=list)
@@ -96,8 +100,13 @@ class Report:
 
     def __str__(self) -> str:
         counts = ", ".join(f"{self.count(outcome):,} {outcome.value}" for outcome in Outcome)
+        nodes = f"gateways over {self.engine}" if self.engine else "nodes"
+        of_nodes = [
+            f"snapshots that replicas have taken: {self.snapshots}",
+            f"on the disks: {self.remains}",
+        ]
         lines = [
-            f"seed {self.seed}, {self.seconds:g} s, {self.nodes} nodes, {self.clients} clients, "
+            f"seed {self.seed}, {self.seconds:g} s, {self.nodes} {nodes}, {self.clients} clients, "
             f"{self.partitions} partitions, network: {self.network}",
             f"operations: {counts}; {self.answered_per_second:.0f} answered a second",
             *(f"  {name:<32} {count:>8,}" for name, count in sorted(self.operations.items())),
@@ -117,9 +126,8 @@ class Report:
             f"starts: {_spread(self.starts_seconds)}",
             f"after the last fault all partitions took writes within {self.recovery_seconds} s",
             *(f"this process was held up for {each:.1f} s" for each in self.stalls_seconds),
-            f"snapshots that replicas have taken: {self.snapshots}",
             f"checked: {self.judged}",
-            f"on the disks: {self.remains}",
+            *([f"watched: {self.watched}"] if self.engine else of_nodes),
             *(f"PROBLEM {problem}" for problem in self.problems),
             *(f"WRONG {wrong}" for wrong in self.wrong),
             *(f"TOO LITTLE {little}" for little in self.too_little),
@@ -186,7 +194,7 @@ def too_little(
     little += [f"no {kind.value} was done" for kind in kinds if not written[kind]]
     if sum(report.stalls_seconds) > STALLS_SHARE_MAX * report.seconds:
         little.append(f"held up for {sum(report.stalls_seconds):.0f} s: {STALLS_SHARE_MAX:.0%}")
-    if report.seconds >= SNAPSHOT_SECONDS and not report.snapshots:
+    if report.seconds >= SNAPSHOT_SECONDS and report.snapshots == 0:
         little.append("no snapshot was taken")
     if not any(" (failed): answered" in name for name in report.operations):
         little.append("no condition failed")

@@ -95,6 +95,7 @@ class Fault:
     """One fault.
 
     :ivar at_seconds: its beginning, after the load began.
+    :ivar kind: a `Kind`, or a `tests.chaos.gateways.schedule.ServerKind`.
     :ivar seconds: its duration.
     :ivar nodes: the nodes that it hits.
     :ivar partitions: it hits the leaders of these partitions, or a move.
@@ -103,7 +104,7 @@ class Fault:
     """
 
     at_seconds: float
-    kind: Kind
+    kind: Enum
     seconds: float
     nodes: tuple[int, ...] = ()
     partitions: tuple[int, ...] = ()

@@ -7,20 +7,25 @@ from collections.abc import Iterable, Sequence
 from kvtwist.core.ring import partition_of
 from tests.linearizability.history import Kind, Operation, Outcome, number_of
 from tests.linearizability.judge import by_key, check
-from tests.linearizability.revisions import check_revisions
+from tests.linearizability.revisions import Clash, check_revisions
 from tests.linearizability.search import Verdict
 
 
-def wrong_with(operations: Sequence[Operation], partitions: int) -> list[str]:
+def wrong_with(operations: Sequence[Operation], partitions: int | None) -> list[str]:
     """Return all errors in a history; empty if it is correct.
 
     X2: it is also an error if the checker cannot decide within its budget.
+
+    :param partitions: ``None`` for gateways.
     """
     wrong = []
     judgement = check(operations)
     if judgement.verdict is not Verdict.LINEARIZABLE:
         wrong.append(str(judgement))
-    clashes = check_revisions(operations, lambda key: partition_of(key, partitions))
+    if partitions is None:
+        clashes = _clashes_at_gateways(operations)
+    else:
+        clashes = check_revisions(operations, lambda key: partition_of(key, partitions))
     if clashes:
         earlier, later = clashes[0]
         wrong.append(
@@ -30,6 +35,16 @@ def wrong_with(operations: Sequence[Operation], partitions: int) -> list[str]:
     for key, those in sorted(by_key(operations).items()):
         wrong += _counter(key, those)
     return wrong
+
+
+def _clashes_at_gateways(operations: Sequence[Operation]) -> list[Clash]:
+    """All keys are in one partition, but concurrent changes of different keys may have the same
+    version."""
+    return [
+        Clash(earlier, later)
+        for earlier, later in check_revisions(operations, lambda _: 0)
+        if earlier.key == later.key or (earlier.returned or 0) < later.invoked
+    ]
 
 
 def _shown(operation: Operation) -> str:

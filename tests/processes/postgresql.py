@@ -35,6 +35,18 @@ def _directory(processes: Processes, name: str) -> Path:
     return directory
 
 
+def _name(program: str, port: int) -> str:
+    """A new one each time, so that no output is overwritten."""
+    return f"{program}-{port}-{time.monotonic_ns()}"
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in "ZX"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 def url_of(*ports: int, user: str = "kv") -> str:
     return f"postgresql://{user}@{','.join(f'127.0.0.1:{port}' for port in ports)}/postgres"
 
@@ -51,7 +63,7 @@ class PostgresqlServer:
         self._processes = processes
         self.port = port or free_ports(1)[0]
         self.url = url_of(self.port)
-        directory = _directory(processes, f"postgresql-{self.port}-{time.monotonic_ns()}")
+        directory = _directory(processes, _name("postgresql", self.port))
         data = f"{directory}/data"
         making = ("initdb", "--auth=trust", "--username=kv", "--no-sync", data)
         if standby_of is not None:
@@ -63,6 +75,10 @@ class PostgresqlServer:
             check=True,
         )
         self._command = (f"{_binaries()}/postgres", "-D", data, "-p", f"{self.port}", "-k", "")
+        self._command += (
+            "-c",
+            "dynamic_shared_memory_type=mmap",
+        )  # not left behind by a kill
         self.server = self.start()
 
     @staticmethod
@@ -71,7 +87,7 @@ class PostgresqlServer:
         return "" if _binaries() else "PostgreSQL is not installed"
 
     def start(self) -> Program:
-        server = self._processes.run((*_AS_USER, *self._command), "postgresql")
+        server = self._processes.run((*_AS_USER, *self._command), _name("postgresql", self.port))
         server.wait_for("ready to accept (read-only )?connections")
         return server
 
@@ -107,14 +123,23 @@ class PostgresqlServer:
     def promote(self) -> None:
         assert self.sql("SELECT pg_promote()") == "t"
 
-    def signal_all(self, number: signal.Signals) -> None:
-        """Send a signal to the server and all its processes."""
+    def signal_all(self, number: signal.Signals) -> list[int]:
+        """Send a signal to the server and all its processes, and return those."""
         pid = self.server.pid
         self.server.signal(signal.SIGSTOP)  # so it starts no more
-        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+        children = [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+        for child in children:
             with suppress(ProcessLookupError):
-                os.kill(int(child), number)
+                os.kill(child, number)
         self.server.signal(number)
+        return children
+
+    def kill(self) -> None:
+        """``kill -9`` of all its processes, if it runs. They may be frozen."""
+        if self.server.status is None:
+            children = self.signal_all(signal.SIGKILL)
+            self.server.wait()
+            until(lambda: all(map(_has_ended, children)))
 
     def stop(self, number: signal.Signals = signal.SIGQUIT) -> None:
         """By default as in a crash."""
@@ -131,17 +156,24 @@ class PostgresqlServer:
 class PgBouncer:
     """With transaction pooling, and otherwise its default settings.
 
+    :param settings: more lines for its configuration.
     :ivar url: for ``--engine``.
     """
 
-    def __init__(self, processes: Processes, server: PostgresqlServer | None = None) -> None:
+    def __init__(
+        self, processes: Processes, server: PostgresqlServer | None = None, settings: str = ""
+    ) -> None:
+        self._processes, self._settings = processes, settings
         (self.port,) = free_ports(1)
         self.url = url_of(self.port)
         self._directory = _directory(processes, f"pgbouncer-{self.port}")
         (self._directory / "users").write_text('"kv" ""\n')
         self._configure(server or PostgresqlServer(processes))
+        self.start()
+
+    def start(self) -> None:
         command = (*_AS_USER, "/usr/sbin/pgbouncer", f"{self._directory}/ini")
-        self.program = processes.run(command, "pgbouncer")
+        self.program = self._processes.run(command, _name("pgbouncer", self.port))
         self.program.wait_for("process up")
 
     @staticmethod
@@ -158,4 +190,5 @@ class PgBouncer:
             f"[databases]\npostgres = host=127.0.0.1 port={server.port}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
             f"auth_type = trust\nauth_file = {self._directory}/users\npool_mode = transaction\n"
+            f"{self._settings}\n"
         )

@@ -1,0 +1,52 @@
+"""Checks the changes that a watch has reported against each other, and against the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from kvtwist.client.watch import Change
+from tests.linearizability.history import Kind, Operation
+
+
+def wrong_with_watch(changes: Sequence[Change], operations: Sequence[Operation]) -> list[str]:
+    """Return the first error of each kind.
+
+    :param changes: of one watch, with the names of their values.
+    """
+    found = [[*_out_of_order(changes)], [*_never_made(changes, operations)]]
+    return [f"a watch went wrong {len(those)} times, first: {those[0]}" for those in found if those]
+
+
+def _out_of_order(changes: Iterable[Change]) -> Iterator[str]:
+    latest: dict[bytes, Change] = {}
+    for change in changes:
+        before = latest.get(change.key, change)
+        if change != before and change.version <= before.version:
+            yield f"{change} came after {before}"
+        latest[change.key] = change
+
+
+def _never_made(changes: Iterable[Change], operations: Sequence[Operation]) -> Iterator[str]:
+    """Each value but a sum is written once, so it has one version, and each version one value."""
+    values: dict[tuple[bytes, int], bytes | None] = {}
+    versions: dict[bytes | None, int] = {}
+    for each in operations:
+        if each.answer is not None and each.answer.version:
+            value = each.value if each.is_change and each.value else each.answer.value
+            if value is not None:
+                values[each.key, each.answer.version] = value
+                versions[value] = each.answer.version
+    writes = [each for each in operations if each.may_change]
+    written = {(each.key, each.value) for each in writes}
+    counters = {each.key for each in writes if each.kind is Kind.INCREMENT}
+    deleted = {each.key for each in writes if each.kind is Kind.DELETE}
+    for change in changes:
+        kind, key, value, version = change
+        if kind != "put":
+            is_possible = kind == "deleted" and key in deleted
+        elif key in counters:
+            is_possible = True
+        else:
+            is_possible = (key, value) in written and versions.setdefault(value, version) == version
+        if not is_possible or values.get((key, version), value) != value:
+            yield f"no client has made {change}"
