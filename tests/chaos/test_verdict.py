@@ -82,3 +82,17 @@ class EvidenceTests(SynchronousTestCase):
             path = Path(directory, FILE)
             write(path, history)
             self.assertEqual(read(path), history)
+
+
+class GatewayVerdictTests(SynchronousTestCase):
+    """Versions grow in real time, across all keys."""
+
+    def test_concurrent_writes_share_a_version(self) -> None:
+        history = [put("a", (1, 3), b"v", 7, b"fig"), put("b", (2, 4), b"w", 7, b"kiwi")]
+        self.assertEqual(wrong_with(history, None), [])
+
+    def test_a_later_write_does_not(self) -> None:
+        for key in (b"fig", b"kiwi"):
+            for version in (6, 7):
+                history = [put("a", (1, 2), b"v", 7, b"fig"), put("b", (3, 4), b"w", version, key)]
+                self.assertIn("do not grow", wrong_with(history, None)[-1])

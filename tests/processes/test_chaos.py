@@ -43,7 +43,7 @@ except KeyboardInterrupt:
 """
 
 
-class ChaosTests(SynchronousTestCase):
+class ChaosCase(SynchronousTestCase):
     """Three nodes and four clients."""
 
     def setUp(self) -> None:
@@ -77,6 +77,11 @@ class ChaosTests(SynchronousTestCase):
         self.assertEqual((status, report["verdict"]), (0, "PASSED"), self.said)
         self.assertGreater(report["outcomes"]["answered"], PER_SECOND_MIN * report["seconds"])
         self.assertIn(f"{sum(report['operations'].values()):,} operations", report["judged"])
+
+
+class ChaosTests(ChaosCase):
+    def assert_passed(self, status: int, report: dict[str, Any]) -> None:
+        super().assert_passed(status, report)
         self.assertRegex(report["remains"], r"^[1-9]\d* replicas, [1-9][\d,]* committed entries")
 
     def test_short(self) -> None:
