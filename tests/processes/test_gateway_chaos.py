@@ -25,8 +25,8 @@ class GatewayChaosTests(ChaosCase):
         self.check("etcd", EtcdMembers.missing(), 47, *faults)
 
     def test_postgresql(self) -> None:
-        faults = ("KILL_PRIMARY", "FREEZE_STANDBY", "PROMOTE_BEHIND")
-        self.check("postgresql", PostgresqlServer.missing(), 42, *faults)
+        faults = ("PAUSE_REPLAY", "SLOW_COMMITS", "PROMOTE_AFTER_RESTART")
+        self.check("postgresql", PostgresqlServer.missing(), 45, *faults)
 
     def test_pgbouncer(self) -> None:
         self.check("pgbouncer", PgBouncer.missing(), 23, "KILL_POOLER", "FREEZE_PRIMARY", "PROMOTE")

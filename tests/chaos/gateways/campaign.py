@@ -15,8 +15,10 @@ from tests.chaos.gateways.schedule import ServerKind
 from tests.chaos.gateways.servers import Servers
 from tests.chaos.gateways.sightings import wrong_with_watch
 from tests.chaos.gateways.watcher import Watcher
+from tests.chaos.load import ERASED
 from tests.chaos.outages import Condition, Row, Span, good_times, without_stalls
 from tests.chaos.schedule import Fault
+from tests.chaos.values import PADDED_PARTITIONS
 from tests.chaos.verdict import wrong_with
 from tests.linearizability.history import Operation
 
@@ -91,7 +93,10 @@ class GatewayCampaign(Campaign):
         return [good] * self._plan.partitions
 
     def _wrong_with(self, operations: tuple[Operation, ...]) -> list[str]:
-        return wrong_with(operations, None) + wrong_with_watch(self._watcher.changes, operations)
+        short = self._keys.by_partition[PADDED_PARTITIONS:]
+        complete = {key for keys in short for key in keys if not key.startswith(ERASED)}
+        of_watch = wrong_with_watch(self._watcher.changes, operations, complete)
+        return wrong_with(operations, None) + of_watch
 
 
 async def _nobody(*_: object) -> tuple[int, ...]:

@@ -39,7 +39,7 @@ class Servers:
 
     def stops_writes(self, kind: Enum) -> bool:
         """Return whether the database may accept no write during such a fault."""
-        return True
+        raise NotImplementedError
 
     def keep(self, evidence: Path) -> None:
         """Copy the output of the servers."""
@@ -130,6 +130,9 @@ class Postgresql(Servers):
         self._wait_for_standby()
         self.url = url_of(self._primary.port, self._standby.port)
 
+    def stops_writes(self, kind: Enum) -> bool:
+        return kind not in (ServerKind.PAUSE_REPLAY, ServerKind.SLOW_COMMITS)
+
     def _kill_primary(self, seconds: float) -> None:
         self._restart(self._primary, seconds)
         self._wait_for_standby()
@@ -138,11 +141,30 @@ class Postgresql(Servers):
         self._restart(self._standby, seconds)
         self._wait_for_standby()
 
+    def _kill_both(self, seconds: float) -> None:
+        """The commits that have waited for the standby get no answer, and survive."""
+        self._standby.kill()
+        self._pause(0.2)
+        self._restart(self._primary, seconds)
+        self._standby.server = self._standby.start()
+        self._wait_for_standby()
+
     def _freeze_primary(self, seconds: float) -> None:
         self._freeze(self._primary.signal_all, seconds)
 
     def _freeze_standby(self, seconds: float) -> None:
         self._freeze(self._standby.signal_all, seconds)
+
+    def _pause_replay(self, seconds: float) -> None:
+        self._standby.sql("SELECT pg_wal_replay_pause()")
+        self._pause(seconds)
+        self._standby.sql("SELECT pg_wal_replay_resume()")
+
+    def _slow_commits(self, seconds: float) -> None:
+        """Then writes with higher revisions overtake them."""
+        self._primary.delay_commits(0.1, "random() < 0.2")
+        self._pause(seconds)
+        self._primary.sql("DROP FUNCTION delay CASCADE")
 
     def _promote(self, seconds: float) -> None:
         self._primary.kill()

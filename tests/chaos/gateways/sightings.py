@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 from kvtwist.client.watch import Change
 from tests.linearizability.history import Kind, Operation
 
 
-def wrong_with_watch(changes: Sequence[Change], operations: Sequence[Operation]) -> list[str]:
+def wrong_with_watch(
+    changes: Sequence[Change], operations: Sequence[Operation], complete: Container[bytes] = ()
+) -> list[str]:
     """Return the first error of each kind.
 
     :param changes: of one watch, with the names of their values.
+    :param complete: the keys of which it must have all acknowledged changes. A watch may skip a
+        value, but a gateway never skips a short one. Each change is its key's last for a while, so
+        this finds what a comparison at the end would almost always miss.
     """
     found = [[*_out_of_order(changes)], [*_never_made(changes, operations)]]
+    found.append([*_missed(changes, (each for each in operations if each.key in complete))])
     return [f"a watch went wrong {len(those)} times, first: {those[0]}" for those in found if those]
 
 
@@ -24,6 +30,13 @@ def _out_of_order(changes: Iterable[Change]) -> Iterator[str]:
         if change != before and change.version <= before.version:
             yield f"{change} came after {before}"
         latest[change.key] = change
+
+
+def _missed(changes: Iterable[Change], operations: Iterable[Operation]) -> Iterator[str]:
+    seen = {(change.key, change.version) for change in changes}
+    for each in operations:
+        if each.is_change and each.answer and (each.key, each.answer.version) not in seen:
+            yield f"it missed version {each.answer.version} of {each.key!r}"
 
 
 def _never_made(changes: Iterable[Change], operations: Sequence[Operation]) -> Iterator[str]:

@@ -31,6 +31,12 @@ class SightingsTests(SynchronousTestCase):
         changes = [saw(b"one", 1), saw(b"one", 1), Change("deleted", KEY, b"", 3)]
         self.assertEqual(wrong_with_watch([*changes, saw(b"perhaps", 4)], HISTORY), [])
 
+    def test_a_missed_change(self) -> None:
+        changes = [saw(b"one", 1), saw(b"two", 2)]
+        self.assertEqual(wrong_with_watch(changes, HISTORY[:2], {KEY}), [])
+        (wrong,) = wrong_with_watch(changes[1:], HISTORY[:2], {KEY})
+        self.assertIn("missed version 1", wrong)
+
     def test_out_of_order(self) -> None:
         self.assert_wrong("came after", saw(b"two", 2), saw(b"one", 1))
 
