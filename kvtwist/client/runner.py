@@ -421,7 +421,8 @@ class RequestRunner:
         if self._links.is_stopped:
             return Unavailable(self._links.why_stopped)
         if isinstance(last_error, Unavailable) and not isinstance(last_error, NotSent):
-            text = f"{last_error}{self.timeout_note(seconds)}"
+            # The opening of its session may have noted what was left of the time.
+            text = str(last_error).partition(" (timeout: ")[0] + self.timeout_note(seconds)
             return Unavailable(text, waiting_for=last_error.waiting_for)
         return Unavailable(
             f"no answer within {seconds:g} s: {last_error or 'not tried'}",

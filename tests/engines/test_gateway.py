@@ -87,7 +87,8 @@ class StatusTests(SynchronousTestCase):
         self.assertIn("the data is in a dictionary", summary["more"])
         self.assertEqual(self.status()["key_count"], 1)
         engine.is_down = True
-        for call in (client.get("fig"), client.put("fig", "")):
+        new = self.gateways.client(1, timeout_seconds=2)
+        for call in (client.get("fig"), client.put("fig", ""), new.put("fig", "")):
             with self.assertRaisesRegex(
                 Unavailable, r"^the dictionary is closed \(timeout: 2 s\)$"
             ):

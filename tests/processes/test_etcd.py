@@ -446,6 +446,22 @@ class SecurityTests(EtcdCase):
         self.assertNotIn("sesame", status + gateways.nodes[0].output)
 
     @with_reactor
+    async def test_restore_with_a_login(self):
+        """The token is from the future of the restored etcd."""
+        self.start()
+        self.enable_auth()
+        with mock.patch.dict(os.environ, ETCD_PASSWORD=SECRET):
+            engine = self.engine(self.etcd.url.replace("://", "://kv@"))
+            lost = [await put(engine, FIG) for _ in range(20)]
+            self.etcd.etcdctl("--user=root:root", "snapshot", "save", "saved")
+            engine = self.engine(self.etcd.url.replace("://", "://kv@"))
+            lost.append(await put(engine, FIG))
+            self.etcd.restore("saved")
+            with self.assertRaises(EngineUnavailable):
+                await engine.read([FIG])
+            self.assertGreater(await put(engine, FIG), max(lost))
+
+    @with_reactor
     async def test_wrong_name(self):
         """The certificate of a member must be for its address."""
         self.certificate("ca", "/CN=ca", ca="")

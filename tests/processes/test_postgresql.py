@@ -272,6 +272,14 @@ class SetupTests(PostgresqlCase):
         self.assertEqual(errors, [])
         self.assertNotIn("deadlock", self.server.server.output)
 
+    def test_reboot(self):
+        """No gateway is left to make the first write, after which reads are allowed."""
+        self.start().put("fig", "green")
+        for number in range(2):
+            self.gateways.nodes[0].kill()
+            self.server.fail(number)
+            self.assertEqual(self.start().get("fig").value, b"green")
+
     def test_old_gateway(self):
         """After the migration it refuses writes, also once it was started again."""
         old = self.start(twistd=releases.command("31bb5bb", "twistd"))

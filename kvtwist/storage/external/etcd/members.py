@@ -14,8 +14,9 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import DeferredLock, DeferredSemaphore, TimeoutError
-from twisted.internet.endpoints import HostnameEndpoint, connectProtocol
+from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
+from twisted.internet.protocol import Factory
 
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError, EngineUnavailable, OutcomeUnknown, Refused
@@ -59,7 +60,7 @@ class Members:
         self._tls = settings.tls() if settings.is_secure else None
         self._tls_seconds = reactor.seconds()
         self._token = ""
-        self._logins = 0
+        self._logins = self._doubted = 0
         self._logging_in = DeferredLock()
         self._date = b""
         self._is_closed = False
@@ -112,9 +113,15 @@ class Members:
         if not self._settings.user:
             return await ask()
         logins = self._logins
-        if logins:
-            with suppress(NoLogin):
+        if logins > self._doubted:
+            try:
                 return await ask()
+            except NoLogin:
+                pass
+            except (EngineUnavailable, OutcomeUnknown):
+                # A restored etcd does not refuse a token from its future: it waits for it.
+                self._doubted = max(self._doubted, logins)
+                raise
         async with self._logging_in:
             if logins == self._logins:
                 await self._log_in()
@@ -209,7 +216,9 @@ class Members:
         connection = HttpConnection(self._context(), member.host)
         endpoint = HostnameEndpoint(self._reactor, member.host, member.port, CONNECT_SECONDS)
         try:
-            await connectProtocol(endpoint, connection).addTimeout(ANSWER_SECONDS, self._reactor)
+            factory = Factory.forProtocol(lambda: connection)
+            factory.noisy = False
+            await endpoint.connect(factory).addTimeout(ANSWER_SECONDS, self._reactor)
         except (ConnectError, ConnectingCancelledError, DNSLookupError, TimeoutError, ValueError):
             raise Broken("it cannot be reached") from None
         await self._in_time(connection.ready, connection)

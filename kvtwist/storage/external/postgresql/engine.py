@@ -123,6 +123,8 @@ class Postgresql:
     async def prepare(self) -> None:
         """It looks first, because DDL needs the owner of the tables, and stops all writers."""
         if await self._run(schema.IS_CURRENT):
+            if await self._run("SELECT 1::bigint WHERE NOT kvtwist_is_confirmed()"):
+                await self.heartbeat()  # no other gateway may be there to do that
             return
         try:
             await self._pool.run(schema.CREATE, None, LONG_SECONDS)
