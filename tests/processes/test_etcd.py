@@ -190,9 +190,23 @@ class RestoreTests(EtcdCase):
         self.assertEqual(await put(engine, FIG) + 1, await put(engine, FIG))
 
     @with_reactor
+    async def test_end_of_the_shared_epoch(self):
+        """Data of 0.1.0 has raw revisions for a day, or until a restore that no gateway saw."""
+        self.start()
+        for _ in range(20):
+            self.etcd.etcdctl("put", "kvtwist/cluster", "1 old")
+        self.assertLess(await put(self.engine(), FIG), 100)
+        self.etcd.etcdctl("snapshot", "save", "saved")
+        self.assertLess(await put(self.engine(clock=lambda: time.time() + 86_000), FIG), 100)
+        later = self.engine(clock=lambda: time.time() + 86_500)
+        self.assertGreater(await put(later, FIG), 10**15)
+        self.etcd.restore("saved")
+        self.assertGreater(await put(self.engine(), FIG), 10**15)
+
+    @with_reactor
     async def test_old_gateway(self):
-        """Keys of 0.1.0 keep their versions. No compare and set succeeds wrongly while one of its
-        gateways still runs. Fencing tokens rise through a restore of its data."""
+        """Keys of 0.1.0 keep their versions. While one of its gateways still runs, no compare and
+        set succeeds wrongly, and fencing tokens rise. They also rise through a restore."""
         self.start()
         old = Gateways(self.processes, self.etcd.url, 1, releases.command("31bb5bb", "twistd"))
         before = self.client(old)
@@ -209,9 +223,14 @@ class RestoreTests(EtcdCase):
         await before.put("fig", "old")
         with self.assertRaises(VersionMismatch):
             await after.compare_and_set("fig", "blue", version=later)
+        tokens = []
+        third = self.client(Gateways(self.processes, self.etcd.url, 1))
+        for client in (after, before, third, before, after):
+            async with client.lock("job") as held:
+                tokens.append(held.token)
+        self.assertEqual(tokens, sorted({*tokens}))
         old.nodes[0].kill()
-        async with after.lock("job") as held:
-            lost = held.token
+        lost = tokens[-1]
         self.etcd.restore("saved")
         self.assertEqual((await after.get("fig")).version, version)
         async with after.lock("job") as held:

@@ -16,9 +16,9 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.state.changes import CHANGE_BYTES, PUT, VALUE_BYTES_MAX, Change
 from kvtwist.node.external.record_bytes import stored_record
-from kvtwist.node.external.shared_work import SharedWork
 from kvtwist.storage.external import DATA, ChangePage, Entry, EntryChange, Forgotten
 from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.storage.external.shared_work import SharedWork
 
 POLL_SECONDS: Final = 0.05
 IDLE_SECONDS: Final = 5.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvtwist.node.external.shared_work import SharedWork
 from kvtwist.storage.external import NO_LEASE
 from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.storage.external.shared_work import SharedWork
 
 LEASE_SECONDS_MAX: Final = 10**9
 """A record that lives longer has no lease: the engine never deletes it by itself."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
@@ -15,8 +15,9 @@ from twisted.python.failure import Failure
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Role
+from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
-from kvtwist.core.state.commands import Command, OpenSession, SinglePut, Write
+from kvtwist.core.state.commands import OpenSession, SinglePut, Write
 from kvtwist.core.state.scan import FoundPage, ScanRange
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Refused, Unavailable
@@ -111,42 +112,51 @@ class ExternalPartitions:
 
     def submit(self, number: int, request: SubmittedRequest) -> None:
         if request.is_read:
-            self._run(self._get(request), request)
+            self._read(request)
+            return
+        command = request.entry(0, GENERATION)
+        if isinstance(command, OpenSession):
+            opening = Deferred.fromCoroutine(self._records.open_session(command))
+            opening.addCallback(request.applied).addErrback(self._failed, request)
         else:
-            self._run(self._write(request, request.entry(0, GENERATION)), request)
+            assert isinstance(command, (Write, SinglePut)), command
+            writing = self._records.write(command).addCallback(self._written, request, command)
+            writing.addErrback(self._failed, request)
 
-    def _run(self, work: Coroutine[Any, Any, None], request: ReadCallback | WriteCallback) -> None:
-        def failed(failure: Failure) -> None:
-            error = failure.value
-            if not isinstance(error, KvtwistError):
-                _log.failure("a bug: a request to the engine has failed", failure)
-                error = NodeFault(f"{self._name} had an internal error: its log has more")
-            request.lost(error)
+    def _failed(self, failure: Failure, request: ReadCallback | WriteCallback) -> None:
+        error = failure.value
+        if not isinstance(error, KvtwistError):
+            _log.failure("a bug: a request to the engine has failed", failure)
+            error = NodeFault(f"{self._name} had an internal error: its log has more")
+        request.lost(error)
 
-        Deferred.fromCoroutine(work).addErrback(failed)
+    def _read(self, request: ReadCallback) -> None:
+        Deferred.fromCoroutine(self._get(request)).addErrback(self._failed, request)
 
     async def _get(self, request: ReadCallback) -> None:
         (record,) = await self._records.get([request.key], request.is_stale)
         request.found(record)
 
-    async def _write(self, request: SubmittedRequest, command: Command | SinglePut) -> None:
-        if isinstance(command, OpenSession):
-            request.applied(await self._records.open_session(command))
-            return
-        assert isinstance(command, (Write, SinglePut)), command
-        request.applied(await self._records.write(command))
+    def _written(
+        self, answer: Answer, request: WriteCallback, command: Write | SinglePut
+    ) -> Deferred[None] | None:
+        request.applied(answer)
         if self._records.must_forget(command):
-            try:
-                await self._records.forget_answers(command)
-            except KvtwistError as error:  # a later write does it
-                _log.info("old answers stay in the engine: {error}", error=error)
+            return Deferred.fromCoroutine(self._forget(command))
+        return None
+
+    async def _forget(self, command: Write | SinglePut) -> None:
+        try:
+            await self._records.forget_answers(command)
+        except KvtwistError as error:  # a later write does it
+            _log.info("old answers stay in the engine: {error}", error=error)
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         return Deferred.fromCoroutine(self._records.scan(wanted))
 
     def wait(self, number: int, key: bytes, version: int) -> WaitingRead:
         read = WaitingRead(key, version, self._parked)
-        self._run(self._get(read), read)
+        self._read(read)
         return read
 
     async def _poll(self) -> None:

@@ -27,6 +27,7 @@ from dataclasses import replace
 from struct import Struct
 from typing import Any, Final
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.core.state.answers import (
@@ -52,18 +53,20 @@ from kvtwist.core.state.sessions import ANSWERS_MAX, IDLE_MS_MAX, SESSIONS_MAX
 from kvtwist.errors import ConfigurationError, Overloaded, Unavailable
 from kvtwist.node.external.leases import RecordLeases
 from kvtwist.node.external.record_bytes import NEW, live_record, stored_record, write_record
-from kvtwist.node.external.shared_work import SharedWork
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.storage.external import (
     ABSENT,
+    CLUSTER,
     DATA,
     NO_LEASE,
+    SESSIONS,
     Entry,
     LeaseEnded,
     NewEntry,
     Transaction,
 )
 from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.storage.external.shared_work import SharedWork
 
 FORMAT: Final = b"2"
 OLD_FORMAT: Final = b"1"
@@ -78,11 +81,10 @@ FORGET_EVERY: Final = 512
 RENEW_SECONDS: Final = 10
 """The first write after so long does that too. Both renew the session."""
 
-_CLUSTER: Final = b"kvtwist/cluster"
 _DATA_END: Final = b"kvtwist/data0"
-_SESSIONS: Final = b"kvtwist/sessions/"
 
 _SEQ: Final = Struct(">Q")
+_PUT_ANSWER: Final = encode_answer(Written((Changed(NEW + 1),)))
 
 
 class ExternalRecords:
@@ -119,7 +121,7 @@ class ExternalRecords:
         """
         await self._engine.prepare()
         while True:
-            (entry,) = await self._engine.read([_CLUSTER])
+            (entry,) = await self._engine.read([CLUSTER])
             form, _, cluster_id = (entry.data if entry else b"").partition(b" ")
             if form == FORMAT:
                 return cluster_id.decode()
@@ -130,7 +132,7 @@ class ExternalRecords:
                 )
             new = NewEntry(FORMAT + b" " + (cluster_id or secrets.token_hex(16).encode()))
             revision = entry.revision if entry else ABSENT
-            await self._engine.write(Transaction({_CLUSTER: revision}, {_CLUSTER: new}))
+            await self._engine.write(Transaction({CLUSTER: revision}, {CLUSTER: new}))
 
     async def count(self) -> int:
         """The number of keys. Those that have expired count until the engine deletes them."""
@@ -173,7 +175,7 @@ class ExternalRecords:
         self._note_renewal(session)
         return SessionOpened(session, GENERATION)
 
-    async def write(self, command: Write | SinglePut) -> Answer:
+    def write(self, command: Write | SinglePut) -> Deferred[Answer]:
         """Carry out *command*, at most once if it is in a session.
 
         If the client sends it again meanwhile, both requests wait for the same answer. Otherwise
@@ -181,18 +183,28 @@ class ExternalRecords:
 
         :raises Overloaded: when other writes change the same keys all the time.
         """
-        write = _as_write(command)
-        if write.session == NO_SESSION:
-            return await self._write(write)
-        return await self._writing.run((write.session, write.seq), lambda: self._write(write))
+        if command.session == NO_SESSION:
+            return Deferred.fromCoroutine(self._write(command))
+        return self._writing.run((command.session, command.seq), lambda: self._write(command))
 
-    async def _write(self, write: Write) -> Answer:
-        if write.generation != GENERATION:
-            return GenerationMismatch(write.generation, GENERATION)
-        if write.session != NO_SESSION and write.seq >= write.lowest_unanswered + ANSWERS_MAX:
-            return BeyondWindow(write.seq, write.lowest_unanswered)
+    async def _write(self, command: Write | SinglePut) -> Answer:
+        if command.generation != GENERATION:
+            return GenerationMismatch(command.generation, GENERATION)
+        session, seq = command.session, command.seq
+        if session != NO_SESSION and seq >= command.lowest_unanswered + ANSWERS_MAX:
+            return BeyondWindow(seq, command.lowest_unanswered)
+        is_retry = self._is_retry(command)
+        if isinstance(command, SinglePut) and not (command.ttl_ms or is_retry):  # most writes
+            entry = NewEntry(write_record(StateRecord(command.value, NEW + 1)))
+            transaction = _transaction(command, {}, {DATA + command.key: entry}, _PUT_ANSWER)
+            try:
+                if revision := await self._engine.write(transaction):
+                    return Written((Changed(revision),))
+            except LeaseEnded:
+                pass  # the session's
+            is_retry = True
+        write = _as_write(command)
         needed = _needed_keys(write)
-        is_retry = self._is_retry(write)
         for attempt in range(ATTEMPTS_MAX):
             entries: dict[bytes, Entry | None] = {}
             if needed or attempt or is_retry:
@@ -205,7 +217,7 @@ class ExternalRecords:
             await self._pause(attempt)
         raise Overloaded("too many clients write this key at the same time: try again later")
 
-    def _is_retry(self, write: Write) -> bool:
+    def _is_retry(self, write: Write | SinglePut) -> bool:
         """Whether the engine probably has the answer to *write* already. Other writes are faster if
         they do not look for it."""
         if write.session == NO_SESSION:
@@ -249,13 +261,8 @@ class ExternalRecords:
             revisions = {
                 DATA + key: entry.revision if entry else ABSENT for key, entry in entries.items()
             }
-            at_most = {}
-            if write.session != NO_SESSION:
-                key = _answer_key(write.session, write.seq)
-                revisions[key] = ABSENT
-                written[key] = NewEntry(encode_answer(_to_remember(answer)), write.session)
-                at_most[_session_key(write.session)] = _SEQ.pack(write.seq)
-            revision = await self._engine.write(Transaction(revisions, written, at_most))
+            remembered = encode_answer(_to_remember(answer))
+            revision = await self._engine.write(_transaction(write, revisions, written, remembered))
         except LeaseEnded:
             self._leases.forget()
             return None
@@ -314,6 +321,21 @@ class ExternalRecords:
         await deferLater(self._reactor, seconds, lambda: None)
 
 
+def _transaction(
+    write: Write | SinglePut,
+    revisions: dict[bytes, int],
+    changes: dict[bytes, NewEntry | None],
+    answer: bytes,
+) -> Transaction:
+    """In a session it also stores *answer*, and fails if the write was done before."""
+    if write.session == NO_SESSION:
+        return Transaction(revisions, changes)
+    key = _answer_key(write.session, write.seq)
+    revisions[key] = ABSENT
+    changes[key] = NewEntry(answer, write.session)
+    return Transaction(revisions, changes, {_session_key(write.session): _SEQ.pack(write.seq)})
+
+
 def _as_write(command: Write | SinglePut) -> Write:
     if isinstance(command, Write):
         return command
@@ -337,11 +359,11 @@ def _needed_keys(write: Write) -> list[bytes]:
 
 
 def _session_key(session: int) -> bytes:
-    return b"%s%016x" % (_SESSIONS, session)
+    return b"%s%016x" % (SESSIONS, session)
 
 
 def _answer_key(session: int, seq: int) -> bytes:
-    return b"%s%016x/%016x" % (_SESSIONS, session, seq)
+    return b"%s%016x/%016x" % (SESSIONS, session, seq)
 
 
 def _to_remember(answer: WriteAnswer) -> WriteAnswer:

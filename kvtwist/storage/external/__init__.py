@@ -28,8 +28,12 @@ from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 ABSENT: Final = 0
 """The revision in a condition that there is no such key."""
 NO_LEASE: Final = 0
+CLUSTER: Final = b"kvtwist/cluster"
 DATA: Final = b"kvtwist/data/"
 """The prefix of the keys whose changes an engine reports."""
+SESSIONS: Final = b"kvtwist/sessions/"
+"""No two transactions race to create a key with this prefix: either its name is new, or both have
+the same key in `Transaction.at_most`."""
 
 
 class LeaseEnded(Unavailable):

@@ -163,12 +163,13 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
     parts = size_bytes = 0
     while waiting:
         transaction, _ = waiting[0]
-        keys = transaction.revisions.keys() | transaction.changes.keys()
-        conditions = len(transaction.revisions) + len(transaction.at_most)
-        parts += max(conditions, len(transaction.changes))
+        revisions, changes = transaction.revisions, transaction.changes
+        keys = {*revisions, *changes}
+        parts += max(len(revisions) + len(transaction.at_most), len(changes))
         size_bytes += 2 * sum(map(len, keys))
-        size_bytes += sum(len(each.data) for each in transaction.changes.values() if each)
-        if group and (parts > PARTS_MAX or size_bytes > BYTES_MAX or used & keys):
+        for each in changes.values():
+            size_bytes += len(each.data) if each else 0
+        if group and (parts > PARTS_MAX or size_bytes > BYTES_MAX or not used.isdisjoint(keys)):
             break
         used |= keys
         group.append(waiting.popleft())

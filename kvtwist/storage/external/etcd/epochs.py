@@ -10,6 +10,9 @@ whenever a restore is possible:
 1. It has had no connection to etcd: it has just started, or all were closed.
 2. The latest heartbeat in etcd is older than `FRESH_SECONDS`. That also works behind a proxy.
 
+Gateways of 0.1.0 give out raw revisions, and nothing in etcd can stop them. So their data stays in
+the first epoch for `SHARED_SECONDS`, unless there is a sign of a restore.
+
 Each request has the condition that the gateway knows the current epoch. Epochs stay for good,
 because a key may be as old as any of them: each is a key without a value.
 """
@@ -20,16 +23,15 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
-
-from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
-from kvtwist.storage.external.etcd.errors import unknown_outcome
+from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown, Refused
+from kvtwist.storage.external import CLUSTER
+from kvtwist.storage.external.etcd.errors import Denied, unknown_outcome
 from kvtwist.storage.external.etcd.members import Members, NewContact
 from kvtwist.storage.external.etcd.messages import (
     BEATS,
     EPOCHS,
     PULSE,
+    SHARED_UNTIL,
     Body,
     compare,
     folder,
@@ -40,8 +42,10 @@ from kvtwist.storage.external.etcd.messages import (
     text,
     value_of,
 )
+from kvtwist.storage.external.shared_work import SharedWork
 
 FRESH_SECONDS: Final = 5
+SHARED_SECONDS: Final = 24 * 3600
 GAP_MIN: Final = 100_000
 """An epoch begins so far above all known revisions, also if the clock is behind them."""
 ATTEMPTS_MAX: Final = 8
@@ -74,7 +78,7 @@ class Timeline(NamedTuple):
     def is_current(self) -> Body:
         if self.offsets[-1]:
             return compare(self.beat, "VERSION", "GREATER", version="0")
-        return folder(BEATS, target="VERSION", result="EQUAL", version="0")
+        return folder(EPOCHS, target="VERSION", result="EQUAL", version="0")
 
 
 Plan = Callable[[Timeline], tuple[list[Body], list[Body]]]
@@ -90,7 +94,7 @@ class Epochs:
         self._timeline = Timeline()
         self._contact = -1  # in which this gateway has begun an epoch
         self._highest = 0  # of all revisions that this gateway has seen
-        self._entering: list[Deferred[None]] | None = None
+        self._entering = SharedWork[None]()
 
     async def read(self, ranges: Sequence[Body]) -> tuple[list[Body], Timeline, int]:
         """The answers to *ranges*, their timeline, and the current raw revision."""
@@ -172,30 +176,23 @@ class Epochs:
     async def enter(self) -> None:
         """Begin an epoch if one is due. Those who come meanwhile wait for the same one."""
         if self._contact != self._members.contact:
-            waiting: Deferred[None] = Deferred()
-            if self._entering is None:
-                self._entering = [waiting]
-                Deferred.fromCoroutine(self._begin()).addBoth(self._entered)
-            else:
-                self._entering.append(waiting)
-            await waiting
-
-    def _entered(self, result: Failure | None) -> None:
-        entering, self._entering = self._entering or [], None
-        for waiting in entering:
-            waiting.callback(result)
+            await self._entering.run(None, self._begin)
 
     async def _begin(self) -> None:
         for _ in range(ATTEMPTS_MAX):
             timeline, raw = await self._load()
             contact = self._members.contact
-            offset = max(int(self._wall_seconds() * 1e6), self._highest + GAP_MIN) - raw
-            new = Timeline(timeline.firsts, (*timeline.offsets, offset))
-            operations = [
-                put(b"%s%016x" % (EPOCHS, offset), b""),
-                {"request_delete_range": {"key": text(timeline.beat)}},
-                put(new.beat, self._clock()),
-            ]
+            until = None if timeline.offsets[-1] else await self._shared_until(raw)
+            if until is not None:
+                new, operations = timeline, [put(SHARED_UNTIL, until)]
+            else:
+                offset = max(int(self._wall_seconds() * 1e6), self._highest + GAP_MIN) - raw
+                new = Timeline(timeline.firsts, (*timeline.offsets, offset))
+                operations = [
+                    put(b"%s%016x" % (EPOCHS, offset), b""),
+                    {"request_delete_range": {"key": text(timeline.beat)}},
+                ]
+            operations.append(put(new.beat, self._clock()))
             # Not `is_current`: this also holds if somebody has deleted the heartbeat.
             later = span(b"%s%016x" % (EPOCHS, timeline.offsets[-1] + 1), EPOCHS + b"g")
             is_latest = later | {"target": "VERSION", "result": "EQUAL", "version": "0"}
@@ -207,10 +204,26 @@ class Epochs:
             except OutcomeUnknown as error:
                 raise EngineUnavailable("etcd confirms no write") from error
             if answer.get("succeeded"):
-                self._timeline = new._replace(firsts=(*timeline.firsts, revision_of(answer)))
+                if until is None:
+                    self._timeline = new._replace(firsts=(*timeline.firsts, revision_of(answer)))
                 self._contact = contact
                 return
         raise EngineUnavailable(_UNSTEADY)
+
+    async def _shared_until(self, raw: int) -> bytes | None:
+        """Until when gateways of 0.1.0 may share the first epoch; ``None`` if it must end now."""
+        gets = [{"request_range": {"key": text(key)}} for key in (CLUSTER, SHARED_UNTIL)]
+        answer = await self._members.ask("kv/txn", {"success": gets})
+        cluster, noted = (each["response_range"].get("kvs") for each in answer["responses"])
+        until = value_of(noted[0]) if noted else self._clock(SHARED_SECONDS)
+        if not cluster or until < self._clock() or raw < self._highest:
+            return None
+        try:
+            status = await self._members.ask("maintenance/status", {})
+        except (Denied, Refused):
+            return None
+        # Each revision takes a log entry. A restore keeps the revision, and begins a new log.
+        return until if int(status["raftIndex"]) >= raw else None
 
     async def _load(self) -> tuple[Timeline, int]:
         """The timeline, and the current raw revision."""

@@ -11,6 +11,7 @@ Body: TypeAlias = dict[str, Any]
 EPOCHS: Final = b"kvtwist/etcd/epoch/"
 BEATS: Final = b"kvtwist/etcd/beat/"
 PULSE: Final = b"kvtwist/etcd/pulse"
+SHARED_UNTIL: Final = b"kvtwist/etcd/shared-until"
 DUE: Final = b"kvtwist/etcd/due/"
 OWN_END: Final = b"kvtwist/etcd0"
 

@@ -2,8 +2,8 @@
 
 **A write is one call of ``kvtwist_write``.** So no lock waits for a gateway, which may be frozen.
 It locks the row of its gateway in ``kvtwist_writer``, then the rows of its keys in their order. An
-absent key gets a row with revision 0 for the time of the write. Gateways that write different keys
-have no lock in common.
+absent key gets a row with revision 0 for the time of the write, except a new answer, which the lock
+of its session covers. Gateways that write different keys have no lock in common.
 
 **Revisions** are the server's time in microseconds, or one more than the latest revision of any
 gateway if that is higher. The clock keeps them from repeating after a restore or a failover, and
@@ -32,6 +32,8 @@ other databases with this dialect. CockroachDB also lacks ``PERFORM`` and ``FOUN
 from __future__ import annotations
 
 from typing import Final
+
+from kvtwist.storage.external import ABSENT, SESSIONS
 
 FAILED: Final = 0
 LEASE_ENDED: Final = -1
@@ -109,7 +111,9 @@ BEGIN
     IF outcome IS NULL THEN
         RETURN {NO_WRITER};
     END IF;
-    INSERT INTO kvtwist_entry (key, data, revision) SELECT key, '', 0 FROM unnest(keys) AS key
+    INSERT INTO kvtwist_entry (key, data, revision) SELECT key, '', 0
+        FROM unnest(keys, revisions) AS c (key, revision) WHERE revision <> {ABSENT}
+            OR substring(key FOR {len(SESSIONS)}) <> '{SESSIONS.decode()}'
         ON CONFLICT (key) DO UPDATE SET revision = 0 WHERE false;
     IF EXISTS (
         SELECT 1 FROM unnest(keys, revisions, limits) AS c (key, revision, most)
