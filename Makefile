@@ -13,20 +13,20 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 COMPILED := .venv-compiled
 
 # Tests that start real processes, and campaigns of made-up schedules: only for `make test-all`.
-SLOW_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py) \
-	tests/storage/test_bitflips.py tests/storage/test_crashes.py \
+PROCESS_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py)
+CAMPAIGN_TESTS := tests/storage/test_bitflips.py tests/storage/test_crashes.py \
 	$(wildcard tests/core/raft/test_any_*.py) tests/simulation/raft/test_simulation.py \
 	tests/simulation/nodes/test_simulation.py tests/simulation/nodes/test_mutants.py
-FAST_TESTS := $(filter-out $(SLOW_TESTS), \
+FAST_TESTS := $(filter-out $(PROCESS_TESTS) $(CAMPAIGN_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py tests/*/*/*/test_*.py))
 
 # What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
 UNIX_ONLY := storage/(lock|migrate|new_file|restore|rocks)|cli/data/(job|job_guard)
 
-.PHONY: help run test test-all check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
+.PHONY: help run test test-all test-processes test-campaigns check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
 
 run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003; Ctrl-C ends them
 	$(BIN)/kvcli local 3
@@ -35,7 +35,14 @@ test: $(INSTALLED) ## run all tests without real processes and long campaigns
 	@$(BIN)/trial --jobs=2 $(FAST_TESTS)
 
 test-all: test ## run `make test`, then the rest
-	@$(BIN)/trial $(SLOW_TESTS)
+	@$(MAKE) --no-print-directory -j2 test-processes test-campaigns
+
+test-processes: $(INSTALLED) ## run the tests with real processes
+	@$(BIN)/trial $(PROCESS_TESTS)
+
+# In virtual time, so they can yield the processor to tests with real deadlines.
+test-campaigns: $(INSTALLED) ## run the long tests in virtual time
+	@nice -n 19 $(BIN)/trial --temp-directory=_trial_temp_campaigns $(CAMPAIGN_TESTS)
 
 check: $(INSTALLED) ## lint, format, types (also for macOS and Windows) and the direction of imports; changes nothing
 	$(BIN)/ruff check .
