@@ -29,8 +29,8 @@ COMPILED = {
     "core/cluster": "groups partition_map",
     "core/raft": "candidate configuration elections follower leader log message_check messages "
     "progress quorum raft reads replication settings state",
-    "core/state": "answers changes commands fields logtime machine operations outcomes "
-    "partition_state records sessions snapshot sorted_map",
+    "core/state": "answers changes commands execution fields logtime machine operations outcomes "
+    "partition_state records sessions snapshot sorted_map steps transactions",
     "storage": "engine frames layout logs record_cache records states store",
     "wire": "rate_limited_log request_id",
     "wire/codecs": "fast_codec raft_codec",
@@ -39,7 +39,7 @@ COMPILED = {
     "timeouts write_batch writer",
     "node/partitions": "callbacks expiry",
     "node/port": "memory_limit",
-    "node/requests": "bulk_requests leader_cache request router",
+    "node/requests": "bulk_requests leader_cache request router transaction_request",
     "node/replication": "batches compaction lagging_followers leader_balancer "
     "multiraft persistence proposals raft_partitions reads replica snapshot_install transport",
     "client": "bulk_sender results sessions",

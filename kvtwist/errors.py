@@ -104,7 +104,7 @@ class Unavailable(NotDone):
     """
 
     code = "UNAVAILABLE"
-    detail_names = ("waiting_for",)
+    detail_names: ClassVar[tuple[str, ...]] = ("waiting_for",)
 
     def __init__(self, message: str = "", *, waiting_for: tuple[str, ...] | list[str] = ()) -> None:
         super().__init__(message)
@@ -122,6 +122,22 @@ class EngineUnavailable(Unavailable):
     majority. It crosses the wire as `Unavailable`."""
 
     code = ""
+
+
+class KeyLocked(Unavailable):
+    """A transaction has the key, and has not ended in time. Its code is that of `Unavailable`.
+
+    :ivar home: the partition that decides that transaction.
+    """
+
+    code = ""
+    detail_names: ClassVar[tuple[str, ...]] = ("waiting_for", "home")
+
+    def __init__(
+        self, message: str = "", *, waiting_for: tuple[str, ...] | list[str] = (), home: int = 0
+    ) -> None:
+        super().__init__(message, waiting_for=waiting_for)
+        self.home = home
 
 
 class Overloaded(NotDone):

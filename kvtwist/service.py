@@ -64,6 +64,7 @@ from kvtwist.node.port.server import Server
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests.router import Router
+from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.storage.directory import DataDirectory, RolledBack
 from kvtwist.storage.external import OpenEngine, open_engine
 from kvtwist.storage.external.grouping import GroupedEngine
@@ -266,6 +267,7 @@ class Node(Service):
             timeouts,
             random,
         )
+        self._coordinator = self._make_coordinator()
         self._bootstrap = self._make_bootstrap(directory)
         self._reachability = Reachability(reactor, config.name, self.peers, self.events)
         self._story_log = StoryLog(reactor, self.events, self.peers, elapsed_seconds)
@@ -274,6 +276,7 @@ class Node(Service):
             self.cluster,
             self._partitions,
             self._controller,
+            self._coordinator,
             self.peers,
             self._router,
             timeouts,
@@ -317,6 +320,12 @@ class Node(Service):
         self.cluster.when_changed(self._router.follow)
         self.cluster.when_changed(self._story_log.follow)
         self._has_parts = True
+
+    def _make_coordinator(self) -> Coordinator | None:
+        if not isinstance(self._partitions, RaftPartitions):
+            return None
+        versions = MemberVersions(self.cluster, self.peers)
+        return Coordinator(self._config.name, self._router, self._partitions, versions)
 
     def _make_bootstrap(self, directory: DataDirectory | None) -> Bootstrap | Join | GatewayStart:
         config, fail = self._config, self._report_fatal_error
@@ -422,6 +431,8 @@ class Node(Service):
     def _stop_data(self, why: KvtwistError) -> Deferred[None]:
         if self._controller is not None:
             self._controller.stop()
+        if self._coordinator is not None:
+            self._coordinator.stop()
         return self._partitions.stop(why)
 
     def _add_started(self, was_rolled_back: bool, _: Topology) -> None:

@@ -67,6 +67,7 @@ from kvtwist.client.runner import (
     RequestRunner,
 )
 from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
+from kvtwist.client.transactions import TransactionResult, without_new_versions
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Change, Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
@@ -366,6 +367,27 @@ class Client:
             another version, the method fails with `ConditionsFailed`, and nothing is changed.
         """
         return self._batch(operations, when, held)
+
+    def transaction(
+        self, *operations: Operation, when: Iterable[Condition] = (), held: HeldLock | None = None
+    ) -> Deferred[tuple[TransactionResult, ...]]:
+        """`batch` for any keys: atomic, and strictly serializable.
+
+        Its results have no new versions. A `Put` gives ``None``, and an `Increment` the sum. A
+        `Get` of a key that it has written has version 0.
+        """
+        if held is not None:
+            _check_held(held)
+            others = checked_list("when", when)
+            return held.guard(lambda fence: self.transaction(*operations, when=(fence, *others)))
+        try:
+            parts, conditions = checked_batch(operations, when, "transaction")
+        except Refused as error:
+            return fail(error)
+        home = min(part.key for part in (*parts, *conditions))
+        arguments = {"key": home, "conditions": conditions, "operations": parts}
+        request = self._runner.request(commands.Transaction, arguments, self._timeout_seconds)
+        return request.addCallback(without_new_versions, parts)
 
     def update(
         self,

@@ -27,8 +27,10 @@ from kvtwist.core.state import operations as log
 from kvtwist.core.state.commands import OPERATIONS_MAX, VersionCondition
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import EXISTS, KEEP_TTL
+from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.errors import TooLarge
 from kvtwist.wire.amp.arguments import INT64_MIN, NATURAL_MAX
+from kvtwist.wire.batches import check_size
 from kvtwist.wire.commands import STALE
 
 Consistency: TypeAlias = Literal["linearizable", "stale"]
@@ -134,30 +136,34 @@ Operation: TypeAlias = Put | Delete | Increment | Touch | Get
 
 
 def checked_batch(
-    operations: Sequence[Operation], when: Iterable[Condition]
+    operations: Sequence[Operation], when: Iterable[Condition], kind: str = "batch"
 ) -> tuple[tuple[log.Operation, ...], tuple[VersionCondition, ...]]:
-    """The operations and conditions of a batch, for the log.
+    """The operations and conditions of a batch or a transaction, for the log.
 
     :raises TooLarge: when there are too many.
     """
-    conditions = tuple([_checked(Condition, each) for each in checked_list("when", when)])
-    parts = tuple([_checked(Operation, each) for each in operations])
+    conditions = tuple([_checked(kind, Condition, each) for each in checked_list("when", when)])
+    parts = tuple([_checked(kind, Operation, each) for each in operations])
     if not parts and not conditions:
-        raise ValueError("a batch needs an operation or a condition")
+        raise ValueError(f"a {kind} needs an operation or a condition")
+    is_batch = kind == "batch"
+    limit, advice = (OPERATIONS_MAX, ": send several batches") if is_batch else (PARTS_MAX, "")
     for what, count in (("operations", len(parts)), ("conditions", len(conditions))):
-        if count > OPERATIONS_MAX:
+        if count > limit:
             raise TooLarge(
-                f"a batch has at most {OPERATIONS_MAX} {what}, not {count:,}: send several batches",
-                limit=OPERATIONS_MAX,
+                f"a {kind} has at most {limit:,} {what}, not {count:,}{advice}",
+                limit=limit,
                 actual=count,
             )
+    if not is_batch:
+        check_size(conditions, parts)
     return parts, conditions
 
 
-def _checked(kind: Any, part: Any) -> Any:
+def _checked(method: str, kind: Any, part: Any) -> Any:
     if not isinstance(part, kind):
         raise TypeError(
-            "call batch(Put(...), Delete(...), when=[Condition(...)]), and not with a "
+            f"call {method}(Put(...), Delete(...), when=[Condition(...)]), and not with a "
             f"{type(part).__name__}"
         )
     return part.checked()

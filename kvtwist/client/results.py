@@ -33,7 +33,16 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.answer_shapes import BATCH, CHANGED, CONDITIONAL, COUNTED, FOUND, OPENED, Shape
+from kvtwist.wire.answer_shapes import (
+    BATCH,
+    CHANGED,
+    CONDITIONAL,
+    COUNTED,
+    FOUND,
+    OPENED,
+    TRANSACTION,
+    Shape,
+)
 
 
 class Record(NamedTuple):
@@ -112,12 +121,22 @@ def _conditional(arguments: Values, answer: Values) -> object:
 
 
 def _batch(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
-    operations, outcomes = arguments["operations"], answer["outcomes"]
+    return tuple(map(_batch_result, arguments["operations"], _outcomes("batch", arguments, answer)))
+
+
+def _transaction(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
+    """Only the changes in the partition of ``key`` have their versions."""
+    outcomes = _outcomes("transaction", arguments, answer)
+    return tuple(map(_batch_result, arguments["operations"], outcomes))
+
+
+def _outcomes(kind: str, arguments: Values, answer: Values) -> Sequence[Result]:
+    outcomes: Sequence[Result] = answer["outcomes"]
     if answer["failures"]:
-        raise _batch_error(arguments, answer["failures"])
-    if len(operations) != len(outcomes):
+        raise _batch_error(kind, arguments, answer["failures"])
+    if len(arguments["operations"]) != len(outcomes):
         raise OutcomeUnknown("the node's answer contradicts itself: another number of operations")
-    return tuple(map(_batch_result, operations, outcomes))
+    return outcomes
 
 
 def _batch_result(operation: log.Operation, outcome: Result) -> Any:
@@ -134,7 +153,7 @@ def _batch_result(operation: log.Operation, outcome: Result) -> Any:
     return False  # there was nothing to delete or touch
 
 
-def _batch_error(arguments: Values, failures: Sequence[Failure]) -> KvtwistError:
+def _batch_error(kind: str, arguments: Values, failures: Sequence[Failure]) -> KvtwistError:
     conditions, operations = arguments["conditions"], arguments["operations"]
     parts = (*conditions, *operations)
     if any(each.index >= len(parts) for each in failures):
@@ -149,26 +168,26 @@ def _batch_error(arguments: Values, failures: Sequence[Failure]) -> KvtwistError
             f"{quoted(key)} is at version {version}" if version else f"{quoted(key)} does not exist"
             for key, version, _ in failed
         ]
-        return ConditionsFailed(f"the batch changed nothing: {', '.join(found)}", failures=failed)
+        return ConditionsFailed(f"the {kind} changed nothing: {', '.join(found)}", failures=failed)
     first = failures[0]
     # The log counts the conditions first.
     number, operation = first.index - len(conditions) + 1, parts[first.index]
     where = f"{type(operation).__name__} {quoted(operation.key)}, operation {number}"
     if isinstance(first, FoundTooMuch):
         return TooLarge(
-            f"the batch changed nothing: up to {where}, it reads more than {FOUND_BYTES_MAX:,} "
+            f"the {kind} changed nothing: up to {where}, it reads more than {FOUND_BYTES_MAX:,} "
             "bytes. Read long values before, and add a condition with their versions",
             limit=FOUND_BYTES_MAX,
         )
     if isinstance(first, NotNumeric):
         return NotANumber(
-            f"the batch changed nothing: {where}: the value at version {first.version} is not a "
+            f"the {kind} changed nothing: {where}: the value at version {first.version} is not a "
             "decimal int64",
             version=first.version,
         )
     return OutOfRange(
-        f"the batch changed nothing: {where}: the sum with the value at version {first.version} is "
-        "not an int64",
+        f"the {kind} changed nothing: {where}: the sum with the value at version {first.version} "
+        "is not an int64",
         version=first.version,
     )
 
@@ -183,6 +202,7 @@ _RESULTS: Mapping[Shape, Callable[[Values, Values], Any]] = {
     COUNTED: _counted,
     CONDITIONAL: _conditional,
     BATCH: _batch,
+    TRANSACTION: _transaction,
     OPENED: _opened,
 }
 

@@ -34,6 +34,7 @@ from kvtwist.client.window import LATENCIES_TO_ANSWER, Windows
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import (
+    KeyLocked,
     KvtwistError,
     NoAnswer,
     NotDone,
@@ -262,7 +263,8 @@ class RequestRunner:
             self._leaders.forget()
         request.last_error = error
         request.attempts += 1
-        if isinstance(error, CONGESTION_ERRORS) and (windows := self.windows.by_kind[request.kind]):
+        is_congested = isinstance(error, CONGESTION_ERRORS) and not isinstance(error, KeyLocked)
+        if is_congested and (windows := self.windows.by_kind[request.kind]):
             window = windows[partition_of(request.key, len(windows))]
             window.congested(error, request.weight)
         request.begin_retries()
@@ -385,7 +387,7 @@ class RequestRunner:
         """
         if isinstance(error, NoAnswer):
             self._leaders.avoid(link)
-        elif isinstance(error, (OutcomeUnknown, Unavailable)):
+        elif isinstance(error, (OutcomeUnknown, Unavailable)) and not isinstance(error, KeyLocked):
             self._leaders.guess_next(key, link)
         elif isinstance(error, WrongGeneration):  # the partition has other replicas now
             self._leaders.look_for_changes()

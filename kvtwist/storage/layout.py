@@ -15,10 +15,13 @@ bytes, big-endian::
     a group data_version session seq     an answer that the session keeps
     d group data_version key             a record
     x group data_version time key        a record that expires at that time
+    t group data_version name            an item of `kvtwist.core.state.transactions`
     0xFF L identity                      the lineage of a data directory
                                          (`kvtwist.core.cluster.lineage`)
     0xFF M identity                      that member has diverged from this node, and why
     0xFF R                               the directory is an old copy, and waits to be replaced
+
+Only a group whose state has version 2 has items. Earlier releases refuse that state.
 
 Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.
 
@@ -47,13 +50,14 @@ SESSION: Final = b"e"
 ANSWER: Final = b"a"
 RECORD: Final = b"d"
 DUE: Final = b"x"
+TRANSACTION: Final = b"t"
 LINEAGE: Final = b"\xffL"
 DIVERGED: Final = b"\xffM"
 ROLLED_BACK: Final = b"\xffR"
 END: Final = b"\xff\xff"
 """All keys come before this one."""
 
-VERSIONED_KINDS: Final = (SESSION, ANSWER, RECORD, DUE)
+VERSIONED_KINDS: Final = (SESSION, ANSWER, RECORD, DUE, TRANSACTION)
 """The kinds that a snapshot replaces; their keys have a data version."""
 
 DATA_PREFIX_BYTES: Final = 17

@@ -43,6 +43,7 @@ from kvtwist.storage.layout import (
     RECORD,
     SESSION,
     STATE,
+    TRANSACTION,
     VERSIONED_KINDS,
     data_prefix,
     data_range,
@@ -57,8 +58,10 @@ from kvtwist.storage.states import (
     StoredState,
     load_header,
     load_sessions,
+    load_transactions,
     remove_data,
     save_header,
+    save_item,
     save_sessions,
 )
 
@@ -69,7 +72,7 @@ it."""
 
 def snapshot_ends(group: int) -> list[bytes]:
     """Where the scans of `read_snapshot` end, for `kvtwist.storage.engine.Engine.view`."""
-    return [group_key(kind, group + 1) for kind in (SESSION, ANSWER, RECORD)]
+    return [group_key(kind, group + 1) for kind in (SESSION, ANSWER, RECORD, TRANSACTION)]
 
 
 def read_snapshot(view: EngineView, group: int) -> Snapshot | None:
@@ -92,6 +95,7 @@ def read_snapshot(view: EngineView, group: int) -> Snapshot | None:
             header.log_time_ms,
             sessions,
             _StoredRecords(view, group, header),
+            load_transactions(view, group, header).items(),
         )
     )
 
@@ -169,6 +173,7 @@ class SnapshotWriter:
             contents.log_time_ms,
             contents.data_bytes,
             contents.key_count,
+            contents.transactions.latest > 0,
         )
         return self._last_batches(contents)
 
@@ -176,6 +181,11 @@ class SnapshotWriter:
         yield from self._batches.take_all()
         sessions = contents.sessions.freeze()
         for batch in save_sessions(self._group, self.data_version, sessions):
+            self._batches.extend(batch)
+            yield from self._batches.take_full()
+        for item in contents.transactions.items():
+            batch = Batch()
+            save_item(batch, self._group, self.data_version, item)
             self._batches.extend(batch)
             yield from self._batches.take_full()
         yield from self._batches.take_all()

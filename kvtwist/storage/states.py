@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from kvtwist.core.state.answers import WriteAnswer, decode_answer, encode_answer
-from kvtwist.core.state.commands import Command, Expire, OpenSession, SinglePut
+from kvtwist.core.state.commands import NO_SESSION, Command, Expire, OpenSession, SinglePut
 from kvtwist.core.state.commands import Write as WriteCommand
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.machine import StateMachine
@@ -24,6 +24,8 @@ from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.core.state.scan import ScanPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import Session, Sessions
+from kvtwist.core.state.steps import Begin, Decide
+from kvtwist.core.state.transactions import Item, Transactions, transactions_of
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage.engine import Batch, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
@@ -36,6 +38,7 @@ from kvtwist.storage.layout import (
     RECORD,
     SESSION,
     STATE,
+    TRANSACTION,
     VERSIONED_KINDS,
     data_prefix,
     data_range,
@@ -46,6 +49,7 @@ from kvtwist.storage.record_cache import GROUP_BYTES_MAX
 from kvtwist.storage.records import Cached, RecordWrite, StoredDue, StoredRecords, scan_records
 
 _VERSION = 1
+_VERSION_WITH_ITEMS = 2
 _STATE: Final = struct.Struct(">B7Q")
 _SESSION: Final = struct.Struct(">BQQQ")
 FIRST_DATA_VERSION = 1
@@ -57,6 +61,7 @@ class Header(NamedTuple):
     :ivar data_version: of the group's current data.
     :ivar generation: of the partition's membership. This and the following fields are the same as
         in `PartitionState`.
+    :ivar has_transactions: whether the partition has ever taken part in one.
     """
 
     data_version: int
@@ -66,6 +71,7 @@ class Header(NamedTuple):
     log_time_ms: int
     data_bytes: int
     key_count: int
+    has_transactions: bool = False
 
 
 class StoredState:
@@ -92,6 +98,12 @@ class StoredState:
         self._write = write
         self._touched: dict[int, None] = {}  # the sessions that commands have named
         self._saved = {session.id: set(session.answers) for session in contents.sessions.freeze()}
+        self._sessions_of = {  # of the undecided transactions, by index
+            index: each.session
+            for index, each in contents.transactions.coordinated.items()
+            if not each.votes
+        }
+        self._saved_items = {name for name, _ in contents.transactions.items()}
         self._others_ended = False  # whether sessions may have ended that no command named
 
     def note(self, index: int, command: Command | SinglePut) -> None:
@@ -104,6 +116,12 @@ class StoredState:
             self._others_ended = True  # a full partition drops an old session
         elif isinstance(command, Expire):
             self._others_ended = True
+        elif isinstance(command, Begin):
+            self._touched[command.session] = None
+            if index in self._contents.transactions.coordinated:
+                self._sessions_of[index] = command.session
+        elif isinstance(command, Decide):
+            self._touched[self._sessions_of.pop(command.index, NO_SESSION)] = None
 
     def read(self, key: bytes) -> RecordTuple | None:
         """Return the record at the current log time. *key* must not be missing in `records`."""
@@ -113,6 +131,7 @@ class StoredState:
         """Return a batch with all changes since the last call, and its number for `committed`."""
         number = self.records.close_batch()
         self._save_sessions()
+        self._save_transactions()
         self._save_state()
         return self._write.take(), number
 
@@ -130,8 +149,21 @@ class StoredState:
             contents.log_time_ms,
             contents.data_bytes,
             contents.key_count,
+            contents.transactions.latest > 0,
         )
         save_header(self._write.batch, self._group, header)
+
+    def _save_transactions(self) -> None:
+        """Most items come and go between two batches, and are never written."""
+        transactions, batch = self._contents.transactions, self._write.batch
+        for name in transactions.changed:
+            if data := transactions.item(name):
+                self._saved_items.add(name)
+                save_item(batch, self._group, self.data_version, (name, data))
+            elif name in self._saved_items:
+                self._saved_items.remove(name)
+                batch.delete(data_prefix(TRANSACTION, self._group, self.data_version) + name)
+        transactions.changed.clear()
 
     # -- sessions -----------------------------------------------------------------------------
 
@@ -196,15 +228,22 @@ def scan_end(view: EngineView, group: int, wanted: ScanRange) -> bytes:
 
 
 def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
-    """Read a page of the records of a group, on the store's thread.
+    """Read a page of the records of a group, on the store's thread. It ends before a locked key.
 
     :raises StoreDamaged: a record is damaged.
     """
     header = load_header(group, view)
     if header is None:
         return ScanPage([], None, 0)
+    start, end = wanted.start, wanted.end
+    locks = load_transactions(view, group, header).locks
+    locked = sorted([key for key in locks if start <= key and (end is None or key < end)])
     records = scan_records(view, group, header.data_version, wanted)
-    return scan_page(records, wanted, header.log_time_ms, header.revision)
+    page = scan_page(records, wanted, header.log_time_ms, header.revision)
+    if not locked or (page.next_key is not None and page.next_key <= locked[0]):
+        return page
+    before = [each for each in page.records if each[0] < locked[0]]
+    return ScanPage(before, locked[0], page.revision)
 
 
 def load_state(
@@ -227,6 +266,7 @@ def load_state(
     contents.log_time_ms = header.log_time_ms
     contents.data_bytes = header.data_bytes
     contents.sessions = Sessions(load_sessions(view, group, data_version))
+    contents.transactions = load_transactions(view, group, header)
     return StoredState(group, data_version, contents, records, write)
 
 
@@ -242,14 +282,35 @@ def load_header(group: int, view: EngineView) -> Header | None:
 
 def read_header(key: bytes, frame: bytes) -> Header:
     payload = decode_frame(key, frame)
-    if len(payload) != _STATE.size or payload[0] != _VERSION:
+    if len(payload) != _STATE.size or payload[0] not in (_VERSION, _VERSION_WITH_ITEMS):
         raise StoreDamaged(f"the state of group {group_of(key)} is cut off, or has a later format")
-    return Header._make(_STATE.unpack(payload)[1:])
+    return Header._make((*_STATE.unpack(payload)[1:], payload[0] == _VERSION_WITH_ITEMS))
 
 
 def save_header(batch: Batch, group: int, header: Header) -> None:
     key = group_key(STATE, group)
-    batch.put(key, encode_frame(key, _STATE.pack(_VERSION, *header)))
+    version = _VERSION_WITH_ITEMS if header.has_transactions else _VERSION
+    batch.put(key, encode_frame(key, _STATE.pack(version, *header[:-1])))
+
+
+def save_item(batch: Batch, group: int, data_version: int, item: Item) -> None:
+    key = data_prefix(TRANSACTION, group, data_version) + item[0]
+    batch.put(key, encode_frame(key, item[1]))
+
+
+def load_transactions(view: EngineView, group: int, header: Header) -> Transactions:
+    """:raises StoreDamaged: some of the data is damaged."""
+    if not header.has_transactions:
+        return Transactions()
+    frames = view.scan(*data_range(TRANSACTION, group, header.data_version))
+    items = [(key[DATA_PREFIX_BYTES:], decode_frame(key, frame)) for key, frame in frames]
+    try:
+        transactions = transactions_of(items)
+    except (MalformedBytes, UnknownKind) as error:
+        raise StoreDamaged(f"a transaction of group {group} cannot be decoded: {error}") from error
+    if not transactions.latest:
+        raise StoreDamaged(f"the transactions of group {group} are missing")
+    return transactions
 
 
 def save_sessions(group: int, data_version: int, sessions: Iterable[Session]) -> Iterator[Batch]:

@@ -17,7 +17,9 @@ from kvtwist.core.state.answers import (
     Answer,
     BelowWindow,
     BeyondWindow,
+    Crowded,
     GenerationMismatch,
+    Locked,
     NotWritten,
     Refused,
     SessionOpened,
@@ -34,12 +36,13 @@ from kvtwist.core.state.outcomes import (
     without_large_values,
 )
 from kvtwist.core.state.records import FoundRecord
-from kvtwist.errors import KvtwistError, NodeFault, SessionRefused
+from kvtwist.core.text import quoted
+from kvtwist.errors import KeyLocked, KvtwistError, NodeFault, Overloaded, SessionRefused
 from kvtwist.errors import NotANumber as NotANumberError
 from kvtwist.errors import OutOfRange as OutOfRangeError
 from kvtwist.errors import WrongGeneration as WrongGenerationError
 from kvtwist.wire.amp.arguments import Blob, Int64, Natural
-from kvtwist.wire.batches import FAILURES, OUTCOMES
+from kvtwist.wire.batches import FAILURES, OUTCOMES, TRANSACTION_FAILURES, TRANSACTION_OUTCOMES
 
 Values: TypeAlias = dict[str, Any]
 Pairs: TypeAlias = list[tuple[bytes, amp.Argument]]
@@ -72,7 +75,7 @@ def _changed(answer: Answer) -> Values:
     match answer:
         case Written((Changed(version),)):
             return {"version": version}
-    raise _error_of(answer)
+    raise error_of(answer)
 
 
 def _conditional(answer: Answer) -> Values:
@@ -84,7 +87,7 @@ def _conditional(answer: Answer) -> Values:
         case NotWritten((Mismatch(_, version, value),)):
             # The answer to a retry may have the version only: sessions keep no large values.
             return {"done": False, "version": version, "value": value}
-    raise _error_of(answer)
+    raise error_of(answer)
 
 
 def _counted(answer: Answer) -> Values:
@@ -101,7 +104,7 @@ def _counted(answer: Answer) -> Values:
                 f"not incremented: the sum with the value at version {version} is not an int64",
                 version=version,
             )
-    raise _error_of(answer)
+    raise error_of(answer)
 
 
 def _batch(answer: Answer) -> Values:
@@ -111,14 +114,14 @@ def _batch(answer: Answer) -> Values:
         case NotWritten(failures):
             # The first answer has no more values than the answer to a retry. So it is not too long.
             return {"outcomes": (), "failures": without_large_values(failures)}
-    raise _error_of(answer)
+    raise error_of(answer)
 
 
 def _opened(answer: Answer) -> Values:
     match answer:
         case SessionOpened(session, generation):
             return {"session": session, "generation": generation}
-    raise _error_of(answer)
+    raise error_of(answer)
 
 
 FOUND: Final = Shape(
@@ -143,11 +146,15 @@ COUNTED: Final = Shape([(b"version", Natural()), (b"total", Int64()), *_LEADER],
 """The sum of an increment, and its version."""
 BATCH: Final = Shape([(b"outcomes", OUTCOMES), (b"failures", FAILURES), *_LEADER], _batch)
 """The outcome of each operation, or why the batch has failed."""
+TRANSACTION: Final = Shape(
+    [(b"outcomes", TRANSACTION_OUTCOMES), (b"failures", TRANSACTION_FAILURES), *_LEADER], _batch
+)
+"""The same for a transaction."""
 OPENED: Final = Shape([(b"session", Natural()), (b"generation", Natural()), *_LEADER], _opened)
 """A new session."""
 
 
-def _error_of(answer: Answer) -> KvtwistError:
+def error_of(answer: Answer) -> KvtwistError:
     """The error for a refused log entry. It concerns this attempt only, and no earlier one."""
     match answer:
         case GenerationMismatch(carried, own):
@@ -175,5 +182,12 @@ def _error_of(answer: Answer) -> KvtwistError:
                 f"the partition remembers {limit:,} answers, its maximum: try again later",
                 reason="too_many_answers",
             )
+        case Locked(key, (home, _)):
+            return KeyLocked(
+                f"{quoted(key)} is locked by a transaction that partition {home} coordinates",
+                home=home,
+            )
+        case Crowded():
+            return Overloaded("a partition has too many open transactions: try again later")
     assert not isinstance(answer, Refused)
     return NodeFault(f"the state machine has returned an invalid result: {answer}")

@@ -1,4 +1,4 @@
-"""The arguments of the command `Batch`: conditions and operations, and their outcomes.
+"""The arguments of `Batch` and `Transaction`: conditions and operations, and their outcomes.
 
 On the wire they have the same bytes as in the log (`kvtwist.core.state`), one after the other.
 Client and node use the same check of the keys.
@@ -10,32 +10,38 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from kvtwist.core.ring import tag
-from kvtwist.core.state.commands import (
-    OPERATIONS_MAX,
-    encode_condition,
-    read_condition,
-)
+from kvtwist.core.state.commands import OPERATIONS_MAX
 from kvtwist.core.state.fields import FieldReader
-from kvtwist.core.state.operations import encode_operation, read_operation
+from kvtwist.core.state.operations import (
+    encode_condition,
+    encode_operation,
+    read_condition,
+    read_operation,
+)
 from kvtwist.core.state.outcomes import encode_outcome, read_failure, read_result
+from kvtwist.core.state.steps import BYTES_MAX, PARTS_MAX, size_bytes
 from kvtwist.core.text import quoted
-from kvtwist.errors import DifferentTags
+from kvtwist.errors import DifferentTags, TooLarge
 from kvtwist.wire.amp.arguments import Blob
 
 
 class Parts(Blob):
-    """A list of at most `OPERATIONS_MAX` parts of a log entry or of its answer.
+    """A list of at most *count_max* parts of a log entry or of its answer.
 
     :param encode: returns the bytes of a part, in pieces.
     :param read: reads the next part.
     """
 
     def __init__(
-        self, encode: Callable[[Any], list[bytes]], read: Callable[[FieldReader], Any]
+        self,
+        encode: Callable[[Any], list[bytes]],
+        read: Callable[[FieldReader], Any],
+        count_max: int = OPERATIONS_MAX,
     ) -> None:
         super().__init__()
         self._encode = encode
         self._read = read
+        self._count_max = count_max
 
     def to_bytes(self, value: Sequence[Any]) -> bytes:
         return b"".join([piece for part in value for piece in self._encode(part)])
@@ -44,8 +50,8 @@ class Parts(Blob):
         reader = FieldReader(data)
         parts: list[Any] = []
         while reader.has_more:
-            if len(parts) == OPERATIONS_MAX:
-                raise ValueError(f"a batch has at most {OPERATIONS_MAX} of them")
+            if len(parts) == self._count_max:
+                raise ValueError(f"there may be at most {self._count_max} of them")
             parts.append(self._read(reader))
         return tuple(parts)
 
@@ -54,6 +60,22 @@ CONDITIONS = Parts(encode_condition, read_condition)
 OPERATIONS = Parts(encode_operation, read_operation)
 OUTCOMES = Parts(encode_outcome, read_result)
 FAILURES = Parts(encode_outcome, read_failure)
+TRANSACTION_CONDITIONS = Parts(encode_condition, read_condition, PARTS_MAX)
+TRANSACTION_OPERATIONS = Parts(encode_operation, read_operation, PARTS_MAX)
+TRANSACTION_OUTCOMES = Parts(encode_outcome, read_result, PARTS_MAX)
+TRANSACTION_FAILURES = Parts(encode_outcome, read_failure, PARTS_MAX)
+
+
+def check_size(conditions: Sequence[Any], operations: Sequence[Any]) -> None:
+    """:raises TooLarge: when a transaction has too many bytes."""
+    actual = size_bytes(conditions, operations)
+    if actual > BYTES_MAX:
+        raise TooLarge(
+            f"the keys and values of a transaction have at most {BYTES_MAX:,} bytes, not "
+            f"{actual:,}",
+            limit=BYTES_MAX,
+            actual=actual,
+        )
 
 
 def check_tags(keys: Iterable[bytes]) -> None:

@@ -74,6 +74,7 @@ from kvtwist.core.state import commands as log
 from kvtwist.core.state import operations
 from kvtwist.core.state.commands import NO_SESSION, SinglePut, Write
 from kvtwist.core.state.operations import Operation
+from kvtwist.core.state.steps import Begin, Part
 from kvtwist.errors import (
     DifferentTags,
     DiskFull,
@@ -101,10 +102,16 @@ from kvtwist.wire.answer_shapes import (
     COUNTED,
     FOUND,
     OPENED,
+    TRANSACTION,
     Shape,
     Values,
 )
-from kvtwist.wire.batches import CONDITIONS, OPERATIONS
+from kvtwist.wire.batches import (
+    CONDITIONS,
+    OPERATIONS,
+    TRANSACTION_CONDITIONS,
+    TRANSACTION_OPERATIONS,
+)
 from kvtwist.wire.request_id import unpack_request_id
 
 LogCommand: TypeAlias = log.Command | SinglePut
@@ -634,6 +641,37 @@ class Batch(DataCommand):
         return Write(stamp_ms, *whose, arguments["operations"], arguments["conditions"])
 
 
+class Transaction(DataCommand):
+    """Carry out ``operations`` on any keys: all of them, or none. It needs cluster version 3.
+
+    Arguments and answer are as for `Batch`, except:
+
+    * Each list has at most 1,024 parts, and all keys and values at most 4 MiB.
+    * ``key`` is one of the keys. Its partition coordinates, and has the session of ``request_id``.
+    * Only changes in that partition have their versions. The others have 2^63 - 2.
+    * ``fails_early`` (optional): ``failures`` need only have those in the partition of ``key``.
+      That is cheaper for a caller who will try again.
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        _KEY,
+        (b"conditions", TRANSACTION_CONDITIONS),
+        (b"operations", TRANSACTION_OPERATIONS),
+        (b"fails_early", amp.Boolean(optional=True)),
+        *_WRITE,
+    ]
+    outcome = TRANSACTION
+
+    @staticmethod
+    def begin(
+        arguments: Values, stamp_ms: int, generation: int, home: int, parts: Mapping[int, Part]
+    ) -> Begin:
+        """Its first log entry, in the place of `entry`."""
+        whose = _whose(arguments["request_id"], generation)
+        others = tuple(number for number in parts if number != home)
+        return Begin(stamp_ms, *whose, home, others, parts[home], bool(arguments["fails_early"]))
+
+
 class OpenSession(DataCommand):
     """Open a session in the partition of ``key``, for writes with a ``request_id``.
 
@@ -879,6 +917,34 @@ class BackupDone(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS
 
 
+class TransactionStep(amp.Command):
+    """Have the leader of a ``partition`` commit an ``entry``. It may be sent again.
+
+    ``entry`` is a `Prepare` or a `Resolve` of `kvtwist.core.state.steps`. The answer to a `Prepare`
+    has the index of its ``vote``, and its ``answer`` in the format of `kvtwist.core.state.answers`.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), (b"entry", Blob()), *_DATA]
+    response: ClassVar[_Pairs] = [
+        (b"vote", Natural(optional=True)),
+        (b"answer", Blob(optional=True)),
+    ]
+    errors: ClassVar[_Errors] = _DATA_ERRORS
+
+
+class ReadTransactions(amp.Command):
+    """Ask the leader of a ``partition`` which transactions it coordinates. It is linearizable.
+
+    * ``open``: the log indexes at which they began. Any other one that has begun there is aborted,
+      or carried out in all its partitions.
+    * ``latest``: the index of the last entry that has locked keys in the partition; else 0.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), *_DATA]
+    response: ClassVar[_Pairs] = [(b"open", Numbers()), (b"latest", Natural())]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
+
+
 class RaftMessages(amp.Command):
     """Send Raft messages from the replicas of one node to those of another one. It has no answer.
 
@@ -980,6 +1046,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     Increment: Kind.CLIENT,
     Touch: Kind.CLIENT,
     Batch: Kind.CLIENT,
+    Transaction: Kind.CLIENT,
     OpenSession: Kind.CLIENT,
     GetMany: Kind.CLIENT,
     PutMany: Kind.CLIENT,
@@ -991,6 +1058,8 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     ReadBackup: Kind.CLIENT,
     CloseBackup: Kind.CLIENT,
     BackupDone: Kind.CLIENT,
+    TransactionStep: Kind.NODE,
+    ReadTransactions: Kind.CLIENT,
     RaftMessages: Kind.NODE,
     OfferSnapshot: Kind.NODE,
     SnapshotPiece: Kind.NODE,

@@ -15,6 +15,7 @@ version release what it adds
 ======= ======= ===========================================================================
 1       0.1.0
 2       0.2.0   each member keeps lineages, so each can reveal a rollback
+3       later   transactions: their entries, and their state in stores and snapshots
 ======= ======= ===========================================================================
 """
 
@@ -23,11 +24,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from kvtwist.core.state import commands, operations
+from kvtwist.core.state import commands, operations, steps
 from kvtwist.core.words import joined
 
 FIRST_VERSION: Final = 1
-CLUSTER_VERSION: Final = 2
+CLUSTER_VERSION: Final = 3
 """The highest version that this release supports."""
 
 SINCE: Final[dict[type, int]] = {
@@ -37,6 +38,11 @@ SINCE: Final[dict[type, int]] = {
     commands.Expire: 1,
     commands.Advance: 1,
     commands.SetGeneration: 1,
+    steps.Begin: 3,
+    steps.Prepare: 3,
+    steps.Decide: 3,
+    steps.Resolve: 3,
+    steps.Forget: 3,
     operations.Put: 1,
     operations.Delete: 1,
     operations.Increment: 1,

@@ -38,11 +38,12 @@ def next_map(topology: Topology, seen: Seen) -> Topology | None:
 
 
 def _with_higher_version(topology: Topology, seen: Seen) -> Topology:
-    """Each member must have run for a while. So a release that fails at once can be rolled back."""
+    """Each member must have run for a while. So a release that fails at once can be rolled back.
+    A new cluster has no release to go back to."""
     names = [member.name for member in topology.members]
     version = common_version({name: seen.supports.get(name) for name in names})
     is_steady = all(seen.alive_seconds.get(name, 0) >= ACTIVE_AFTER_SECONDS for name in names)
-    if version > topology.cluster_version and is_steady:
+    if version > topology.cluster_version and (is_steady or seen.is_new):
         return replace(topology, cluster_version=version)
     return topology
 

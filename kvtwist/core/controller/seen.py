@@ -30,6 +30,7 @@ class Seen:
     :ivar full_seconds: for how long each alive member has accepted no data. Its disk is full, or
         it is stopping.
     :ivar supports: what each member says of its cluster version; ``None`` without a connection.
+    :ivar is_new: whether the controller has bootstrapped the cluster in the last seconds.
     """
 
     reached: Collection[tuple[int, int]] = ()
@@ -41,6 +42,7 @@ class Seen:
     voters: Mapping[int, Collection[int]] = field(default_factory=dict)
     full_seconds: Mapping[str, float] = field(default_factory=dict)
     supports: Mapping[str, Support | None] = field(default_factory=dict)
+    is_new: bool = False
 
     def is_silent(self, member: str) -> bool:
         return member in self.silent_seconds

@@ -11,19 +11,23 @@ Answers to writes also have a byte format, because a session stores them for ret
     +-- Expired
     +-- Advanced
     +-- GenerationSet
+    +-- Voted               a part of a transaction is prepared
+    +-- Settled             of the entries that end a transaction
     +-- Refused             the entry was not executed
         +-- GenerationMismatch  the partition's membership has changed
         +-- UnknownSession      the session never existed, or has expired
         +-- BelowWindow         the client has confirmed the answer to this seq already
         +-- BeyondWindow        the seq is too far above the lowest unanswered one
         +-- TooManyAnswers      the partition stores too many answers
+        +-- Locked              a transaction has one of the keys
+        +-- Crowded             the partition has too many open transactions
 
 A `Refused` answer is about this entry only. An earlier attempt of the same write may have
 succeeded. So the client does the following:
 
 * `UnknownSession`, `BelowWindow`, `BeyondWindow`: it reports that the outcome is unknown (C6).
 * `GenerationMismatch`: it sends the same seq again, with the new generation.
-* `TooManyAnswers`: it sends the same seq again later.
+* `TooManyAnswers`, `Locked`, `Crowded`: it sends the same seq again later.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import Final, TypeAlias
 
-from kvtwist.core.state.fields import KIND, FieldReader, pack, reader_of
+from kvtwist.core.state.fields import KIND, FieldReader, MalformedBytes, pack, reader_of
 from kvtwist.core.state.outcomes import (
     Failure,
     Result,
@@ -159,16 +163,69 @@ class TooManyAnswers:
 WriteAnswer: TypeAlias = Written | NotWritten
 """The answers that a session stores for retries."""
 
+TransactionId: TypeAlias = tuple[int, int]
+"""The home partition of a transaction, and the index of its first entry there."""
+
+
+@dataclass(frozen=True, slots=True)
+class Voted:
+    """The keys of a transaction in this partition are locked.
+
+    :ivar index: of the entry that has locked them.
+    :ivar answer: what its part does if it commits.
+    """
+
+    index: int
+    answer: WriteAnswer
+
+
+@dataclass(frozen=True, slots=True)
+class Settled:
+    """A transaction is over in this partition.
+
+    :ivar had_effect: false if an earlier entry has ended it.
+    :ivar answer: of a `Decide`, for the client, with the versions of the changes in this partition.
+    """
+
+    had_effect: bool
+    answer: WriteAnswer | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Locked:
+    """Transaction *holder* has *key*. A session does not store this answer."""
+
+    key: bytes
+    holder: TransactionId
+
+
+@dataclass(frozen=True, slots=True)
+class Crowded:
+    """The partition is at a limit of `kvtwist.core.state.transactions`."""
+
+
 Refused: TypeAlias = (
-    GenerationMismatch | UnknownSession | BelowWindow | BeyondWindow | TooManyAnswers
+    GenerationMismatch
+    | UnknownSession
+    | BelowWindow
+    | BeyondWindow
+    | TooManyAnswers
+    | Locked
+    | Crowded
 )
 
-Answer: TypeAlias = WriteAnswer | SessionOpened | Expired | Advanced | GenerationSet | Refused
+Answer: TypeAlias = (
+    WriteAnswer | SessionOpened | Expired | Advanced | GenerationSet | Voted | Settled | Refused
+)
+
+RESULTS_MAX: Final = 255
+"""Only a transaction has more results. Release 0.1.0 cannot read its answer."""
 
 _COUNT: Final = Struct(">B")
-_FAILURES = Struct(">H")
+_LONG_COUNT = Struct(">H")
 
 _WRITTEN: Final = KIND.pack(1, 1)
+_LONG_WRITTEN: Final = KIND.pack(1, 2)
 _NOT_WRITTEN = KIND.pack(2, 1)
 
 
@@ -178,11 +235,15 @@ def encode_answer(answer: WriteAnswer) -> bytes:
     :raises ValueError: when a field is out of bounds.
     """
     if isinstance(answer, Written):
-        pieces = [_WRITTEN, pack(_COUNT, len(answer.results))]
+        count = len(answer.results)
+        if count <= RESULTS_MAX:
+            pieces = [_WRITTEN, pack(_COUNT, count)]
+        else:
+            pieces = [_LONG_WRITTEN, pack(_LONG_COUNT, count)]
         for result in answer.results:
             pieces += encode_outcome(result)
     else:
-        pieces = [_NOT_WRITTEN, pack(_FAILURES, len(answer.failures))]
+        pieces = [_NOT_WRITTEN, pack(_LONG_COUNT, len(answer.failures))]
         for failure in answer.failures:
             pieces += encode_outcome(failure)
     return b"".join(pieces)
@@ -205,12 +266,20 @@ def _read_written(reader: FieldReader) -> Written:
     return Written(tuple([read_result(reader) for _ in range(reader.byte())]))
 
 
+def _read_long_written(reader: FieldReader) -> Written:
+    (count,) = reader.fields(_LONG_COUNT)
+    if count <= RESULTS_MAX:
+        raise MalformedBytes(f"a long answer with {count} results")
+    return Written(tuple([read_result(reader) for _ in range(count)]))
+
+
 def _read_not_written(reader: FieldReader) -> NotWritten:
-    (count,) = reader.fields(_FAILURES)
+    (count,) = reader.fields(_LONG_COUNT)
     return NotWritten(tuple([read_failure(reader) for _ in range(count)]))
 
 
 _READ: Mapping[bytes, Callable[[FieldReader], WriteAnswer]] = {
     _WRITTEN: _read_written,
+    _LONG_WRITTEN: _read_long_written,
     _NOT_WRITTEN: _read_not_written,
 }

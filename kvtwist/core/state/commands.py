@@ -27,11 +27,18 @@ from kvtwist.core.state.fields import (
     VALUE_BYTES_MAX,
     FieldReader,
     MalformedBytes,
-    checked_key,
     pack,
     reader_of,
 )
-from kvtwist.core.state.operations import Operation, encode_operation, read_operation
+from kvtwist.core.state.operations import (
+    Operation,
+    encode_condition,
+    encode_operation,
+    read_condition,
+    read_operation,
+)
+from kvtwist.core.state.operations import VersionCondition as VersionCondition
+from kvtwist.core.state.steps import READ_STEP, Step, encode_step
 
 NO_SESSION: Final = 0
 """The session of a write without one. If it is committed twice, it is applied twice."""
@@ -43,17 +50,6 @@ answer."""
 
 EXPIRED_PER_ENTRY = 1024
 """The default limit of one `Expire`. Such an entry takes some milliseconds."""
-
-
-@dataclass(frozen=True, slots=True)
-class VersionCondition:
-    """The condition that *key* has this version.
-
-    `ABSENT` means that there is no such key, and `EXISTS` that there is one, at any version.
-    """
-
-    key: bytes
-    version: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,10 +162,9 @@ class SinglePut:
         self.ttl_ms = ttl_ms
 
 
-Command: TypeAlias = Write | OpenSession | Expire | Advance | SetGeneration
+Command: TypeAlias = Write | OpenSession | Expire | Advance | SetGeneration | Step
 
 _WRITE: Final = Struct(">QQQQQBB")
-_CONDITION = Struct(">HQ")
 _THREE = Struct(">QQQ")
 _EXPIRE = Struct(">QQI")
 _ADVANCE = Struct(">Q")
@@ -208,6 +203,8 @@ def encode(command: Command | SinglePut) -> bytes:
             if new_generation <= generation:
                 raise ValueError(f"generation {new_generation} does not follow {generation}")
             return GENERATION_KIND + pack(_THREE, stamp_ms, generation, new_generation)
+        case _:
+            return encode_step(command)
 
 
 def _encode_put(put: SinglePut) -> bytes:
@@ -291,20 +288,6 @@ def _read_write(reader: FieldReader) -> Write:
     return Write(stamp_ms, generation, session, seq, lowest, operations, conditions)
 
 
-def encode_condition(condition: VersionCondition) -> list[bytes]:
-    """The condition's bytes, in pieces.
-
-    :raises ValueError: when a field is out of bounds.
-    """
-    key = checked_key(condition.key)
-    return [pack(_CONDITION, len(key), condition.version), key]
-
-
-def read_condition(reader: FieldReader) -> VersionCondition:
-    size, version = reader.fields(_CONDITION)
-    return VersionCondition(reader.take(size), version)
-
-
 def _read_generation(reader: FieldReader) -> SetGeneration:
     command = SetGeneration(*reader.fields(_THREE))
     if command.new_generation <= command.generation:
@@ -318,4 +301,5 @@ _READ: Mapping[bytes, Callable[[FieldReader], Command]] = {
     _EXPIRE_KIND: lambda reader: Expire(*reader.fields(_EXPIRE)),
     _ADVANCE_KIND: lambda reader: Advance(*reader.fields(_ADVANCE)),
     GENERATION_KIND: _read_generation,
+    **READ_STEP,
 }

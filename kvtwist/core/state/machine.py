@@ -19,14 +19,17 @@ version, in the order of the operations. An operation that changes nothing gets 
 does a touch. The removal of an expired record is a change, too. `kvtwist.core.state.changes` keeps
 the latest changes.
 
+**Transactions** lock keys between their entries (`kvtwist.core.state.two_phase`). A write of a
+locked key is refused.
+
 The caller must apply all entries in the order of their indexes. All replicas must start with the
 same generation and revision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from kvtwist.core.state.answers import (
     Advanced,
@@ -34,12 +37,12 @@ from kvtwist.core.state.answers import (
     Expired,
     GenerationMismatch,
     GenerationSet,
-    NotWritten,
+    Locked,
     SessionOpened,
     WriteAnswer,
     Written,
 )
-from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, ChangeHistory
+from kvtwist.core.state.changes import EXPIRED, PUT, ChangeHistory
 from kvtwist.core.state.commands import (
     NO_SESSION,
     Advance,
@@ -51,64 +54,19 @@ from kvtwist.core.state.commands import (
     Write,
     decode_entry,
 )
-from kvtwist.core.state.operations import expiry, mismatch, perform
+from kvtwist.core.state.execution import execute, locked, store_changes
+from kvtwist.core.state.operations import expiry
 from kvtwist.core.state.outcomes import (
-    FAILURES,
-    FOUND_BYTES_MAX,
     Changed,
-    Found,
-    FoundTooMuch,
-    Result,
 )
 from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.state.records import KEEP_TTL, NEVER, REVISION_MAX, RecordTuple, StateRecord
+from kvtwist.core.state.records import KEEP_TTL, NEVER, REVISION_MAX, RecordTuple
 from kvtwist.core.state.scan import EVERYTHING, ScanPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import Session
 from kvtwist.core.state.snapshot import Snapshot
-
-NotedChange: TypeAlias = tuple[int, bytes, StateRecord | None]
-"""The version of a change, the key, and the new record; ``None``: the key is deleted."""
-
-
-def execute(
-    write: Write, get: Callable[[bytes], StateRecord | None], revision: int, now_ms: int
-) -> tuple[WriteAnswer, dict[bytes, StateRecord | None], list[NotedChange]]:
-    """Compute what all operations of *write* do together. After a failure there are no changes.
-
-    :param get: returns the current record of a key, unless it has expired.
-    :param revision: the version before the first change.
-    :param now_ms: the log time.
-    :returns: the answer, the new record of each key that changes, and each single change.
-    """
-    failures = [
-        failure
-        for index, each in enumerate(write.conditions)
-        if (failure := mismatch(index, each.version, get(each.key)))
-    ]
-    if failures:
-        return NotWritten(tuple(failures)), {}, []
-    # Later operations see the changes of earlier ones here.
-    changes: dict[bytes, StateRecord | None] = {}
-    noted: list[NotedChange] = []
-    results: list[Result] = []
-    found_bytes = 0
-    for index, operation in enumerate(write.operations, len(write.conditions)):
-        key = operation.key
-        before = changes[key] if key in changes else get(key)
-        outcome, is_change, record = perform(operation, index, before, revision + 1, now_ms)
-        if isinstance(outcome, FAILURES):
-            return NotWritten((outcome,)), {}, []
-        if isinstance(outcome, Found) and outcome.value is not None:
-            found_bytes += len(outcome.value)
-            if found_bytes > FOUND_BYTES_MAX:
-                return NotWritten((FoundTooMuch(index, outcome.version),)), {}, []
-        if is_change:
-            revision += 1
-            noted.append((revision, key, record))
-        if is_change or record is not None:
-            changes[key] = record
-        results.append(outcome)
-    return Written(tuple(results)), changes, noted
+from kvtwist.core.state.steps import Begin, Decide, Forget, Prepare, Resolve, Step
+from kvtwist.core.state.transactions import Transactions
+from kvtwist.core.state.two_phase import apply_step, keys_of
 
 
 class StateMachine:
@@ -117,12 +75,14 @@ class StateMachine:
     :param state: the data to start with: new, or from a snapshot.
 
     :ivar history: gets each change; ``None`` if nobody can watch the partition here.
+    :ivar locks: the transaction that has each locked key.
     """
 
-    __slots__ = ("_state", "history")
+    __slots__ = ("_state", "history", "locks")
 
     def __init__(self, state: PartitionState) -> None:
         self._state = state
+        self.locks = state.transactions.locks
         self.history: ChangeHistory | None = None
 
     # -- writing ------------------------------------------------------------------------------
@@ -148,6 +108,8 @@ class StateMachine:
             case Expire():
                 # Log time may grow before this command is applied, but `until_ms` limits the keys.
                 return self._state.expired(command.until_ms, command.limit + 1)
+            case Begin() | Prepare() | Decide() | Resolve():
+                return keys_of(self._state, command)
             case _:
                 return []
 
@@ -171,15 +133,19 @@ class StateMachine:
         state = self._state
         if write.generation != state.generation:
             return GenerationMismatch(write.generation, state.generation)
-        if write.session == NO_SESSION:
-            return self._execute(write)
-        result = state.sessions.admit(
-            write.session, write.seq, write.lowest_unanswered, state.log_time_ms
-        )
-        if not isinstance(result, Session):
-            return result
+        session = None
+        if write.session != NO_SESSION:
+            result = state.sessions.admit(
+                write.session, write.seq, write.lowest_unanswered, state.log_time_ms
+            )
+            if not isinstance(result, Session):
+                return result
+            session = result
+        if self.locks and (refusal := locked(state, self.needed_keys(write))):
+            return refusal
         answer = self._execute(write)
-        state.sessions.store_answer(result, write.seq, answer)
+        if session is not None:
+            state.sessions.store_answer(session, write.seq, answer)
         return answer
 
     def _single_put(self, put: SinglePut) -> Answer:
@@ -193,6 +159,8 @@ class StateMachine:
             if not isinstance(result, Session):
                 return result
             session = result
+        if put.key in self.locks:
+            return Locked(put.key, self.locks[put.key])
         version = state.revision + 1
         assert version <= REVISION_MAX, "the partition has no revisions left"
         state.revision = version
@@ -212,22 +180,11 @@ class StateMachine:
         """Perform all operations, or none."""
         state = self._state
         answer, changes, noted = execute(write, state.get, state.revision, state.log_time_ms)
-        if noted:
-            state.revision = noted[-1][0]
-            assert state.revision <= REVISION_MAX, "the partition has no revisions left"
-        for key, record in changes.items():
-            state.replace(key, record)
-        self._note(noted)
+        store_changes(state, self.history, changes, noted)
         return answer
 
-    def _note(self, changes: Iterable[NotedChange]) -> None:
-        """Add *changes* to the history. Each has its version, the key and the new record."""
-        if self.history is not None:
-            for version, key, record in changes:
-                if record is None:
-                    self.history.note(version, DELETED, key, b"")
-                else:
-                    self.history.note(version, PUT, key, record.value)
+    def _step(self, step: Step) -> Answer:
+        return apply_step(self._state, self.history, step)
 
     def _open(self, command: OpenSession) -> Answer:
         state = self._state
@@ -303,6 +260,11 @@ class StateMachine:
         """The number of sessions, with expired ones that are not removed yet."""
         return len(self._state.sessions)
 
+    @property
+    def transactions(self) -> Transactions:
+        """Do not change them."""
+        return self._state.transactions
+
     def next_expiry_ms(self) -> int | None:
         """The log time at which an `Expire` has something to remove; ``None`` if nothing expires.
 
@@ -335,4 +297,9 @@ _APPLY: Mapping[type[Command], Callable[[StateMachine, Any], Answer]] = {
     Expire: StateMachine._expire,
     Advance: StateMachine._advance,
     SetGeneration: StateMachine._set_generation,
+    Begin: StateMachine._step,
+    Prepare: StateMachine._step,
+    Decide: StateMachine._step,
+    Resolve: StateMachine._step,
+    Forget: StateMachine._step,
 }

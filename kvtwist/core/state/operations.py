@@ -112,6 +112,17 @@ class Get:
 Operation: TypeAlias = Put | Delete | Increment | Get | Touch
 
 
+@dataclass(frozen=True, slots=True)
+class VersionCondition:
+    """The condition that *key* has this version.
+
+    `ABSENT` means that there is no such key, and `EXISTS` that there is one, at any version.
+    """
+
+    key: bytes
+    version: int
+
+
 class Effect(NamedTuple):
     """The result of an operation.
 
@@ -231,11 +242,26 @@ def number_of(value: bytes) -> int | None:
 _PUT = Struct(">HIQ")
 _PUT_AT = Struct(">HIQQ")
 _KEY = Struct(">H")
+_CONDITION = Struct(">HQ")
 _DELETE_AT = Struct(">HQ")
 _INCREMENT = Struct(">Hq")
 _INCREMENT_FOR = Struct(">HqQ")
 _TOUCH = Struct(">HQ")
 _TOUCH_AT = Struct(">HQQ")
+
+
+def encode_condition(condition: VersionCondition) -> list[bytes]:
+    """The condition's bytes, in pieces.
+
+    :raises ValueError: when a field is out of bounds.
+    """
+    key = checked_key(condition.key)
+    return [pack(_CONDITION, len(key), condition.version), key]
+
+
+def read_condition(reader: FieldReader) -> VersionCondition:
+    size, version = reader.fields(_CONDITION)
+    return VersionCondition(reader.take(size), version)
 
 
 def encode_operation(operation: Operation) -> list[bytes]:

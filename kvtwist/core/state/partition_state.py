@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple, Protocol
 
 from kvtwist.core.state.records import NEVER, REVISION_MAX, RecordTuple, StateRecord
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.state.sorted_map import SortedMap
+from kvtwist.core.state.transactions import Item, Transactions
 
 
 class FrozenRecords(Protocol):
@@ -62,6 +63,7 @@ class StateView(NamedTuple):
     log_time_ms: int
     sessions: list[Session]
     records: FrozenRecords
+    transactions: Sequence[Item] = ()
 
 
 class PartitionState:
@@ -88,6 +90,7 @@ class PartitionState:
         "log_time_ms",
         "revision",
         "sessions",
+        "transactions",
     )
 
     def __init__(
@@ -104,6 +107,7 @@ class PartitionState:
         self.applied_index = 0
         self.log_time_ms = 0
         self.sessions = Sessions()
+        self.transactions = Transactions()
         self.data_bytes = 0
         self._records: Records = SortedMap[RecordTuple]() if records is None else records
         self._expiries: ExpiryIndex = SortedMap[bool]() if expiries is None else expiries
@@ -125,6 +129,13 @@ class PartitionState:
         """The same as `find`, with names for its fields."""
         stored = self.find(key)
         return None if stored is None else StateRecord._make(stored)
+
+    def get_at(self, key: bytes, log_time_ms: int) -> StateRecord | None:
+        """`get` at an earlier log time. The record must not have changed since."""
+        stored = self._records.get(key)
+        if stored is None or NEVER != stored[2] <= log_time_ms:
+            return None
+        return StateRecord._make(stored)
 
     def replace(self, key: bytes, record: StateRecord | None) -> None:
         """Store *record* under *key*. ``None`` deletes the key."""
@@ -160,15 +171,22 @@ class PartitionState:
         return ((key, StateRecord._make(stored)) for key, stored in self._records.items(start, end))
 
     def expired(self, until_ms: int, limit: int) -> list[bytes]:
-        """Keys of records that have expired at *until_ms*. Those that expired first come first."""
+        """Keys of records that have expired at *until_ms*, and are not locked. Those that expired
+        first come first."""
         end = (until_ms + 1).to_bytes(9, "big")
-        return [index_key[9:] for index_key, _ in islice(self._expiries.items(end=end), limit)]
+        return [index_key[9:] for index_key in islice(self._due(end), limit)]
 
     def next_expiry_ms(self) -> int | None:
         """The log time at which the next record or session expires. It can be in the past."""
-        times = [int.from_bytes(key[:9], "big") for key, _ in islice(self._expiries.items(), 1)]
+        times = [int.from_bytes(key[:9], "big") for key in islice(self._due(None), 1)]
         session_ms = self.sessions.next_expiry_ms()
         return min(times if session_ms is None else [*times, session_ms], default=None)
+
+    def _due(self, end: bytes | None) -> Iterator[bytes]:
+        locks = self.transactions.locks
+        for index_key, _ in self._expiries.items(end=end):
+            if index_key[9:] not in locks:
+                yield index_key
 
     def freeze(self) -> StateView:
         """The data as it is now.
@@ -183,6 +201,7 @@ class PartitionState:
             self.log_time_ms,
             self.sessions.freeze(),
             self._records.freeze(),
+            self.transactions.items(),
         )
 
 

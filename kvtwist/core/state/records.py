@@ -14,6 +14,9 @@ ABSENT: Final = 0
 EXISTS: Final = (1 << 63) - 1
 """The version in a condition that the key must exist, at any version."""
 
+UNASSIGNED: Final = (1 << 63) - 2
+"""In the answer to a transaction, in the place of a version that is assigned later."""
+
 NEVER: Final = 0
 """The ``expires_at_ms`` of a record that does not expire."""
 

@@ -189,6 +189,16 @@ class Sessions:
         session.answers[seq] = answer
         self._answer_total += weight(answer)
 
+    def store_late_answer(self, id: int, seq: int, answer: WriteAnswer) -> None:
+        """Store the answer to a write that an earlier entry has admitted, unless its session has
+        ended, or is past it."""
+        session = self._sessions.get(id)
+        if session is None or seq < session.lowest_unanswered or seq in session.answers:
+            return
+        if session.epoch != self._epoch:
+            session = self._sessions[id] = session.copy(self._epoch)
+        self.store_answer(session, seq, answer)
+
     def expired(self, until_ms: int) -> list[Session]:
         """The sessions that have expired at *until_ms*. Those that expired first come first."""
         # This looks at all sessions for each `Expire`. An index would make each write slower.

@@ -5,12 +5,16 @@ chunks, and gives the data.
 
 ::
 
-    stream   =  magic  header  session*  record*  checksum
+    stream   =  magic  header  session*  [number of items, item*]  record*  checksum
     header   =  generation, revision, applied index, log time, number of sessions, number of records
     session  =  id, idle time, expiry, lowest unanswered seq, number of answers, answer*
     answer   =  seq, length;  answer
+    item     =  length of the name, length of the data;  name  data
     record   =  length of the key, length of the record;  key  record
     checksum =  BLAKE2b-256 of everything before it
+
+Only version 3 has items (`kvtwist.core.state.transactions`). A partition that never took part in a
+transaction has none, and keeps version 2, which release 0.1.0 reads.
 
 Sessions are sorted by id, answers by seq, and records by key. So equal data gives equal streams,
 and the checksum is also a digest of the data. Replicas must agree on exactly what a snapshot
@@ -48,19 +52,23 @@ from kvtwist.core.state.sessions import (
     Session,
     Sessions,
 )
+from kvtwist.core.state.steps import BYTES_MAX
+from kvtwist.core.state.transactions import OPEN_MAX
 
 CHUNK_BYTES = 256 << 10
 
 _MAGIC = b"kvtwist state"
-_KIND, _VERSION = 1, 2
+_KIND, _VERSION, _VERSION_WITH_ITEMS = 1, 2, 3
 _HEAD = Struct(">13sBB")
 _HEADER = Struct(">QQQQIQ")
 _SESSION = Struct(">QQQQH")
 _ANSWER = Struct(">QI")
 _LENGTHS = Struct(">II")
+_COUNT = Struct(">I")
 
 _CHECKSUM_BYTES = 32
 _ANSWER_BYTES_MAX = 1 << 16
+_ITEM_BYTES_MAX = 2 * BYTES_MAX
 
 
 class Snapshot:
@@ -94,7 +102,7 @@ class Snapshot:
 
     def _pieces(self) -> Iterator[bytes]:
         view = self._view
-        yield _HEAD.pack(_MAGIC, _KIND, _VERSION)
+        yield _HEAD.pack(_MAGIC, _KIND, _VERSION_WITH_ITEMS if view.transactions else _VERSION)
         yield _HEADER.pack(
             view.generation,
             view.revision,
@@ -105,6 +113,11 @@ class Snapshot:
         )
         for session in view.sessions:
             yield from _session_pieces(session)
+        if view.transactions:
+            yield _COUNT.pack(len(view.transactions))
+        for name, data in view.transactions:
+            yield _LENGTHS.pack(len(name), len(data)) + name
+            yield data
         for key, record in view.records:
             value = record[0]
             yield _LENGTHS.pack(len(key), HEADER_BYTES + len(value)) + key
@@ -245,7 +258,7 @@ def _parse(state: PartitionState) -> _Parser[tuple[PartitionState, bytes]]:
     magic, kind, version = _HEAD.unpack((yield _HEAD.size))
     if magic != _MAGIC:
         raise MalformedBytes("this is no snapshot")
-    if (kind, version) != (_KIND, _VERSION):
+    if kind != _KIND or version not in (_VERSION, _VERSION_WITH_ITEMS):
         raise UnknownKind("a snapshot", kind, version)
     (generation, revision, applied_index, log_time_ms, session_count, record_count) = (
         _HEADER.unpack((yield _HEADER.size))
@@ -257,6 +270,8 @@ def _parse(state: PartitionState) -> _Parser[tuple[PartitionState, bytes]]:
     state.applied_index = applied_index
     state.log_time_ms = log_time_ms
     state.sessions = Sessions((yield from _parse_sessions(session_count, applied_index)))
+    if version == _VERSION_WITH_ITEMS:
+        yield from _parse_items(state)
     yield from _parse_records(state, record_count)
     return state, (yield _CHECKSUM_BYTES)
 
@@ -292,6 +307,23 @@ def _parse_answers(count: int, lowest_unanswered: int) -> _Parser[dict[int, Writ
         answers[seq] = decode_answer((yield length))
         latest = seq
     return answers
+
+
+def _parse_items(state: PartitionState) -> _Parser[None]:
+    (count,) = _COUNT.unpack((yield _COUNT.size))
+    if not 0 < count <= 2 * OPEN_MAX + 1:
+        raise MalformedBytes(f"{count} items of transactions")
+    latest = b""
+    for _ in range(count):
+        name_bytes, data_bytes = _LENGTHS.unpack((yield _LENGTHS.size))
+        if not 0 < name_bytes + data_bytes <= _ITEM_BYTES_MAX:
+            raise MalformedBytes(f"an item of {name_bytes} and {data_bytes} bytes")
+        both = yield name_bytes + data_bytes
+        name = both[:name_bytes]
+        if name <= latest:
+            raise MalformedBytes(f"the item {name[:20]!r} after {latest!r}")
+        state.transactions.add(name, both[name_bytes:])
+        latest = name
 
 
 def _parse_records(state: PartitionState, count: int) -> _Parser[None]:

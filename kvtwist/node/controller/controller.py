@@ -13,6 +13,7 @@ from twisted.protocols import amp
 
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.controller.seen import Seen
 from kvtwist.core.swim import State
 from kvtwist.errors import KvtwistError
@@ -61,6 +62,8 @@ class Controller:
         self._liveness = liveness
         self._versions = versions
         self._leading_ticks = 0  # for how long this node has led the meta group
+        # So many more ticks the cluster counts as new, if this node is about to bootstrap it.
+        self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
         self._is_running = False
         self._follower = MapFollower(cluster, peers, storage, partitions, on_fatal_error)
         follow = self._follower.follow
@@ -91,6 +94,7 @@ class Controller:
         return {**self._gossip.responders(), **self._map_requests.responders()}
 
     def _tick(self, number: int) -> None:
+        self._new_ticks -= 1
         meta = self._replicas.all().get(META)
         self._leading_ticks = self._leading_ticks + 1 if meta is not None and meta.leads else 0
         if number % BALANCE_TICKS == 0:
@@ -139,4 +143,5 @@ class Controller:
             voters=voters,
             full_seconds=full,
             supports=self._versions.supports(),
+            is_new=self._new_ticks > 0 and self._cluster.founded().epoch == 1,
         )

@@ -44,7 +44,7 @@ from kvtwist.core.state.answers import (
     encode_answer,
 )
 from kvtwist.core.state.commands import NO_SESSION, OpenSession, SinglePut, Write
-from kvtwist.core.state.machine import execute
+from kvtwist.core.state.execution import execute
 from kvtwist.core.state.operations import Put
 from kvtwist.core.state.outcomes import Changed, without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, FoundRecord, StateRecord, with_time_left

@@ -35,8 +35,15 @@ class MemberVersions:
         """Why a leader must not propose *command*; ``None`` if it may."""
         saved = self._cluster.saved
         assert saved is not None
+        is_latest = saved.cluster_version == CLUSTER_VERSION
+        return None if is_latest else self.lack_of(needed_by(command))
+
+    def lack_of(self, needed: int) -> KvtwistError | None:
+        """``None`` if the cluster has the version that a request needs."""
+        saved = self._cluster.saved
+        assert saved is not None
         version = saved.cluster_version
-        if version == CLUSTER_VERSION or (needed := needed_by(command)) <= version:
+        if needed <= version:
             return None
         what = f"this request needs cluster version {needed}, and the cluster has version {version}"
         if why := blockers(needed, self.supports()):

@@ -34,3 +34,10 @@ class DeferredReader(Deferred["FoundRecord | None"]):
 
     def lost(self, error: KvtwistError) -> None:
         self.errback(error)
+
+
+class Barrier(DeferredReader):
+    """A read that only waits until all answered writes are applied. No lock holds it up."""
+
+    def __init__(self) -> None:
+        super().__init__(b"")

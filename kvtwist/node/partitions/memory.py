@@ -19,6 +19,7 @@ from kvtwist.core.state.operations import Increment, Put
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.records import FoundRecord, RecordTuple, with_time_left
 from kvtwist.core.state.scan import FoundPage, ScanRange
+from kvtwist.core.state.steps import Begin
 from kvtwist.errors import (
     KvtwistError,
     NotLeader,
@@ -102,8 +103,9 @@ class MemoryPartition:
 
 def _needs_memory(command: Command | SinglePut) -> bool:
     """Whether *command* may store a value."""
-    if isinstance(command, Write):
-        return any(isinstance(each, (Put, Increment)) for each in command.operations)
+    if isinstance(command, (Write, Begin)):
+        operations = command.operations if isinstance(command, Write) else command.part.operations
+        return any(isinstance(each, (Put, Increment)) for each in operations)
     return isinstance(command, SinglePut)
 
 

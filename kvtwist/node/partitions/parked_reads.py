@@ -64,6 +64,8 @@ class ParkedReads:
         :param stamp_ms: returns the current log time.
         """
         for key in keys:
+            if key in machine.locks:
+                continue  # the transaction may keep it from expiring
             record = machine.get(key)
             found = with_time_left(record, stamp_ms()) if record and record[2] else record
             self.wake_key(key, found)

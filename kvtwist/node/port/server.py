@@ -38,6 +38,7 @@ from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.scans import Scans
 from kvtwist.node.requests.waits import Waits
 from kvtwist.node.requests.watches import Watches
+from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.event_codec import write_events
 from kvtwist.wire.codecs.replica_status import write_replicas
@@ -86,6 +87,7 @@ class Server(Factory):
         cluster: Cluster,
         partitions: Partitions,
         controller: Controller | None,
+        coordinator: Coordinator | None,
         peers: Peers,
         router: Router,
         timeouts: Timeouts,
@@ -129,6 +131,7 @@ class Server(Factory):
                 commands.Ping: lambda _, __: {},
                 commands.RaftMessages: transport.receive,
                 **(controller.responders() if controller else {}),
+                **(coordinator.responders() if coordinator else {}),
                 commands.GetBootstrapState: lambda _, __: write_view(cluster.view()),
                 commands.DescribeTopology: lambda _, __: self._topology(),
                 commands.Status: lambda _, __: self._status(),

@@ -20,6 +20,7 @@ from twisted.protocols import amp
 from kvtwist.core.cluster.groups import META, Group, group_of, partition_of_group, replicas_at
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft.quorum import majority
+from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.errors import DiskFull, KvtwistError, NotLeader, Unavailable
@@ -34,13 +35,14 @@ from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusP
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.recovery import ReplicaRecovery
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.replica import MakeCommand, Replica
 from kvtwist.node.replication.stalls import Stalls
 from kvtwist.node.replication.status import node_status, partition_figures, status_page
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage.engine import Batch, Engine
+from kvtwist.storage.layout import TRANSACTION, group_key
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.states import remove_group, scan_end, scan_group
 from kvtwist.storage.store import StoreCondition
@@ -63,6 +65,7 @@ class RaftPartitions:
     :param history: gets the changes of all partitions.
 
     :ivar on_tick: called with the number of each tick of the replicas.
+    :ivar on_transactions: the `Replica.on_transactions` of all replicas. Set it before the start.
     """
 
     def __init__(
@@ -83,6 +86,7 @@ class RaftPartitions:
     ) -> None:
         self.history = history
         self.on_tick: Callable[[int], None] = lambda number: None
+        self.on_transactions: Callable[[Replica], None] = lambda _: None
         self._name = name
         self._events = events
         self._store = store = storage.store
@@ -176,7 +180,7 @@ class RaftPartitions:
         :raises NotLeader: when another node leads the partition.
         :raises KvtwistError: when nothing was done for another reason.
         """
-        replica = self._leading_replica(number, request.is_stale)
+        replica = self.leading_replica(number, request.is_stale)
         if request.is_read:
             error = replica.submit_read(request)
         else:
@@ -187,7 +191,14 @@ class RaftPartitions:
         if error is not None:
             raise error
 
-    def _leading_replica(self, number: int, or_voter: bool = False) -> Replica:
+    def propose(self, number: int, make_command: MakeCommand) -> Deferred[Answer]:
+        """Propose a command of this node's own. It raises as `submit` does."""
+        replica = self.leading_replica(number)
+        if self._store.condition is not _OPEN:
+            raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
+        return replica.propose(make_command)
+
+    def leading_replica(self, number: int, or_voter: bool = False) -> Replica:
         """This node's replica of the partition, which must be the leader.
 
         :param or_voter: whether any voter will do.
@@ -213,7 +224,7 @@ class RaftPartitions:
 
     def open_reader(self, number: int) -> Deferred[PartitionReader]:
         """A reader of the partition as it is now, with all changes that were answered before."""
-        replica = self._leading_replica(number)
+        replica = self.leading_replica(number)
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
         return replica.when_saved().addCallback(
@@ -221,23 +232,24 @@ class RaftPartitions:
         )
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        replica = self._leading_replica(number)
+        replica = self.leading_replica(number)
 
         def read(engine: Engine) -> ScanPage:
-            with engine.view(scan_end(engine, replica.group, wanted)) as view:
+            items_end = group_key(TRANSACTION, replica.group + 1)
+            with engine.view(scan_end(engine, replica.group, wanted), items_end) as view:
                 return scan_group(view, replica.group, wanted)
 
         page = replica.when_saved().addCallback(lambda _: self._store.read(read))
         return page.addCallback(lambda page: page.found_at(replica.stamp_ms()))
 
     def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
-        return self._leading_replica(number, or_voter).history
+        return self.leading_replica(number, or_voter).history
 
     def catch_up(self, number: int) -> Deferred[None]:
-        return self._leading_replica(number).read(b"").addCallback(lambda _: None)
+        return self.leading_replica(number).catch_up()
 
     def wait(self, number: int, key: bytes, version: int) -> WaitingRead:
-        replica = self._leading_replica(number)
+        replica = self.leading_replica(number)
         read = WaitingRead(key, version, replica.parked_reads)
         error = replica.submit_read(read)
         if error is not None:
@@ -414,5 +426,6 @@ class RaftPartitions:
             self._multiraft.learner_logs_bytes,
             self._versions.refusal,
         )
+        replica.on_transactions = self.on_transactions
         on_change(replica)
         return replica

@@ -13,6 +13,10 @@ record that has expired by the leader's clock, and not yet by log time. The cloc
 decide: the clock of the next leader may be behind, and the record would come back. Therefore the
 leader proposes an `Advance` entry, and the read waits until it is applied (`ExpiredReads`).
 
+**A locked key.** Its transaction may be decided, and seen elsewhere, so the read waits. It need not
+wait for a lock that came after its index: that transaction was undecided when the read began. So
+a busy key starves no reader.
+
 Reads that arrive before the next `Ready` share one round of confirmation, and its *context* (an
 id). That is correct because the round begins with the `Ready`, after all these reads (R5).
 """
@@ -21,16 +25,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 
 from kvtwist.core.raft import Raft, ReadState
-from kvtwist.core.state.answers import Answer
+from kvtwist.core.state.answers import Answer, Locked
 from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.records import RecordTuple, with_time_left
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.partitions.callbacks import ReadCallback, notify
+from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.expiry import ExpiringGroup
 from kvtwist.node.replication.batches import MissingRecords
+from kvtwist.node.replication.lock_waits import LockWaits
 from kvtwist.node.replication.proposals import dropped_error
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.states import StoredState
@@ -95,8 +102,14 @@ class Reads:
     """
 
     def __init__(
-        self, group: int, raft: Raft, on_change: Callable[[], None], replica: ExpiringGroup
+        self,
+        group: int,
+        raft: Raft,
+        on_change: Callable[[], None],
+        replica: ExpiringGroup,
+        lock_waits: LockWaits,
     ) -> None:
+        self._lock_waits = lock_waits
         self._group = group
         self._raft = raft
         self._on_change = on_change
@@ -149,20 +162,30 @@ class Reads:
 
         Returns the records that must be read from the store before it can go on.
         """
-        records = state.records
+        records, locks = state.records, state.machine.locks
         while self.confirmed and self.confirmed[0][0] <= state.machine.applied_index:
-            _, callbacks = self.confirmed[0]
+            index, callbacks = self.confirmed[0]
             if records.missing([callback.key for callback in callbacks]):
                 return MissingRecords(self._missing_keys(records))
             self.confirmed.popleft()
             for callback in callbacks:
                 record = state.read(callback.key)
-                if record is not None and record[2]:
+                if locks and callback.key in locks and _must_wait(callback, index, state):
+                    locked = Locked(callback.key, locks[callback.key])
+                    self._lock_waits.wait(locked, partial(self._resume, callback))
+                elif record is not None and record[2]:
                     self.expired.answer(callback, record)
                 else:
                     notify(callback.found, record)
         records.forget_fetched()
         return None
+
+    def _resume(self, callback: ReadCallback, error: KvtwistError | None) -> None:
+        if error is None:
+            self._read_again([callback])
+            self._on_change()
+        else:
+            callback.lost(error)
 
     def _missing_keys(self, records: StoredRecords) -> tuple[bytes, ...]:
         """The records that the next reads need, because each fetch is a trip to another thread."""
@@ -182,3 +205,16 @@ class Reads:
         self.confirmed.clear()
         for callback in callbacks:
             notify(callback.lost, Unavailable(str(error)))
+
+
+def _must_wait(callback: ReadCallback, index: int, state: StoredState) -> bool:
+    """Whether a read that was confirmed at *index* waits for the lock on its key.
+
+    It always does if the record has expired, because the transaction may have found it alive.
+    """
+    if callback.is_stale or isinstance(callback, Barrier):
+        return False
+    key, transactions = callback.key, state.machine.transactions
+    if transactions.intents[transactions.locks[key]].vote <= index:
+        return True
+    return state.read(key) is None and state.records.get(key) is not None

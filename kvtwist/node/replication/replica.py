@@ -12,7 +12,7 @@ A write ends in one of three ways:
 
 The parts of a replica:
 
-* `proposals` and `reads`: the requests that wait.
+* `proposals`, `reads` and `lock_waits`: the requests that wait.
 * `persistence` and `compaction`: its log in the store.
 * `snapshot_install`: a snapshot that replaces its state.
 * `lagging_followers`: the followers that need a snapshot from it.
@@ -53,14 +53,17 @@ from kvtwist.core.state.commands import (
 )
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import FoundRecord
+from kvtwist.core.state.steps import Decide, Resolve
+from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
-from kvtwist.node.partitions.deferreds import DeferredReader, DeferredWriter
+from kvtwist.node.partitions.deferreds import Barrier, DeferredReader, DeferredWriter
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.parked_reads import ParkedReads
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
+from kvtwist.node.replication.lock_waits import LockWaits
 from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import LogTimestamps, Proposals
 from kvtwist.node.replication.reads import Reads
@@ -97,6 +100,8 @@ class Replica:
 
     :ivar followers: the leader's view of followers that need a snapshot.
     :ivar parked_reads: the leader's reads that wait until their keys change.
+    :ivar lock_waits: the requests whose keys a transaction has locked.
+    :ivar on_transactions: called at each tick at which it leads, and has open transactions.
     :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
     :ivar stop_reason: why the replica has stopped; ``None`` while it runs.
     """
@@ -129,7 +134,8 @@ class Replica:
             group, raft, self._compaction, last_written, state.machine.applied_index
         )
         self._proposals = Proposals(group, raft)
-        self._reads = Reads(group, raft, lambda: on_change(self), self)
+        self.lock_waits = LockWaits()
+        self._reads = Reads(group, raft, lambda: on_change(self), self, self.lock_waits)
         self._timestamps = LogTimestamps(raft, seconds)
         self._uncommitted: dict[int, _DecodedEntry] = {}  # by index: entries from a leader
         self._to_apply: deque[_DecodedEntry] = deque()
@@ -141,6 +147,7 @@ class Replica:
         self._expiry = Expiry(self)
         self._may_write = True
         self.parked_reads = ParkedReads()
+        self.on_transactions: Callable[[Replica], None] = lambda _: None
 
     # -- writes and reads -----------------------------------------------------------------------
 
@@ -173,7 +180,13 @@ class Replica:
     def read(self, key: bytes) -> Deferred[FoundRecord | None]:
         """The record of *key*. The read is linearizable: it sees all writes that were answered
         before."""
-        reader = DeferredReader(key)
+        return self._started(DeferredReader(key))
+
+    def catch_up(self) -> Deferred[None]:
+        """Fires when it has applied all writes that were answered before this call."""
+        return self._started(Barrier()).addCallback(lambda _: None)
+
+    def _started(self, reader: DeferredReader) -> Deferred[FoundRecord | None]:
         error = self.submit_read(reader)
         return reader if error is None else fail(error)
 
@@ -185,7 +198,7 @@ class Replica:
 
     def when_saved(self) -> Deferred[None]:
         """Fires when the store has all changes that were answered before this call."""
-        return self.read(b"").addCallback(lambda _: self._applied_is_saved())
+        return self.catch_up().addCallback(lambda _: self._applied_is_saved())
 
     def _applied_is_saved(self) -> Deferred[None]:
         saved = self._persistence.when_saved(self.applied_index)
@@ -222,6 +235,11 @@ class Replica:
     def history(self) -> ChangeHistory | None:
         """The latest changes that it has applied; ``None`` if the node keeps none."""
         return self._state.machine.history
+
+    @property
+    def transactions(self) -> Transactions:
+        """As far as it has applied them."""
+        return self._state.machine.transactions
 
     @property
     def applied_index(self) -> int:
@@ -316,6 +334,12 @@ class Replica:
             self.parked_reads.end()
         if may_write:
             self._expiry.tick(number + self.group)
+        transactions = self.transactions
+        if self.lock_waits.waiting:
+            self.lock_waits.wake(transactions.intents)  # a snapshot may have ended them
+            self.lock_waits.tick()
+        if (transactions.intents or transactions.coordinated) and self.leads:
+            self.on_transactions(self)
 
     def suspect(self) -> None:
         """The leader's node is silent, so the leader may be gone."""
@@ -580,6 +604,8 @@ class Replica:
             self._state.note(entry.index, command)
         self.unsaved_bytes += ENTRY_OVERHEAD_BYTES + len(entry.data)
         self.raft.applied(entry.index)
+        if self.lock_waits.waiting and isinstance(command, (Decide, Resolve)):
+            self.lock_waits.wake(machine.transactions.intents)
         if self._proposals.waiting:
             self._proposals.applied(entry, answer)
         if woken_keys:
@@ -624,6 +650,7 @@ class Replica:
         self._snapshot_install.give_up(why)
         self.lose_proposals(OutcomeUnknown(str(why)))
         self._reads.give_up(why)
+        self.lock_waits.give_up(Unavailable(str(why)))
         self.parked_reads.end()
         self._persistence.give_up(why)
 

@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.cluster.topology import Member
-from kvtwist.core.state.answers import Answer, Written
+from kvtwist.core.state.answers import Answer, Locked, Written
 from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.core.state.outcomes import Changed
 from kvtwist.core.state.records import FoundRecord
@@ -54,6 +54,9 @@ class Routing(Protocol):
 
     def retry_or_fail(self, request: DataRequest, error: KvtwistError) -> None:
         """The replica here has no answer. Try the next leader, or fail *request* with *error*."""
+
+    def wait_for_lock(self, request: DataRequest, locked: Locked) -> None:
+        """Nothing was done. Begin *request* again when the key is free."""
 
     def timeout_error(self, request: DataRequest) -> KvtwistError:
         """The error for a request whose deadline has passed."""
@@ -176,6 +179,12 @@ class DataRequest(PendingRequest):
             changed = answer.results[0]
             assert isinstance(changed, Changed)
             self.answer_body(put_answer(changed.version))
+            return
+        self.conclude(answer)
+
+    def conclude(self, answer: Answer) -> None:
+        if isinstance(answer, Locked):
+            self.router.wait_for_lock(self, answer)
             return
         try:
             values = self.command.outcome.values_of(answer)

@@ -12,6 +12,8 @@ When an attempt fails, the router decides whether to retry:
 * A write has no answer: do not retry. The client gets `OutcomeUnknown`, because the write may have
   been carried out (C3).
 
+A request whose key a transaction has locked waits at the leader, and begins again there.
+
 A leader that is cut off from the network does not answer. So the router stops waiting for it as
 soon as this node knows another leader, if the request can be retried safely. The router retries a
 read itself. The client retries a write, if the write has a session.
@@ -20,6 +22,7 @@ read itself. The client retries a write, if the write has a session.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -32,9 +35,13 @@ from twisted.python.failure import Failure
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.rights import KeyRights
 from kvtwist.core.ring import partition_of
+from kvtwist.core.state.answers import Locked
+from kvtwist.core.state.plan import split
 from kvtwist.errors import (
     EngineUnavailable,
+    KeyLocked,
     KvtwistError,
+    MalformedRequest,
     NotLeader,
     NotSent,
     OutcomeUnknown,
@@ -48,7 +55,10 @@ from kvtwist.node.membership.peers import Peers
 from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.requests.leader_cache import LeaderCache
 from kvtwist.node.requests.request import DataRequest
-from kvtwist.wire.batches import check_tags
+from kvtwist.node.requests.transaction_request import Coordinating, TransactionRequest
+from kvtwist.node.ticks import LOCK_WAIT_TICKS, TICK_SECONDS
+from kvtwist.wire.answer_shapes import error_of
+from kvtwist.wire.batches import check_size, check_tags
 from kvtwist.wire.commands import (
     DATA_COMMANDS,
     REQUEST_TIMEOUT_MS,
@@ -59,6 +69,7 @@ from kvtwist.wire.commands import (
     Get,
     GetMany,
     PutMany,
+    Transaction,
 )
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
@@ -67,6 +78,8 @@ from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.retry_policy import is_retryable
 
 RETRY_DELAY_SECONDS: Final = 0.02
+LOCK_WAIT_SECONDS: Final = (LOCK_WAIT_TICKS + 2) * TICK_SECONDS
+"""With less time left, a request does not wait for a lock again: its error must arrive in time."""
 
 _READS: Final = frozenset((Get, GetMany))
 
@@ -82,6 +95,7 @@ class Router:
     :ivar seconds: the clock of all deadlines.
     :ivar tallies: by command, the outcomes of the requests from clients.
     :ivar forwarded_count: the number of requests that this node has sent to a leader.
+    :ivar transactions: ``None`` on a node without Raft, where no key is ever locked.
     """
 
     def __init__(
@@ -111,6 +125,7 @@ class Router:
         counted: tuple[type[amp.Command], ...] = (*DATA_COMMANDS, GetMany, PutMany, DeleteMany)
         self.tallies = {command: RequestTally() for command in counted}
         self.forwarded_count = 0
+        self.transactions: Coordinating | None = None
         self._not_counted = RequestTally()
 
     def request_counts(self) -> Arguments:
@@ -142,7 +157,9 @@ class Router:
         """
         request.is_sent = request.is_proposed = False
         is_final = isinstance(error, EngineUnavailable)  # no other node can do better
-        if is_final or not isinstance(error, (NotLeader, Unavailable)):
+        if isinstance(error, KeyLocked):
+            self._resume(request, error)
+        elif is_final or not isinstance(error, (NotLeader, Unavailable)):
             request.fail(error)
         elif request.arguments["forwarded"]:
             is_redirect = isinstance(error, NotLeader)
@@ -150,6 +167,21 @@ class Router:
         else:
             request.retry_loop = retry_loop = Deferred.fromCoroutine(self._retry(request))
             retry_loop.addErrback(self._failed, request)
+
+    def wait_for_lock(self, request: DataRequest, locked: Locked) -> None:
+        """Nothing was done. Begin *request* again when the key is free."""
+        assert self.transactions is not None
+        request.is_sent, request.last_error = False, str(error_of(locked))
+        self.transactions.when_released(request.partition, locked, partial(self._resume, request))
+
+    def _resume(self, request: DataRequest, error: KvtwistError | None) -> None:
+        if request.incoming is None:
+            return
+        if error is not None and request.deadline - self.seconds() < LOCK_WAIT_SECONDS:
+            request.fail(error)
+        else:
+            request.last_error = ""
+            request.begin()
 
     def _failed(self, failure: Failure, request: DataRequest) -> None:
         assert failure.value is not None
@@ -161,12 +193,19 @@ class Router:
         """The error for a request whose deadline has passed."""
         is_write, target = request.command in WRITES, request.target
         if not request.is_sent:
+            if target is None and request.last_error:
+                return Unavailable(request.last_error)
             return self._no_leader_error(request.partition, target, request.last_error)
         if target is not None and target.name != self._cluster.me.name:
             no_answer = f"no answer within {request.deadline - request.began:.3g} s"
             if is_write:
                 return _outcome_unknown(target, no_answer)
             return Unavailable(f"{target.name}: {no_answer}", waiting_for=[target.name])
+        transactions = self.transactions
+        if request.is_read and transactions is not None:
+            return transactions.lock_error(request.partition, request.key) or self._not_confirmed(
+                False
+            )
         return self._not_confirmed(is_write)
 
     def deadline(self, arguments: Arguments) -> float:
@@ -221,6 +260,12 @@ class Router:
         if leader is None or leader.name == self._cluster.me.name:
             raise self._no_leader_error(number, None, "")
         return leader
+
+    def leaders(self) -> LeaderCache:
+        """:raises Unavailable: when there is no cluster yet, or this node is stopping."""
+        if self._topology is None:
+            self._load_topology()
+        return self._leaders
 
     def not_leader(self, number: int) -> NotLeader:
         """The error that names the leader of partition *number*."""
@@ -284,7 +329,30 @@ class Router:
         for part in parts:
             self.partition_for(rights, part.key, getattr(part, "value", None))
 
+    def _transaction(self, connection: Connection, arguments: Arguments) -> DataRequest:
+        key, conditions, operations = (
+            arguments["key"],
+            arguments["conditions"],
+            arguments["operations"],
+        )
+        rights, tally = connection.principal.writing, self.tally_of(Transaction, arguments)
+        try:
+            check_size(conditions, operations)
+            for each in (*conditions, *operations):
+                self.partition_for(rights, each.key, getattr(each, "value", None))
+            home = self.partition_for(rights, key, None)
+            parts = split(conditions, operations, len(self._is_owned))
+            if home not in parts or key not in parts[home].unique_keys():
+                raise MalformedRequest("Transaction: key is none of its keys")
+            return TransactionRequest(self, home, arguments, tally, parts, self.transactions)
+        except KvtwistError as error:
+            tally.at_once += 1
+            tally.add_error(error)
+            raise
+
     def _responder(self, command: type[amp.Command]) -> Responder:
+        if command is Transaction:
+            return self._transaction
         is_batch, is_read, counted = command is Batch, command in _READS, self.tallies[command]
 
         def respond(connection: Connection, arguments: Arguments) -> DataRequest:
@@ -319,7 +387,7 @@ class Router:
                     return
                 except KvtwistError as error:
                     request.is_sent = request.is_proposed = False
-                    if not is_retryable(request.command, error):
+                    if isinstance(error, KeyLocked) or not is_retryable(request.command, error):
                         raise
                     request.last_error = str(error)
                     if isinstance(error, NotLeader | NotSent):

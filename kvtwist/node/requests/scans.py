@@ -42,8 +42,20 @@ class Scans:
             min(arguments["bytes_max"] or BYTES_MAX, BYTES_MAX),
         )
         page: Deferred[Any] = self._turns.run(self._partitions.scan, number, wanted)
-        page.addBoth(readable).addCallback(_answer, bool(arguments["keys_only"]))
+        page.addBoth(readable).addCallback(self._past_a_lock, number, start)
+        page.addCallback(_answer, bool(arguments["keys_only"]))
         return self._router.with_deadline(page, Scan, self._router.deadline(arguments))
+
+    def _past_a_lock(
+        self, page: FoundPage, number: int, start: bytes
+    ) -> FoundPage | Deferred[FoundPage]:
+        """A locked key is a page of its own. An ordinary read waits for it, and takes no turn."""
+        transactions = self._router.transactions
+        if page.next_key != start or transactions is None:
+            return page
+        return transactions.read(number, start).addCallback(
+            lambda found: FoundPage([(start, found)] if found else [], start + b"\0", page.revision)
+        )
 
 
 def _answer(page: FoundPage, keys_only: bool) -> Arguments:

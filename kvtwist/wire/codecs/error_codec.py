@@ -16,6 +16,7 @@ from kvtwist.errors import (
     DiskFull,
     Forbidden,
     HelloRefused,
+    KeyLocked,
     KvtwistError,
     MalformedRequest,
     NodeFault,
@@ -91,6 +92,8 @@ def read_error(code: bytes, description: bytes) -> KvtwistError:
     cls = _BY_CODE.get(code)
     if cls is None:
         return OutcomeUnknown(f"{text} (the peer's error code is {code[:40]!r})")
+    if cls is Unavailable and '"home":' in typed:  # older peers know no code of its own
+        cls = KeyLocked
     plain = cls(text)
     try:
         error = cls(text, **_details(cls, typed))

@@ -1,0 +1,225 @@
+"""The log entries of a transaction, and their bytes. `kvtwist.core.state.two_phase` applies them.
+
+They follow the rules of `kvtwist.core.state.commands`, and need cluster version 3.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from struct import Struct
+from typing import Final, TypeAlias
+
+from kvtwist.core.state.answers import WriteAnswer, Written, decode_answer, encode_answer
+from kvtwist.core.state.fields import KIND, FieldReader, MalformedBytes, pack
+from kvtwist.core.state.operations import (
+    Operation,
+    Put,
+    VersionCondition,
+    encode_condition,
+    encode_operation,
+    read_condition,
+    read_operation,
+)
+
+PARTS_MAX: Final = 1024
+"""The limit for the conditions, and for the operations, of one transaction. Its answer must fit
+into the 64 KiB that a session stores."""
+BYTES_MAX: Final = 4 << 20
+"""The limit for its keys and values together."""
+ABORT: Final = 0
+"""In the place of a vote. No entry has this index."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """What a transaction does in one partition.
+
+    :ivar positions: of each condition, then of each operation, in the whole transaction, where
+        conditions are counted first, too.
+    """
+
+    conditions: tuple[VersionCondition, ...]
+    operations: tuple[Operation, ...]
+    positions: tuple[int, ...]
+
+    def unique_keys(self) -> list[bytes]:
+        keys = [each.key for each in self.conditions] + [each.key for each in self.operations]
+        return [*dict.fromkeys(keys)]
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """Start a transaction in its home partition, and prepare the part there. The index of this
+    entry and *home* are its id. Without *others* it is carried out at once.
+
+    The first five fields are as in `kvtwist.core.state.commands.Write`.
+
+    :ivar others: the other partitions.
+    :ivar fails_early: whether it ends at once if *part* fails. It then locks nothing, and reports
+        no failure of another partition.
+    """
+
+    stamp_ms: int
+    generation: int
+    session: int
+    seq: int
+    lowest_unanswered: int
+    home: int
+    others: tuple[int, ...]
+    part: Part
+    fails_early: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Prepare:
+    """Lock the keys of *part*, and vote. It is proposed only after its `Begin` was committed."""
+
+    stamp_ms: int
+    home: int
+    index: int
+    part: Part
+
+
+@dataclass(frozen=True, slots=True)
+class Decide:
+    """End the transaction that began at *index* here. The first decision wins.
+
+    :ivar answer: for the client's session. Only `Written` commits. ``None``: the client may run the
+        transaction again with the same seq.
+    :ivar votes: of a commit: for each of `Begin.others`, the index of the `Prepare` that voted.
+    :ivar condition_count: of the whole transaction: the position of the first result of *answer*.
+    """
+
+    stamp_ms: int
+    index: int
+    answer: WriteAnswer | None = None
+    votes: tuple[int, ...] = ()
+    condition_count: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Resolve:
+    """Unlock the keys of a transaction. Carry out its part if that was prepared at index *vote*."""
+
+    stamp_ms: int
+    home: int
+    index: int
+    vote: int
+
+
+@dataclass(frozen=True, slots=True)
+class Forget:
+    """All partitions have resolved the transactions that began at these indexes here."""
+
+    stamp_ms: int
+    indexes: tuple[int, ...]
+
+
+Step: TypeAlias = Begin | Prepare | Decide | Resolve | Forget
+
+
+def size_bytes(conditions: Sequence[VersionCondition], operations: Sequence[Operation]) -> int:
+    """What counts for `BYTES_MAX`."""
+    keys = sum([len(each.key) for each in conditions] + [len(each.key) for each in operations])
+    return keys + sum([len(each.value) for each in operations if isinstance(each, Put)])
+
+
+# -- as bytes -------------------------------------------------------------------------------------
+
+_BEGIN_KIND: Final = KIND.pack(7, 1)
+_PREPARE_KIND: Final = KIND.pack(8, 1)
+_DECIDE_KIND: Final = KIND.pack(9, 1)
+_RESOLVE_KIND: Final = KIND.pack(10, 1)
+_FORGET_KIND: Final = KIND.pack(11, 1)
+
+_BEGIN: Final = Struct(">QQQQQIB")
+_PREPARE: Final = Struct(">QIQ")
+_DECIDE: Final = Struct(">QQHI")
+_RESOLVE: Final = Struct(">QIQQ")
+_NUMBER: Final = Struct(">Q")
+_COUNTS: Final = Struct(">HH")
+_SHORT: Final = Struct(">H")
+
+
+def encode_step(step: Step) -> bytes:
+    """:raises ValueError: when a field is out of bounds."""
+    if isinstance(step, Begin):
+        whose = step.generation, step.session, step.seq, step.lowest_unanswered
+        head = pack(_BEGIN, step.stamp_ms, *whose, step.home, int(step.fails_early))
+        return b"".join([_BEGIN_KIND, head, encode_numbers(step.others), encode_part(step.part)])
+    if isinstance(step, Prepare):
+        head = pack(_PREPARE, step.stamp_ms, step.home, step.index)
+        return _PREPARE_KIND + head + encode_part(step.part)
+    if isinstance(step, Decide):
+        answer = b"" if step.answer is None else encode_answer(step.answer)
+        head = pack(_DECIDE, step.stamp_ms, step.index, step.condition_count, len(answer))
+        return _DECIDE_KIND + head + answer + encode_numbers(step.votes)
+    if isinstance(step, Resolve):
+        return _RESOLVE_KIND + pack(_RESOLVE, step.stamp_ms, step.home, step.index, step.vote)
+    return _FORGET_KIND + pack(_NUMBER, step.stamp_ms) + encode_numbers(step.indexes)
+
+
+def encode_numbers(numbers: Sequence[int]) -> bytes:
+    return b"".join([pack(_SHORT, len(numbers)), *[pack(_NUMBER, each) for each in numbers]])
+
+
+def read_numbers(reader: FieldReader) -> tuple[int, ...]:
+    (count,) = reader.fields(_SHORT)
+    return tuple([reader.fields(_NUMBER)[0] for _ in range(count)])
+
+
+def encode_part(part: Part) -> bytes:
+    conditions, operations = part.conditions, part.operations
+    if max(len(conditions), len(operations)) > PARTS_MAX:
+        raise ValueError(f"{len(conditions)} conditions and {len(operations)} operations")
+    if len(part.positions) != len(conditions) + len(operations):
+        raise ValueError("each condition and each operation needs a position")
+    pieces = [pack(_COUNTS, len(conditions), len(operations))]
+    for condition in conditions:
+        pieces += encode_condition(condition)
+    for operation in operations:
+        pieces += encode_operation(operation)
+    return b"".join(pieces + [pack(_SHORT, each) for each in part.positions])
+
+
+def read_part(reader: FieldReader) -> Part:
+    condition_count, operation_count = reader.fields(_COUNTS)
+    if max(condition_count, operation_count) > PARTS_MAX:
+        raise MalformedBytes(f"{condition_count} conditions and {operation_count} operations")
+    return Part(
+        tuple([read_condition(reader) for _ in range(condition_count)]),
+        tuple([read_operation(reader) for _ in range(operation_count)]),
+        tuple([reader.fields(_SHORT)[0] for _ in range(condition_count + operation_count)]),
+    )
+
+
+def _read_begin(reader: FieldReader) -> Begin:
+    stamp_ms, generation, session, seq, lowest, home, fails_early = reader.fields(_BEGIN)
+    if fails_early > 1:
+        raise MalformedBytes(f"a flag of {fails_early}")
+    others, part = read_numbers(reader), read_part(reader)
+    return Begin(stamp_ms, generation, session, seq, lowest, home, others, part, bool(fails_early))
+
+
+def _read_prepare(reader: FieldReader) -> Prepare:
+    stamp_ms, home, index = reader.fields(_PREPARE)
+    return Prepare(stamp_ms, home, index, read_part(reader))
+
+
+def _read_decide(reader: FieldReader) -> Decide:
+    stamp_ms, index, condition_count, length = reader.fields(_DECIDE)
+    answer = decode_answer(reader.take(length)) if length else None
+    votes = read_numbers(reader)
+    if isinstance(answer, Written) != bool(votes):
+        raise MalformedBytes("a commit needs votes, and an abort has none")
+    return Decide(stamp_ms, index, answer, votes, condition_count)
+
+
+READ_STEP: Final[Mapping[bytes, Callable[[FieldReader], Step]]] = {
+    _BEGIN_KIND: _read_begin,
+    _PREPARE_KIND: _read_prepare,
+    _DECIDE_KIND: _read_decide,
+    _RESOLVE_KIND: lambda reader: Resolve(*reader.fields(_RESOLVE)),
+    _FORGET_KIND: lambda reader: Forget(reader.fields(_NUMBER)[0], read_numbers(reader)),
+}

@@ -1,0 +1,1 @@
+"""Transactions across partitions, by the rules of `kvtwist.core.state.two_phase`."""
