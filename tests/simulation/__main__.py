@@ -2,6 +2,7 @@
 
 python -m tests.simulation nodes --seed 42 --trace
 python -m tests.simulation raft --seeds 0:10000 --resume campaign.json
+python -m tests.simulation transactions --seeds 0:2000 --jobs 2
 python -m tests.simulation nodes --mutants --only forwarded_again
 """
 
@@ -81,7 +82,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("simulator", choices=("raft", "nodes"))
+    add("simulator", choices=("raft", "nodes", "transactions"))
     add("--seed", type=int, help="run this one")
     add("--mutant", metavar="NAME", help="with --seed: plant this mutant first")
     add(
@@ -105,7 +106,7 @@ def main() -> int:
     simulator = named(chosen.simulator)
     if (chosen.seed is None) == (chosen.seeds is None and not chosen.mutants):
         parser.error("give either --seed, or --seeds or --mutants")
-    if chosen.record and simulator.name != "nodes":
+    if chosen.record and simulator.name == "raft":
         parser.error("only whole nodes can be recorded")
     if unknown := {chosen.mutant, *chosen.only} - {None, *simulator.mutants}:
         parser.error(f"no mutant {unknown.pop()}; there are {', '.join(sorted(simulator.mutants))}")

@@ -22,14 +22,8 @@ clients' histories are checked.
 * `salvaging`: ends a run that has lost too many disks
 * `judging`: checks the clients' histories
 * `surroundings`: lower limits
-<<<<<<< HEAD
-* `simulation`: one run
-* `campaign`: many runs
-* `mutants`: bugs that the simulator must find; `hunting` looks for them
-
-docs/internals/verification.md says how to run it, and explains its output.
-=======
 * `simulation`: one run; `simulator`: what a campaign of many needs
 * `mutants`: bugs that the simulator must find
->>>>>>> 0ac8e04 (wip)
+
+docs/internals/verification.md says how to run it, and explains its output.
 """

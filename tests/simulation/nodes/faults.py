@@ -284,7 +284,9 @@ class Nemesis:
         machine = self._someone()
         if machine is None or machine.disk.trouble is not None:
             return
-        seconds = self._seconds(5.0)
+        self._fill(machine, self._seconds(5.0))
+
+    def _fill(self, machine: SupervisedMachine, seconds: float) -> None:
         self._note("disk_full", machine.name, round(seconds, 3))
         trouble = machine.disk.trouble = full()
         disk = machine.disk

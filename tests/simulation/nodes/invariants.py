@@ -98,6 +98,9 @@ class Inspector:
         """The replicas of a node since its last start."""
         return [*self._present.get(name, {}).values()]
 
+    def name_of(self, replica: Replica) -> str:
+        return self._names[replica]
+
     def leading(self) -> list[Replica]:
         """The replicas on running nodes that believe to lead a partition."""
         return [

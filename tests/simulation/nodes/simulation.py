@@ -72,6 +72,7 @@ class Simulation:
     :ivar backup: what salvage has written; empty if it was not needed.
     """
 
+    nemesis_type = Nemesis
     backup = b""
     recovery_seconds = 0.0
     settling_seconds = 0.0
@@ -117,7 +118,7 @@ class Simulation:
                     founders,
                 )
             )
-        self.nemesis = Nemesis(
+        self.nemesis = self.nemesis_type(
             plan,
             self.clock,
             random,
@@ -226,13 +227,16 @@ class Simulation:
     def _chaos(self) -> None:
         for client in self.clients:
             client.start()
+        self._start_programs()
+        self.nemesis.begin()
+        self._run_for(self.plan.chaos_seconds)
+        self.nemesis.stop()
+
+    def _start_programs(self) -> None:
         self.scanner.start()
         self.watcher.start()
         if self.plan.locks:
             self.lock_users.start()
-        self.nemesis.begin()
-        self._run_for(self.plan.chaos_seconds)
-        self.nemesis.stop()
 
     def _lost_groups(self) -> set[int]:
         """The groups that only salvage can help, once it is decided which ones these are."""
@@ -345,6 +349,10 @@ class Simulation:
         self._run_for(EXPIRY_SECONDS)
         self.history.must_have_expired()
         self._have_done([Kind.GET], [*self.keys, *PAIR, EXPIRING])
+        self._must_converge()
+        self._judge(self.counters)
+
+    def _must_converge(self) -> None:
         self._settle()
         if not self._run_until(lambda: not any(unequal(self._members())), SETTLING_SECONDS):
             raise Violation("everybody_catches_up", ", ".join(unequal(self._members())))
@@ -353,7 +361,6 @@ class Simulation:
             self.inspector.same_digest(name, one)
         if strange := list(strange_data(self._members())):
             raise Violation("disk_has_only_its_groups", ", ".join(strange))
-        self._judge(self.counters)
 
     def _judge(self, counters: list[bytes]) -> None:
         history = self.history
@@ -469,10 +476,15 @@ def run(seed: int) -> Report:
 
     :raises Failure: when an invariant does not hold.
     """
+    return run_alone(lambda: Simulation(draw(seed)))
+
+
+def run_alone(prepare: Callable[[], Simulation]) -> Report:
+    """Nothing of the run is left afterwards, also if it fails."""
     failure: Failure | None = None
     with uncollected():
         try:
-            return Simulation(draw(seed)).run()
+            return prepare().run()
         except Failure as found:
             failure = found.alone()
     raise failure

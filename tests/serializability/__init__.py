@@ -1,0 +1,7 @@
+"""Checks that transactions and plain requests on the same keys are strictly serializable.
+
+* `history`: what clients have asked and found
+* `search`: the checker. These two import nothing from kvtwist.
+* `banks`: groups of keys, each with a history of its own
+* `teller`: the requests of a client, for the simulator and for chaos runs
+"""

@@ -1,0 +1,125 @@
+"""Bugs in transactions that the simulator must find."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from kvtwist.core.state import two_phase
+from kvtwist.core.state.machine import StateMachine
+from kvtwist.core.state.steps import ABORT, Part
+from kvtwist.core.state.transactions import Transactions
+from kvtwist.node.replication import reads
+from kvtwist.node.transactions.participant import Participants
+from kvtwist.node.transactions.recovery import Recovery
+from kvtwist.storage import snapshots
+from tests.simulation.planting import Mutants, Patch, instead
+
+MUTANTS = Mutants()
+
+
+@MUTANTS.add
+def get_ignores_locks(patch: Patch) -> None:
+    """A read does not wait for the lock on its key."""
+    patch.replace(reads, "_must_wait", instead(lambda *_: False))
+
+
+@MUTANTS.add
+def put_ignores_locks(patch: Patch) -> None:
+    """The fast path of a put writes a locked key."""
+
+    def made(before: Any) -> Any:
+        def _single_put(self: StateMachine, put: Any) -> Any:
+            locks, self.locks = self.locks, {}
+            answer = before(self, put)
+            self.locks = locks
+            return answer
+
+        return _single_put
+
+    patch.replace(StateMachine, "_single_put", made)
+
+
+@MUTANTS.add
+def conditions_unlocked(patch: Patch) -> None:
+    """A key that has only a condition is not locked."""
+
+    def made(before: Any) -> Any:
+        def without_conditions(*arguments: Any) -> None:
+            inner = Patch()
+            inner.replace(Part, "unique_keys", lambda keys: _of_operations(keys))
+            before(*arguments)
+            inner.undo()
+
+        return without_conditions
+
+    def _of_operations(keys: Any) -> Any:
+        return lambda part: keys(replace(part, conditions=()))
+
+    patch.replace(Transactions, "lock", made)
+    patch.replace(Transactions, "unlock", made)
+
+
+@MUTANTS.add
+def no_index_check(patch: Patch) -> None:
+    """A commit carries out any intent of its transaction, also that of a late `Prepare`."""
+
+    def made(before: Any) -> Any:
+        def _resolve(state: Any, history: Any, id: Any, vote: int) -> Any:
+            intent = state.transactions.intents.get(id)
+            return before(state, history, id, intent.vote if intent and vote != ABORT else vote)
+
+        return _resolve
+
+    patch.replace(two_phase, "_resolve", made)
+
+
+@MUTANTS.add
+def early_forget(patch: Patch) -> None:
+    """The home partition forgets a commit without waiting for the others."""
+
+    def made(before: Any) -> Any:
+        def _decide(state: Any, history: Any, decide: Any) -> Any:
+            answer = before(state, history, decide)
+            if decide.index in state.transactions.coordinated:
+                state.transactions.coordinate(decide.index, None)
+            return answer
+
+        return _decide
+
+    patch.replace(two_phase, "_decide", made)
+
+
+@MUTANTS.add
+def participant_times_out(patch: Patch) -> None:
+    """An old intent is discarded without asking its home partition."""
+
+    async def open_in(*_: object) -> set[int]:
+        return set()
+
+    patch.replace(Participants, "open_in", instead(open_in))
+
+
+@MUTANTS.add
+def snapshot_omits_intents(patch: Patch) -> None:
+    """The snapshot that a replica sends has no intents."""
+
+    def made(before: Any) -> Any:
+        def load_transactions(*arguments: Any) -> Transactions:
+            transactions: Transactions = before(*arguments)
+            transactions.intents.clear()
+            return transactions
+
+        return load_transactions
+
+    patch.replace(snapshots, "load_transactions", made)
+
+
+@MUTANTS.add
+def orphans_stay(patch: Patch) -> None:
+    """Nobody asks about an old intent."""
+
+    async def _ask_home(*_: object) -> None:
+        pass
+
+    patch.replace(Recovery, "_ask_home", instead(_ask_home))

@@ -1,0 +1,39 @@
+"""The random choices for a run. It is short, so that there can be many."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+from tests.simulation.nodes import plan as of_nodes
+from tests.simulation.nodes.plan import Plan
+
+FAULTS = ("aimed_fault", "held_up_step", "repeated_steps")
+"""What `tests.simulation.transactions.faults.Saboteur` adds."""
+
+
+def draw(seed: int) -> Plan:
+    """Make the plan for *seed*."""
+    plan, random = of_nodes.draw(seed), Random(f"transactions {seed}")
+    own = [each for each in FAULTS if random.random() < 0.8]
+    usual = random.sample(plan.faults, min(len(plan.faults), 4))
+    return replace(
+        plan,
+        nodes=random.choice((3, 3, 3, 4)),
+        spares=1,
+        partitions=random.choice((2, 2, 4)),
+        replicas=random.choice((1, *[3] * 9)),
+        chaos_seconds=random.choice((2.0, 3.0)),
+        faults=(*usual, *own, *own),
+        changes=plan.changes if random.random() < 0.3 else (),
+        fault_seconds=random.choice((0.15, 0.3, 0.6)),
+        heals=random.random() < 0.85,
+        falls_silent=False,
+        clients=2,
+        lanes=random.choice((1, 2, 3)),
+        stock_clients=0,
+        think_seconds=random.choice((0.05, 0.1)),
+        timeouts_seconds=random.choice(((2.0,), (2.0, 0.3), (1.0, 0.3))),
+        value_bytes=20,
+        locks=False,
+    )

@@ -1,0 +1,161 @@
+"""One run. After the faults no transaction may stay open, and all histories must be strictly
+serializable."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.core.cluster.cluster_version import SINCE
+from kvtwist.core.cluster.groups import META
+from kvtwist.core.state.answers import Locked, Settled, Voted, Written
+from kvtwist.core.state.commands import decode_entry
+from kvtwist.core.state.steps import ABORT, Begin, Decide, Prepare, Resolve
+from kvtwist.node.transactions.recovery import Recovery
+from tests.serializability.banks import Banks, unbalanced
+from tests.serializability.teller import Teller
+from tests.simulation.nodes.ledger import Violation
+from tests.simulation.nodes.plan import Plan
+from tests.simulation.nodes.simulation import RECOVERY_SECONDS, Simulation, run_alone
+from tests.simulation.planting import Patch
+from tests.simulation.results import Report
+from tests.simulation.transactions.clients import TellerProcess
+from tests.simulation.transactions.faults import Saboteur
+from tests.simulation.transactions.plan import draw
+
+
+class TransactionSimulation(Simulation):
+    nemesis_type = Saboteur
+    nemesis: Saboteur
+
+    def __init__(self, plan: Plan) -> None:
+        self.banks = Banks(lambda: self.clock.now)
+        self._recovered: Counter[str] = Counter()
+        super().__init__(plan)
+
+    def _client(self, number: int) -> Any:
+        plan, network = self.plan, self.network
+        return TellerProcess(number, plan, network, self.history, self.banks, self.addresses)
+
+    def _is_founded(self) -> bool:
+        topology = self.inspector.topology
+        return bool(super()._is_founded() and topology and topology.cluster_version >= SINCE[Begin])
+
+    def _start_programs(self) -> None:
+        self.watcher.start()
+
+    def _last_round(self) -> None:
+        self._rest()
+        self._must_end_transactions()
+        self._must_read_banks()
+        self._must_converge()
+        self._must_end_transactions()
+        self._judge([])
+
+    def _must_end_transactions(self) -> None:
+        if not self._run_until(lambda: not any(self._open()), RECOVERY_SECONDS):
+            raise Violation("no_key_stays_locked", ", ".join(self._open()))
+
+    def _open(self) -> Iterator[str]:
+        for name, replica in self._replicas():
+            held = replica.transactions
+            if held.locks or held.intents or held.coordinated:
+                yield f"{name}: group {replica.group}: {held.locks}, {held.coordinated}"
+
+    def _must_read_banks(self) -> None:
+        """Until all leases have expired, which a lock may have put off."""
+        teller, values = Teller("last", self.visitor, self.banks, self.random), {}
+
+        async def read() -> None:
+            for bank in self.banks.all:
+                while (seen := await teller.read_all(bank)) is None or seen[bank.lease]:
+                    await self._pause()
+                values.update({key: each.value for key, each in seen.items() if each})
+
+        self._must_finish(read(), "keys_are_served_and_expire")
+        self._judge([])
+        if totals := unbalanced(values):
+            raise Violation("totals_stay", str(totals))
+
+    def _pause(self) -> Deferred[None]:
+        paused: Deferred[None] = Deferred()
+        self.host.callLater(0.1, paused.callback, None)
+        return paused
+
+    def _must_finish(self, work: Coroutine[Any, Any, None], invariant: str) -> None:
+        ends: list[None] = []
+        Deferred.fromCoroutine(work).addCallbacks(ends.append, self.history.is_bug)
+        if not self._run_until(lambda: bool(ends), RECOVERY_SECONDS):
+            raise Violation(invariant, f"not within {RECOVERY_SECONDS} s")
+
+    def _judge(self, counters: list[bytes]) -> None:
+        if wrong := self.banks.violations():
+            raise Violation("strict_serializability", wrong[0])
+        super()._judge([])
+
+    @contextmanager
+    def _listening(self) -> Iterator[None]:
+        """Also count what recovery does."""
+
+        def counted(name: str) -> Any:
+            def made(before: Any) -> Any:
+                def method(*arguments: Any) -> Any:
+                    self._recovered[f"recovery: {name}"] += 1
+                    return before(*arguments)
+
+                return method
+
+            return made
+
+        def made_look(before: Any) -> Any:
+            def look(recovery: Recovery, replica: Any) -> None:
+                busy = recovery.leadership(replica).busy
+                for index, each in replica.transactions.coordinated.items():
+                    if each.votes and index not in busy:
+                        self._recovered["recovery: commits taken over"] += 1
+                before(recovery, replica)
+
+            return look
+
+        patch = Patch()
+        try:
+            patch.replace(Recovery, "_abort", counted("undecided ones aborted"))
+            patch.replace(Recovery, "_ask_home", counted("questions about old intents"))
+            patch.replace(Recovery, "look", made_look)
+            with super()._listening(), self.nemesis.watching():
+                yield
+        finally:
+            patch.undo()
+
+    def _counts(self) -> Counter[str]:
+        counts = super()._counts() + self._recovered
+        counts.update({f"request: {name}": count for name, count in self.banks.counts.items()})
+        for id, group in self.ledger.groups.items():
+            for index, answer in group.answers.items():
+                if id != META and isinstance(answer, Voted | Settled | Locked):
+                    counts[f"log: {_told(decode_entry(group.committed[index].data), answer)}"] += 1
+        return counts
+
+
+def _told(entry: object, answer: Voted | Settled | Locked) -> str:
+    """What an entry has done."""
+    kind = type(entry).__name__
+    if isinstance(answer, Locked):
+        return f"{kind if isinstance(entry, Begin | Prepare) else 'plain write'} met a lock"
+    if answer == Settled(False):
+        return f"{kind} came too late"
+    if isinstance(entry, Decide):
+        return f"Decide {'committed' if isinstance(entry.answer, Written) else 'aborted'}"
+    return "Resolve discarded" if isinstance(entry, Resolve) and entry.vote == ABORT else kind
+
+
+def run(seed: int) -> Report:
+    """Run *seed*.
+
+    :raises Failure: when an invariant does not hold.
+    """
+    return run_alone(lambda: TransactionSimulation(draw(seed)))
