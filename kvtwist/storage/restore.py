@@ -145,6 +145,8 @@ def _write_group(
         commit(batch)
     batch = Batch()
     header = writer.begin(batch, FIRST_GENERATION)
+    if header.has_transactions:
+        raise MalformedBytes("it has the state of transactions, which no backup has")
     revision = header.revision
     if 0 < floor <= revision:
         raise ConfigurationError(

@@ -75,11 +75,20 @@ def snapshot_ends(group: int) -> list[bytes]:
     return [group_key(kind, group + 1) for kind in (SESSION, ANSWER, RECORD, TRANSACTION)]
 
 
-def read_snapshot(view: EngineView, group: int) -> Snapshot | None:
+def backup_of(state: StateView) -> StateView:
+    """What a backup has of *state*: nothing of transactions, so that release 0.1.0 reads it.
+
+    The sessions can have their answers. A restore leaves out all sessions anyway.
+    """
+    return state._replace(sessions=[], transactions=()) if state.transactions else state
+
+
+def read_snapshot(view: EngineView, group: int, *, for_backup: bool = False) -> Snapshot | None:
     """Return the group's state in *view* as a snapshot. ``None`` if there is none.
 
     Any thread may read its chunks, one after the other, while the view is open.
 
+    :param for_backup: whether to apply `backup_of`.
     :raises StoreDamaged: some of the data is damaged. Reading a chunk can raise this too. The
         receiver refuses a stream that ends early.
     """
@@ -87,17 +96,16 @@ def read_snapshot(view: EngineView, group: int) -> Snapshot | None:
     if header is None:
         return None
     sessions = sorted(load_sessions(view, group, header.data_version), key=lambda each: each.id)
-    return Snapshot(
-        StateView(
-            header.generation,
-            header.revision,
-            header.applied_index,
-            header.log_time_ms,
-            sessions,
-            _StoredRecords(view, group, header),
-            load_transactions(view, group, header).items(),
-        )
+    state = StateView(
+        header.generation,
+        header.revision,
+        header.applied_index,
+        header.log_time_ms,
+        sessions,
+        _StoredRecords(view, group, header),
+        load_transactions(view, group, header).items(),
     )
+    return Snapshot(backup_of(state) if for_backup else state)
 
 
 class _StoredRecords:

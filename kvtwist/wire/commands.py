@@ -861,6 +861,49 @@ class Wait(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
+class PauseTransactions(amp.Command):
+    """Have the node begin no transaction across partitions while ``paused``. The answer is empty.
+
+    A pause ends after 1 s, or when its connections have ended it or are lost. The node ignores a
+    request that comes too soon after a pause.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"paused", amp.Boolean())]
+    response: ClassVar[_Pairs] = []
+    errors: ClassVar[_Errors] = _ANY_ERRORS
+
+
+class SurveyTransactions(amp.Command):
+    """`ReadTransactions` for many ``partitions`` of one leader.
+
+    For each, the answer has ``latest``, and the number of transactions that are ``open``.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"partitions", Numbers())]
+    response: ClassVar[_Pairs] = [(b"latest", Numbers()), (b"open", Numbers())]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
+
+
+class PinBackup(amp.Command):
+    """Keep the present state of ``partitions`` for `OpenBackup`. Only their leader can do that.
+
+    ``pin`` is valid on this connection only, and counts as one open backup. It ends with its last
+    partition, with `CloseBackup`, with its connection, or after 60 s without `KeepBackup`.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"partitions", Numbers())]
+    response: ClassVar[_Pairs] = [(b"pin", Natural())]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, DiskFull, NotLeader)
+
+
+class KeepBackup(amp.Command):
+    """Keep a ``pin`` for another 60 s. The answer is empty."""
+
+    arguments: ClassVar[_Pairs] = [(b"pin", Natural())]
+    response: ClassVar[_Pairs] = []
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
 class OpenBackup(amp.Command):
     """Open a backup of one ``partition``: its state at one moment. Only the leader can do that.
 
@@ -873,9 +916,12 @@ class OpenBackup(amp.Command):
     A node has only a few backups open at the same time. Beyond that, the error is ``OVERLOADED``.
     It closes a backup that was not read for 30 s, that takes more than 15 min, or whose connection
     is lost. A cluster in memory refuses this command.
+
+    With ``pin`` (optional) the moment is that of `PinBackup`, and the node need not lead any more.
+    Without it, a partition that has ever been in a transaction across partitions is refused.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"partition", Natural())]
+    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), (b"pin", Natural(optional=True))]
     response: ClassVar[_Pairs] = [
         (b"backup", Natural()),
         (b"applied_index", Natural()),
@@ -899,7 +945,7 @@ class ReadBackup(amp.Command):
 
 
 class CloseBackup(amp.Command):
-    """Close an open ``backup`` before its end. The answer is empty."""
+    """Close an open ``backup``, or a pin, before its end. The answer is empty."""
 
     arguments: ClassVar[_Pairs] = [(b"backup", Natural())]
     response: ClassVar[_Pairs] = []
@@ -1054,6 +1100,10 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     Scan: Kind.CLIENT,
     Watch: Kind.CLIENT,
     Wait: Kind.CLIENT,
+    PauseTransactions: Kind.CLIENT,
+    SurveyTransactions: Kind.CLIENT,
+    PinBackup: Kind.CLIENT,
+    KeepBackup: Kind.CLIENT,
     OpenBackup: Kind.CLIENT,
     ReadBackup: Kind.CLIENT,
     CloseBackup: Kind.CLIENT,
@@ -1071,6 +1121,18 @@ Only nodes may use ``forwarded``.
 """
 
 COMMANDS: tuple[type[amp.Command], ...] = tuple(NEEDS)
+
+BACKUP_COMMANDS: tuple[type[amp.Command], ...] = (
+    PauseTransactions,
+    SurveyTransactions,
+    PinBackup,
+    KeepBackup,
+    OpenBackup,
+    ReadBackup,
+    CloseBackup,
+    BackupDone,
+)
+"""They need the right to read all keys."""
 
 DATA_COMMANDS: tuple[type[DataCommand], ...] = tuple(
     command for command in COMMANDS if issubclass(command, DataCommand)

@@ -12,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from kvtwist import __version__
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
+from kvtwist.cli.files.backup_cut import Cut, unreadable
 from kvtwist.cli.files.backup_input import STANDARD_STREAM
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
@@ -30,6 +31,7 @@ REPORT_SECONDS = 1.0
 
 
 async def backup(
+    reactor: Any,
     client: Client,
     printer: Printer,
     file: Path,
@@ -52,15 +54,18 @@ async def backup(
         created_ms,
         __version__,
     )
+    cut = Cut(reactor, client, table)
     try:
         with nullcontext(output) if output else new_file(file, overwrite=overwrite) as stream:
+            await cut.take()
             writer = BackupWriter(stream, header)
-            copy = _Copy(client, table, writer, progress)
+            copy = _Copy(client, table, cut, writer, progress)
             for number in range(settings.partitions):
                 await copy.partition(number)
             digest = writer.finish()
             stream.flush()
     finally:
+        cut.release()
         progress.clear()
     file_bytes = writer.written_bytes
     await _report(client, table, copy.keys)
@@ -98,25 +103,26 @@ class _Copy:
     """
 
     def __init__(
-        self, client: Client, table: PartitionMap, writer: BackupWriter, progress: ProgressLine
+        self,
+        client: Client,
+        table: PartitionMap,
+        cut: Cut,
+        writer: BackupWriter,
+        progress: ProgressLine,
     ) -> None:
         self.keys = 0
         self._client = client
         self._table = table
+        self._cut = cut
         self._writer = writer
         self._progress = progress
 
     async def partition(self, number: int) -> None:
-        arguments = {"partition": number}
-        reader, opened = await self._client.ask_leader(number, commands.OpenBackup, arguments)
+        reader, opened = await self._cut.open(number)
         try:
             await self._partition(number, reader, opened)
         except Unavailable as error:
-            raise Unavailable(
-                f"partition {number} cannot be read from {reader.name} at {reader.address}: "
-                f"{error}",
-                waiting_for=[reader.name],
-            ) from error
+            raise unreadable([number], reader, error) from error
 
     async def _partition(self, number: int, reader: Member, opened: Values) -> None:
         self._writer.begin(number, opened["applied_index"])
@@ -126,6 +132,7 @@ class _Copy:
             arguments = {"backup": opened["backup"], "number": pieces}
             answer = await self._client.ask(reader.address, commands.ReadBackup, arguments)
             self._writer.add(answer["piece"])
+            self._cut.note_progress()
             written, pieces, last = written + len(answer["piece"]), pieces + 1, answer["last"]
         self._writer.end()
         self.keys += opened["key_count"]
@@ -156,7 +163,7 @@ async def _run(
             client = make_client(reactor)
             created_ms = int(time.time() * 1000)
             work = Deferred.fromCoroutine(
-                backup(client, printer, file, overwrite, created_ms, progress, output)
+                backup(reactor, client, printer, file, overwrite, created_ms, progress, output)
             )
             if output is None:  # a write to a pipe can block, and there is nothing to remove
                 interruption = Interruption(lambda: reactor.callFromThread(work.cancel))

@@ -36,12 +36,15 @@ def duration_seconds_max(size_bytes: int) -> float:
 class PartitionReader:
     """Reads one partition. `open_partition` creates it.
 
+    :param for_backup: as for `read_snapshot`.
+
     :ivar header: of the state that is read.
     """
 
-    def __init__(self, store: Store, engine: Engine, group: int) -> None:
+    def __init__(self, store: Store, engine: Engine, group: int, for_backup: bool) -> None:
         """Runs on the store's thread."""
         self._store = store
+        self._for_backup = for_backup
         self._views = ExitStack()
         view = self._views.enter_context(engine.view(*snapshot_ends(group)))
         header = load_header(group, view)
@@ -51,7 +54,7 @@ class PartitionReader:
         self._pieces: Generator[tuple[bytes, bool], None, None] | None = self._read(view, group)
 
     def _read(self, view: EngineView, group: int) -> Generator[tuple[bytes, bool], None, None]:
-        snapshot = read_snapshot(view, group)
+        snapshot = read_snapshot(view, group, for_backup=self._for_backup)
         assert snapshot is not None, "its header was there"
         chunks, gathered = snapshot.chunks(_CHUNK_BYTES), []
         for chunk in chunks:
@@ -90,6 +93,8 @@ class PartitionReader:
         self._views.close()
 
 
-def open_partition(store: Store, group: int) -> Deferred[PartitionReader]:
+def open_partition(
+    store: Store, group: int, *, for_backup: bool = False
+) -> Deferred[PartitionReader]:
     """A reader of *group* as it is now."""
-    return store.read(lambda engine: PartitionReader(store, engine, group))
+    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup))

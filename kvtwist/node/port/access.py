@@ -17,7 +17,7 @@ from kvtwist.core.rights import Kind
 from kvtwist.core.text import printable
 from kvtwist.errors import Forbidden
 from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
-from kvtwist.wire.commands import NEEDS, BackupDone, ChangeMap, CloseBackup, OpenBackup, ReadBackup
+from kvtwist.wire.commands import BACKUP_COMMANDS, NEEDS, ChangeMap, OpenBackup, PinBackup
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, Responders
 from kvtwist.wire.connection.requests import responders
 
@@ -52,9 +52,9 @@ def _for_kind(
 ) -> Responder:
     if kind < NEEDS[command]:
         return _refuse(command)
-    if kind < Kind.NODE and command in (ChangeMap, OpenBackup):
+    if kind < Kind.NODE and command in (ChangeMap, OpenBackup, PinBackup):
         responder = _audited(command, responder, events)
-    if command in (OpenBackup, ReadBackup, CloseBackup, BackupDone) and kind < Kind.ADMIN:
+    if command in BACKUP_COMMANDS and kind < Kind.ADMIN:
         responder = _reading_all_keys(responder)
     has_forwarded = any(name == b"forwarded" for name, _ in command.arguments)
     return _at_first_hand(responder) if kind < Kind.NODE and has_forwarded else responder
@@ -92,8 +92,11 @@ def _audited(command: type[amp.Command], responder: Responder, events: NodeEvent
         if command is ChangeMap:
             what = " ".join((arguments["change"], *arguments["subjects"][:8]))
             events.security("asked", who, what)
+        elif arguments.get("pin") is not None:
+            return responder(connection, arguments)  # `PinBackup` has named the caller
         else:
-            what = f"backup of partition {arguments['partition']}"
+            numbers = arguments.get("partitions", [arguments.get("partition")])
+            what = f"backup of partition {', '.join(map(str, numbers[:DETAIL_CHARACTERS_MAX]))}"
             events.security("asked", who, "backup")
         _log.info("{who} asks for: {what}", who=who, what=printable(what[:DETAIL_CHARACTERS_MAX]))
         return responder(connection, arguments)

@@ -39,6 +39,7 @@ from kvtwist.node.requests.scans import Scans
 from kvtwist.node.requests.waits import Waits
 from kvtwist.node.requests.watches import Watches
 from kvtwist.node.transactions.coordinator import Coordinator
+from kvtwist.node.transactions.pauses import Pauses
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.event_codec import write_events
 from kvtwist.wire.codecs.replica_status import write_replicas
@@ -132,6 +133,7 @@ class Server(Factory):
                 commands.RaftMessages: transport.receive,
                 **(controller.responders() if controller else {}),
                 **(coordinator.responders() if coordinator else {}),
+                **(Pauses(router, coordinator).responders() if coordinator else {}),
                 commands.GetBootstrapState: lambda _, __: write_view(cluster.view()),
                 commands.DescribeTopology: lambda _, __: self._topology(),
                 commands.Status: lambda _, __: self._status(),

@@ -223,12 +223,12 @@ class RaftPartitions:
         return str(stopped.stop_reason) if stopped is not None else self._store.trouble
 
     def open_reader(self, number: int) -> Deferred[PartitionReader]:
-        """A reader of the partition as it is now, with all changes that were answered before."""
+        """A reader for a backup of the partition, with all changes that were answered before."""
         replica = self.leading_replica(number)
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
         return replica.when_saved().addCallback(
-            lambda _: open_partition(self._store, replica.group)
+            lambda _: open_partition(self._store, replica.group, for_backup=True)
         )
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:

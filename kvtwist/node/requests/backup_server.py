@@ -3,6 +3,8 @@
 Each partition is read from one view of the store, so the copy shows one moment. It contains every
 write that was answered before the backup was opened.
 
+A *pin* holds the views of many partitions until their turn comes. It counts as one backup.
+
 A view keeps disk space in use. So only a few can be open at a time, for a limited time. The node
 closes a view when its connection is lost, when its client is idle for too long, and when the disk
 is full (S5, S8).
@@ -10,12 +12,12 @@ is full (S5, S8).
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -32,13 +34,32 @@ from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 
 IDLE_SECONDS_MAX = 30.0
+PIN_IDLE_SECONDS_MAX = 60.0
 DURATION_SECONDS_MAX = 900.0
+
+
+def check_partitions(router: Router, connection: Connection, numbers: Sequence[int]) -> None:
+    """:raises Refused: unless *numbers* are partitions, each of them once."""
+    if not numbers or len(set(numbers)) < len(numbers):
+        raise Refused("name at least one partition, and each only once")
+    router.check_range(connection.principal.reading, max(numbers), b"", None)
+
+
+@dataclass(slots=True, eq=False)
+class _Pin:
+    """:ivar readers: of the partitions that were not opened yet."""
+
+    id: int
+    connection: Connection
+    idle_timer: Any = None
+    readers: dict[int, PartitionReader] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
 class _Backup:
     """An open backup of one partition.
 
+    :ivar counts_as: the id of its pin, or its own.
     :ivar next_piece: the number of the next piece.
     :ivar is_reading: whether a piece is being read.
     :ivar idle_timer: closes the backup if the client asks for nothing more.
@@ -48,6 +69,7 @@ class _Backup:
     connection: Connection
     reader: PartitionReader
     started_seconds: float
+    counts_as: int
     next_piece: int = 0
     is_reading: bool = False
     idle_timer: Any = None
@@ -77,11 +99,14 @@ class BackupServer:
         self._opening_count = 0
         self._stop_count = 0
         self._open: dict[int, _Backup] = {}
+        self._pins: dict[int, _Pin] = {}
         self._connections: set[Connection] = set()
         partitions.on_full(self.stop)
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {
+            commands.PinBackup: self._pin,
+            commands.KeepBackup: self._keep,
             commands.OpenBackup: self._begin,
             commands.ReadBackup: self._read,
             commands.CloseBackup: self._close,
@@ -90,45 +115,99 @@ class BackupServer:
     @property
     def open_count(self) -> int:
         """Including those that are being opened."""
-        return self._opening_count + len(self._open)
+        ids = {*self._pins, *(each.counts_as for each in self._open.values())}
+        return self._opening_count + len(ids)
 
     def stop(self) -> None:
         """Close all backups, also those that are being opened."""
         self._stop_count += 1
         for backup in list(self._open.values()):
             self._end(backup)
+        for pin in list(self._pins.values()):
+            self._unpin(pin)
 
     # -- the commands ---------------------------------------------------------------------------
 
-    def _begin(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
+    def _pin(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
+        def pinned(readers: dict[int, PartitionReader]) -> Arguments:
+            pin = _Pin(next(self._ids), connection, readers=readers)
+            pin.idle_timer = self._reactor.callLater(PIN_IDLE_SECONDS_MAX, self._unpin, pin)
+            self._pins[pin.id] = pin
+            return {"pin": pin.id}
+
+        return self._open_readers(connection, arguments["partitions"]).addCallback(pinned)
+
+    def _keep(self, connection: Connection, arguments: Arguments) -> Arguments:
+        self._find_pin(connection, arguments["pin"]).idle_timer.reset(PIN_IDLE_SECONDS_MAX)
+        return {}
+
+    def _begin(
+        self, connection: Connection, arguments: Arguments
+    ) -> Arguments | Deferred[Arguments]:
         number = arguments["partition"]
-        self._router.check_range(connection.principal.reading, number, b"", None)
-        if not self._partitions.leads(number):
-            leader = self._partitions.leader(number) or ""
-            raise NotLeader(f"partition {number} is led by another node", leader=leader)
+        if arguments["pin"] is None:
+            opened = self._open_readers(connection, [number])
+            return opened.addCallback(lambda found: self._alone(connection, number, found[number]))
+        pin = self._find_pin(connection, arguments["pin"])
+        if number not in pin.readers:
+            raise Refused(f"partition {number} is not pinned, or was opened already")
+        if any(each.counts_as == pin.id for each in self._open.values()):
+            raise Refused("the partitions of a pin are read one after the other")
+        reader = pin.readers.pop(number)
+        if not pin.readers:
+            self._unpin(pin)
+        return self._opened(connection, reader, pin.id)
+
+    def _alone(self, connection: Connection, number: int, reader: PartitionReader) -> Arguments:
+        """A backup of partitions that have never been in a transaction cannot have half of one."""
+        if reader.header.has_transactions:
+            reader.close()
+            raise Refused(
+                f"partition {number} has taken part in a transaction, and this backup could hold "
+                "half of one: start it again, with a kvcli as new as the nodes"
+            )
+        return self._opened(connection, reader)
+
+    def _open_readers(
+        self, connection: Connection, numbers: Sequence[int]
+    ) -> Deferred[dict[int, PartitionReader]]:
+        """All of them, or none."""
+        check_partitions(self._router, connection, numbers)
+        for number in numbers:
+            if not self._partitions.leads(number):
+                leader = self._partitions.leader(number) or ""
+                raise NotLeader(f"partition {number} is led by another node", leader=leader)
         if self.open_count >= self._backups_max:
             raise Overloaded(
                 f"{self.open_count} backups are open already: backups_max={self._backups_max}",
                 setting="backups_max",
                 limit=self._backups_max,
             )
-        opened = self._partitions.open_reader(number)
+        self._watch(connection)
         self._opening_count += 1
-        return opened.addBoth(self._opened, connection, self._stop_count)
+        stop_count = self._stop_count
 
-    def _opened(
-        self, result: PartitionReader | Failure, connection: Connection, stop_count: int
-    ) -> Arguments:
-        self._opening_count -= 1
-        reader = readable(result)
-        if stop_count != self._stop_count:
-            reader.close()
-            raise Unavailable("the disk is full, or the node is stopping: start the backup again")
-        if connection not in self._connections:
-            self._connections.add(connection)
-            connection.when_lost(lambda _: self._connection_lost(connection))
-        backup = _Backup(next(self._ids), connection, reader, self._seconds())
-        self._open[backup.id] = backup
+        def opened(results: list[tuple[bool, Any]]) -> dict[int, PartitionReader]:
+            self._opening_count -= 1
+            try:
+                readers = [readable(result) for _, result in results]
+                if stop_count != self._stop_count or connection not in self._connections:
+                    raise Unavailable(
+                        "the disk is full, or the node is stopping: start the backup again"
+                    )
+            except Exception:
+                for is_open, reader in results:
+                    if is_open:
+                        reader.close()
+                raise
+            return dict(zip(numbers, readers, strict=True))
+
+        opening = [maybeDeferred(self._partitions.open_reader, number) for number in numbers]
+        return DeferredList(opening, consumeErrors=True).addCallback(opened)
+
+    def _opened(self, connection: Connection, reader: PartitionReader, pin: int = 0) -> Arguments:
+        id = next(self._ids)
+        backup = self._open[id] = _Backup(id, connection, reader, self._seconds(), pin or id)
         self._start_idle_timer(backup)
         header = reader.header
         return {
@@ -166,7 +245,11 @@ class BackupServer:
         return {"piece": piece, "last": last}
 
     def _close(self, connection: Connection, arguments: Arguments) -> Arguments:
-        self._end(self._find_backup(connection, arguments["backup"]))
+        id = arguments["backup"]
+        if id in self._pins:
+            self._unpin(self._find_pin(connection, id))
+        else:
+            self._end(self._find_backup(connection, id))
         return {}
 
     # -- how a backup ends ----------------------------------------------------------------------
@@ -179,6 +262,28 @@ class BackupServer:
                 f"for example after {IDLE_SECONDS_MAX:g} idle seconds: start it again"
             )
         return backup
+
+    def _find_pin(self, connection: Connection, id: int) -> _Pin:
+        pin = self._pins.get(id)
+        if pin is None or pin.connection is not connection:
+            raise Unavailable(
+                "the node has released the views of this backup, because its connection was lost, "
+                f"its disk was full, or the copy stood still for {PIN_IDLE_SECONDS_MAX:g} s: start "
+                "it again"
+            )
+        return pin
+
+    def _unpin(self, pin: _Pin) -> None:
+        del self._pins[pin.id]
+        if pin.idle_timer.active():
+            pin.idle_timer.cancel()
+        for reader in pin.readers.values():
+            reader.close()
+
+    def _watch(self, connection: Connection) -> None:
+        if connection not in self._connections:
+            self._connections.add(connection)
+            connection.when_lost(lambda _: self._connection_lost(connection))
 
     def _start_idle_timer(self, backup: _Backup) -> None:
         backup.idle_timer = self._reactor.callLater(IDLE_SECONDS_MAX, self._end, backup)
@@ -195,3 +300,6 @@ class BackupServer:
         for backup in list(self._open.values()):
             if backup.connection is connection:
                 self._end(backup)
+        for pin in list(self._pins.values()):
+            if pin.connection is connection:
+                self._unpin(pin)

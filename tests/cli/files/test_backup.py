@@ -36,6 +36,7 @@ class OutputTests(BackupCase):
     def backup(self, as_json: bool = False, terminal: io.StringIO | None = None) -> Console:
         console = Console(self)
         work = backup(
+            self.reactor,
             self.client,
             Printer(as_json),
             self.file,

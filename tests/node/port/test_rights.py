@@ -57,6 +57,10 @@ DeleteMany        yes    -     -        -      -        no     yes     no     ye
 Scan              yes    -     -        -      -        yes    yes     no     yes    yes
 Watch             yes    -     -        -      -        yes    yes     no     yes    yes
 Wait              yes    -     -        -      -        yes    yes     no     yes    yes
+PauseTransactions yes    -     -        -      -        no     no      no     yes    yes
+SurveyTransactions yes    -     -        -      -        no     no      no     yes    yes
+PinBackup         yes    -     -        -      -        no     no      no     yes    yes
+KeepBackup        yes    -     -        -      -        no     no      no     yes    yes
 OpenBackup        yes    -     -        -      -        no     no      no     yes    yes
 ReadBackup        yes    -     -        -      -        no     no      no     yes    yes
 CloseBackup       yes    -     -        -      -        no     no      no     yes    yes
@@ -99,6 +103,10 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.Scan: {"partition": 0, "start": b"a:", "end": b"a;"},
     commands.Watch: {"watched": [0], "prefix": b"a:"},
     commands.Wait: {"key": KEY, "version": 77, "timeout_ms": 1},
+    commands.PauseTransactions: {"paused": False},
+    commands.SurveyTransactions: {"partitions": [0]},
+    commands.PinBackup: {"partitions": [0]},
+    commands.KeepBackup: {"pin": 1},
     commands.OpenBackup: {"partition": 0},
     commands.ReadBackup: {"backup": 1, "number": 0},
     commands.CloseBackup: {"backup": 1},

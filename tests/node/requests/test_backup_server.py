@@ -56,11 +56,15 @@ class BackupCase(DurableCase):
         self.addCleanup(rmtree, self.top)
         self.file = self.top / "backup"
 
+    @property
+    def reactor(self) -> Any:
+        return self.client._reactor
+
     def begin_backup(self) -> Deferred[int]:
         progress = ProgressLine(io.StringIO())
         printer = Printer(as_json=True)
         self.patch(printer, "object", lambda said: None)
-        work = backup(self.client, printer, self.file, False, 0, progress)
+        work = backup(self.reactor, self.client, printer, self.file, False, 0, progress)
         return Deferred.fromCoroutine(work)
 
     def read_back(self) -> list[PartitionState]:

@@ -1,0 +1,207 @@
+"""Pins a view of each partition, so that a transaction is in all of the views or in none.
+
+1. Survey all partitions until none coordinates a transaction, and note their ``latest``.
+2. Pin the views.
+3. Survey again. If a ``latest`` has changed, release the views and try again later.
+
+A transaction that began before its home partition was surveyed in step 1 is then aborted, or
+carried out everywhere. A later one changes the ``latest`` of its home, so it began after step 3.
+The intents in the views belong to aborted ones, and are left out.
+
+The nodes pause new transactions meanwhile. That only makes step 3 likely to succeed: the argument
+needs no clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, TypeAlias, TypeVar
+
+from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
+from twisted.internet.task import deferLater
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.client import Client
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Member
+from kvtwist.errors import KvtwistError, NotLeader, Unavailable, UnknownCommand
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+
+ATTEMPTS: Final = 6
+REST_SECONDS: Final = 1.0
+"""Between two attempts, for the transactions that have waited."""
+SETTLE_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 0.02
+KEEP_SECONDS: Final = 10.0
+"""How often the nodes hear that the copy makes progress."""
+TELL_SECONDS: Final = 1.0
+_QUESTIONS_MAX: Final = 64
+
+_Led: TypeAlias = dict[Member, list[int]]
+"""Partitions by their leader."""
+_Result = TypeVar("_Result")
+
+
+class Cut:
+    """The views of one backup. Call `take`, `open` for each partition, and always `release`."""
+
+    def __init__(self, reactor: Any, client: Client, table: PartitionMap) -> None:
+        self._reactor = reactor
+        self._client = client
+        self._table = table
+        self._leaders: list[Member] = []
+        self._pins: dict[Member, int] = {}
+        self._latest: dict[int, int] = {}
+        self._kept_at = reactor.seconds()
+
+    async def take(self) -> None:
+        """:raises Unavailable: when a partition cannot be read, or its transactions go on."""
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                led = await self._find_leaders()
+            except UnknownCommand:  # an earlier release, a cluster in memory or a gateway
+                return
+            self._pause(True)
+            try:
+                await self._pin(led)
+                return
+            except Unavailable as error:
+                if attempt == ATTEMPTS:
+                    raise Unavailable(
+                        f"the backup cannot begin: {error} ({ATTEMPTS} attempts)",
+                        waiting_for=error.waiting_for,
+                    ) from error
+            finally:
+                self._pause(False)
+            self.release()
+            await deferLater(self._reactor, REST_SECONDS, lambda: None)
+
+    async def open(self, number: int) -> tuple[Member, Values]:
+        """The node that has the view of a partition, and its answer to `OpenBackup`.
+
+        A partition that has never been in a transaction needs no pinned view: any later moment will
+        do, and its leader refuses if that has changed.
+        """
+        if self._pins:
+            node = self._leaders[number]
+            try:
+                arguments = {"partition": number, "pin": self._pins[node]}
+                return node, await self._client.ask(node.address, commands.OpenBackup, arguments)
+            except Unavailable as error:
+                if self._latest[number]:
+                    raise unreadable([number], node, error) from error
+        return await self._client.ask_leader(number, commands.OpenBackup, {"partition": number})
+
+    def note_progress(self) -> None:
+        """Keep the views of the nodes whose turn has not come."""
+        if abs(self._reactor.seconds() - self._kept_at) >= KEEP_SECONDS:
+            self._kept_at = self._reactor.seconds()
+            for node, pin in self._pins.items():
+                self._tell(node, commands.KeepBackup, {"pin": pin})
+
+    def release(self) -> None:
+        pins, self._pins = self._pins, {}
+        for node, pin in pins.items():
+            self._tell(node, commands.CloseBackup, {"backup": pin})
+
+    async def _find_leaders(self) -> _Led:
+        """This waits for elections, and wakes quiescent groups, before anything is paused."""
+        numbers, self._leaders = range(self._table.settings.partitions), []
+        for at in numbers[::_QUESTIONS_MAX]:
+            answers = await _all(
+                self._client.ask_leader(number, commands.ReadTransactions, {"partition": number})
+                for number in numbers[at : at + _QUESTIONS_MAX]
+            )
+            self._leaders += [leader for leader, _ in answers]
+        led: _Led = {}
+        for number, leader in enumerate(self._leaders):
+            led.setdefault(leader, []).append(number)
+        return led
+
+    async def _pin(self, led: _Led) -> None:
+        self._latest = await self._settled(led)
+
+        async def pin(node: Member) -> None:
+            self._pins[node] = (await self._ask(node, commands.PinBackup, led[node]))["pin"]
+
+        # All answers are awaited, so that `release` knows every pin.
+        pinning = [Deferred.fromCoroutine(pin(node)) for node in led]
+        for _, result in await DeferredList(pinning, consumeErrors=True):
+            if isinstance(result, Failure):
+                result.raiseException()
+        await self._confirm(led)
+
+    async def _settled(self, led: _Led) -> dict[int, int]:
+        """Step 1. Returns the ``latest`` of each partition."""
+        deadline = self._reactor.seconds() + SETTLE_SECONDS
+        while True:
+            latest, busy = await self._survey(led)
+            if not busy:
+                return latest
+            while busy:
+                if self._reactor.seconds() >= deadline:
+                    node, (number, *_) = next(iter(busy.items()))
+                    raise Unavailable(
+                        f"a transaction of partition {number} does not end: see `kvcli status`",
+                        waiting_for=[node.name],
+                    )
+                await deferLater(self._reactor, POLL_SECONDS, lambda: None)
+                _, busy = await self._survey(busy)
+
+    async def _confirm(self, led: _Led) -> None:
+        """Step 3."""
+        latest, _ = await self._survey(led)
+        if changed := [number for number in latest if latest[number] != self._latest[number]]:
+            raise Unavailable(
+                f"partition {min(changed)} took part in a new transaction before all nodes were "
+                "ready: a node or a disk is too slow",
+                waiting_for=[self._leaders[min(changed)].name],
+            )
+
+    async def _survey(self, led: _Led) -> tuple[dict[int, int], _Led]:
+        """The ``latest`` of each partition, and those that coordinate transactions."""
+        answers = await _all(
+            Deferred.fromCoroutine(self._ask(node, commands.SurveyTransactions, numbers))
+            for node, numbers in led.items()
+        )
+        latest: dict[int, int] = {}
+        busy: _Led = {}
+        for (node, numbers), answer in zip(led.items(), answers, strict=True):
+            for number, index, count in zip(numbers, answer["latest"], answer["open"], strict=True):
+                latest[number] = index
+                if count:
+                    busy.setdefault(node, []).append(number)
+        return latest, busy
+
+    async def _ask(self, node: Member, command: type[amp.Command], numbers: list[int]) -> Values:
+        try:
+            return await self._client.ask(node.address, command, {"partitions": numbers})
+        except (Unavailable, NotLeader) as error:
+            raise unreadable(numbers, node, error) from error
+
+    def _pause(self, paused: bool) -> None:
+        for node in dict.fromkeys(self._leaders):
+            self._tell(node, commands.PauseTransactions, {"paused": paused})
+
+    def _tell(self, node: Member, command: type[amp.Command], arguments: Values) -> None:
+        """Send a request without waiting. If it is lost, a time limit of the node takes over."""
+        told = self._client.ask(node.address, command, arguments, TELL_SECONDS)
+        told.addErrback(lambda failure: failure.trap(KvtwistError))
+
+
+def unreadable(numbers: Sequence[int], node: Member, error: KvtwistError) -> Unavailable:
+    more = f" and {len(numbers) - 1} more" if len(numbers) > 1 else ""
+    return Unavailable(
+        f"partition {numbers[0]}{more} cannot be read from {node.name} at {node.address}: {error}",
+        waiting_for=[node.name],
+    )
+
+
+async def _all(asked: Iterable[Deferred[_Result]]) -> list[_Result]:
+    """All results, or the first error."""
+    try:
+        return await gatherResults(list(asked), consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
