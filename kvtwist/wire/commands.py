@@ -874,24 +874,24 @@ class PauseTransactions(amp.Command):
 
 
 class SurveyTransactions(amp.Command):
-    """`ReadTransactions` for many ``partitions`` of one leader.
+    """`ReadTransactions` for many partitions of one leader, by their ``numbers``.
 
-    For each, the answer has ``latest``, and the number of transactions that are ``open``.
+    ``indexes`` has the ``latest`` of each, and ``counts`` how many transactions are ``open``.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"partitions", Numbers())]
-    response: ClassVar[_Pairs] = [(b"latest", Numbers()), (b"open", Numbers())]
+    arguments: ClassVar[_Pairs] = [(b"numbers", Numbers())]
+    response: ClassVar[_Pairs] = [(b"indexes", Numbers()), (b"counts", Numbers())]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
 class PinBackup(amp.Command):
-    """Keep the present state of ``partitions`` for `OpenBackup`. Only their leader can do that.
+    """Have their leader keep the present state of the partitions ``numbers`` for `OpenBackup`.
 
     ``pin`` is valid on this connection only, and counts as one open backup. It ends with its last
     partition, with `CloseBackup`, with its connection, or after 60 s without `KeepBackup`.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"partitions", Numbers())]
+    arguments: ClassVar[_Pairs] = [(b"numbers", Numbers())]
     response: ClassVar[_Pairs] = [(b"pin", Natural())]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, DiskFull, NotLeader)
 

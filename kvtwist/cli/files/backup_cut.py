@@ -169,7 +169,8 @@ class Cut:
         latest: dict[int, int] = {}
         busy: _Led = {}
         for (node, numbers), answer in zip(led.items(), answers, strict=True):
-            for number, index, count in zip(numbers, answer["latest"], answer["open"], strict=True):
+            found = zip(numbers, answer["indexes"], answer["counts"], strict=True)
+            for number, index, count in found:
                 latest[number] = index
                 if count:
                     busy.setdefault(node, []).append(number)
@@ -177,7 +178,7 @@ class Cut:
 
     async def _ask(self, node: Member, command: type[amp.Command], numbers: list[int]) -> Values:
         try:
-            return await self._client.ask(node.address, command, {"partitions": numbers})
+            return await self._client.ask(node.address, command, {"numbers": numbers})
         except (Unavailable, NotLeader) as error:
             raise unreadable(numbers, node, error) from error
 

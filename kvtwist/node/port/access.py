@@ -95,7 +95,7 @@ def _audited(command: type[amp.Command], responder: Responder, events: NodeEvent
         elif arguments.get("pin") is not None:
             return responder(connection, arguments)  # `PinBackup` has named the caller
         else:
-            numbers = arguments.get("partitions", [arguments.get("partition")])
+            numbers = arguments.get("numbers", [arguments.get("partition")])
             what = f"backup of partition {', '.join(map(str, numbers[:DETAIL_CHARACTERS_MAX]))}"
             events.security("asked", who, "backup")
         _log.info("{who} asks for: {what}", who=who, what=printable(what[:DETAIL_CHARACTERS_MAX]))

@@ -135,7 +135,7 @@ class BackupServer:
             self._pins[pin.id] = pin
             return {"pin": pin.id}
 
-        return self._open_readers(connection, arguments["partitions"]).addCallback(pinned)
+        return self._open_readers(connection, arguments["numbers"]).addCallback(pinned)
 
     def _keep(self, connection: Connection, arguments: Arguments) -> Arguments:
         self._find_pin(connection, arguments["pin"]).idle_timer.reset(PIN_IDLE_SECONDS_MAX)

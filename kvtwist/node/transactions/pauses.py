@@ -59,13 +59,13 @@ class Pauses:
         self._holders.discard(connection)
 
     def _survey(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
-        numbers = arguments["partitions"]
+        numbers = arguments["numbers"]
         check_partitions(self._router, connection, numbers)
 
         def answer(found: list[Transactions]) -> Arguments:
             return {
-                "latest": [each.latest for each in found],
-                "open": [len(each.coordinated) for each in found],
+                "indexes": [each.latest for each in found],
+                "counts": [len(each.coordinated) for each in found],
             }
 
         reads = [maybeDeferred(self._coordinator.transactions_of, number) for number in numbers]

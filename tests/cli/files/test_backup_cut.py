@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import contextlib
+import os
 from itertools import pairwise
 from random import Random
 
@@ -284,17 +284,15 @@ class NodeTests(TransferCase):
         self.assertEqual(self.paused(), [])
 
     def test_a_pin_counts_as_one_backup(self):
-        pins = [self.result(self.ask(commands.PinBackup, partitions=[0, 1]))["pin"] for _ in "1234"]
+        pins = [self.result(self.ask(commands.PinBackup, numbers=[0, 1]))["pin"] for _ in "1234"]
         self.result(self.ask(commands.OpenBackup, partition=0, pin=pins[0]))
-        self.assertIsInstance(
-            self.refused(self.ask(commands.PinBackup, partitions=[0])), Overloaded
-        )
+        self.assertIsInstance(self.refused(self.ask(commands.PinBackup, numbers=[0])), Overloaded)
         for number in (0, 1, 2):
             asked = self.ask(commands.OpenBackup, partition=number, pin=pins[0])
             self.assertIsInstance(self.refused(asked), Refused)
 
     def test_another_connection_cannot_use_a_pin(self):
-        pin = self.result(self.ask(commands.PinBackup, partitions=[0]))["pin"]
+        pin = self.result(self.ask(commands.PinBackup, numbers=[0]))["pin"]
         self.client = self.cluster.client()
         asked = self.ask(commands.OpenBackup, partition=0, pin=pin)
         self.assertIsInstance(self.refused(asked), Unavailable)
@@ -302,7 +300,7 @@ class NodeTests(TransferCase):
     def test_bad_lists(self):
         for command in (commands.PinBackup, commands.SurveyTransactions):
             for numbers in ([], [1, 1], [0, 8]):
-                self.assertIsInstance(self.refused(self.ask(command, partitions=numbers)), Refused)
+                self.assertIsInstance(self.refused(self.ask(command, numbers=numbers)), Refused)
 
 
 class WithoutTransactionsTests(BackupCase):

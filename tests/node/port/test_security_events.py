@@ -55,7 +55,9 @@ class SecurityEventTests(SynchronousTestCase):
     def backup(self, client):
         Console(self)
         progress = ProgressLine(io.StringIO())
-        work = backup(client._reactor, client, Printer(False), None, False, 0, progress, io.BytesIO())
+        work = backup(
+            client._reactor, client, Printer(False), None, False, 0, progress, io.BytesIO()
+        )
         return self.result(Deferred.fromCoroutine(work))
 
     def test_refusals_and_changes(self):
