@@ -128,7 +128,8 @@ class Cut:
 
         # All answers are awaited, so that `release` knows every pin.
         pinning = [Deferred.fromCoroutine(pin(node)) for node in led]
-        for _, result in await DeferredList(pinning, consumeErrors=True):
+        ended: Sequence[tuple[bool, object]] = await DeferredList(pinning, consumeErrors=True)
+        for _, result in ended:
             if isinstance(result, Failure):
                 result.raiseException()
         await self._confirm(led)
