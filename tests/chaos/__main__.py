@@ -2,6 +2,7 @@
 
 python -m tests.chaos --seconds 180 --seed 7
 python -m tests.chaos --seed 7 --schedule
+python -m tests.chaos --transactions --seconds 600
 python -m tests.chaos --engine postgresql --seconds 60
 """
 
@@ -30,6 +31,7 @@ from tests.chaos.network import Network, NotPermittedError
 from tests.chaos.node_campaign import NodeCampaign
 from tests.chaos.report import Report
 from tests.chaos.schedule import Kind, Schedule, draw
+from tests.chaos.transactions import TransactionCampaign
 from tests.chaos.verdict import wrong_with
 
 _STATUS = {"PASSED": 0, "FAILED": 1, "INVALID": 3}
@@ -45,15 +47,18 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=180.0, help="of faults (180)")
     parser.add_argument("--seed", type=int, help="of the schedule; another one each time if absent")
     parser.add_argument("--engine", choices=[*ENGINES], help="the nodes are gateways over it")
+    parser.add_argument(
+        "--transactions", action="store_true", help="also run transactions, and make backups"
+    )
     parser.add_argument("--nodes", type=int, help="(5, or 2 gateways)")
     parser.add_argument("--clients", type=int, default=10)
     parser.add_argument("--partitions", type=int, default=16)
     parser.add_argument(
-        "--per-second", type=float, default=600.0, help="operations of all clients (600)"
+        "--per-second",
+        type=float,
+        help="plain operations of all clients (600; 240 beside transactions)",
     )
-    parser.add_argument(
-        "--per-second-min", type=float, default=200.0, help="with fewer it is invalid (200)"
-    )
+    parser.add_argument("--per-second-min", type=float, help="with fewer it is invalid (a third)")
     parser.add_argument("--faults", nargs="+", metavar="NAME", help="only these")
     parser.add_argument(
         "--changes",
@@ -80,6 +85,11 @@ def _arguments() -> argparse.Namespace:
     chosen = parser.parse_args()
     if chosen.engine and chosen.memory:
         parser.error("--memory is not for gateways")
+    if chosen.transactions and (chosen.engine or chosen.memory):
+        parser.error("--transactions is not for gateways or --memory")
+    chosen.per_second = chosen.per_second or (240.0 if chosen.transactions else 600.0)
+    if chosen.per_second_min is None:
+        chosen.per_second_min = chosen.per_second / 3
     chosen.nodes = chosen.nodes or (2 if chosen.engine else 5)
     kinds = of_gateways.KINDS[chosen.engine] if chosen.engine else Kind
     by_name = {kind.name: kind for kind in kinds}
@@ -117,6 +127,7 @@ def main() -> int:
             options=("--memory",) if chosen.memory else (),
             no_network=why_not,
             engine=chosen.engine or "",
+            transactions=chosen.transactions,
         )
         if chosen.schedule:
             print(*schedule, sep="\n")
@@ -185,10 +196,11 @@ def _run(plan: Plan, network: Network | None, evidence: Path | None, stack: Exit
     # Create the campaign before the next line is printed. A signal during the creation could get
     # lost in a Deferred of its client, and tests send signals after that line.
     say = partial(print, flush=True)
+    of_nodes = TransactionCampaign if plan.transactions else NodeCampaign
     campaign = (
         GatewayCampaign(reactor, plan, cluster, servers, say)
         if plan.engine
-        else NodeCampaign(reactor, plan, cluster, network, say)
+        else of_nodes(reactor, plan, cluster, network, say)
     )
     print(f"seed {plan.seed}: {len(plan.schedule)} faults in {plan.seconds:g} s", flush=True)
     try:

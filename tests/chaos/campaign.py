@@ -65,6 +65,7 @@ class Plan:
     options: tuple[str, ...] = ()
     no_network: str = ""
     engine: str = ""
+    transactions: bool = False
 
 
 class Campaign(ABC):

@@ -10,7 +10,7 @@ import shutil
 import signal
 from pathlib import Path
 
-from kvtwist.testing.processes import Processes, Program, node_command
+from kvtwist.testing.processes import KVCLI, Processes, Program, node_command
 from tests.chaos.network import Network
 
 _OWN_PORT = 8000
@@ -111,6 +111,11 @@ class Cluster:
         lives.append(self._processes.run((*prefix, *command), life))
         self._running.add(number)
         self.away.discard(number)
+
+    def kvcli(self, name: str, *arguments: str) -> Program:
+        """Start ``kvcli``, with its output in the file ``NAME.out``."""
+        command = (*KVCLI, "--insecure", f"--peers={','.join(self.peers)}", *arguments)
+        return self._processes.run(command, name)
 
     def kill(self, number: int) -> None:
         """Send SIGKILL, which also works for a frozen node."""

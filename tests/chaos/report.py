@@ -30,6 +30,7 @@ class Report:
 
     :ivar network: why the network was not cut; empty if it was.
     :ivar operations: counts by kind and outcome, such as ``"put: answered"``.
+    :ivar transactions: the same for the requests of `tests.chaos.transactions`.
     :ivar answered_per_second: during the faults.
     :ivar errors: the errors of clients, counted by name.
     :ivar visit_errors: the errors of visitors, which never retry.
@@ -57,6 +58,7 @@ class Report:
     partitions: int
     network: str
     operations: dict[str, int] = field(default_factory=dict)
+    transactions: dict[str, int] = field(default_factory=dict)
     answered_per_second: float = 0.0
     errors: dict[str, int] = field(default_factory=dict)
     visit_errors: dict[str, int] = field(default_factory=dict)
@@ -110,6 +112,8 @@ class Report:
             f"{self.partitions} partitions, network: {self.network}",
             f"operations: {counts}; {self.answered_per_second:.0f} answered a second",
             *(f"  {name:<32} {count:>8,}" for name, count in sorted(self.operations.items())),
+            *(["on the keys of transactions:"] if self.transactions else []),
+            *(f"  {name:<32} {count:>8,}" for name, count in sorted(self.transactions.items())),
             "clients were told:" if self.errors else "clients were told of no error",
             *self._told(self.errors),
             "visitors were told:" if self.visit_errors else "visitors were told of no error",

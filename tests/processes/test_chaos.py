@@ -131,6 +131,13 @@ class ChaosTests(ChaosCase):
         self.assert_passed(status, report)
         self.assertEqual({*report["changes"]}, {"move", "join", "leave"})
 
+    def test_transactions(self) -> None:
+        """Transactions stay whole, also in backups, while leaders are killed and replicas move."""
+        load = ("--transactions", "--nodes=4", "--per-second=120", "--seconds=15")
+        status, report = self.run_campaign(*load, "--seed=1", "--faults", "KILL_LEADER")
+        self.assert_passed(status, report)
+        self.assertIn("backup: checked", report["transactions"])
+
     def test_interrupted(self) -> None:
         """An interrupted campaign leaves no nodes and no data, even if it is killed."""
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGKILL):

@@ -50,9 +50,10 @@ def unsettled(machines: Sequence[SupervisedMachine]) -> Iterator[str]:
     for machine in machines:
         if meta_group_of(machine)._requests:
             yield f"{machine.name} has requests for another map"
+    yield from (f"the row is {row}" for row in latest.groups.values() if row.is_under_way)
     target = _target(latest)
     for id, row in latest.groups.items():
-        if row.is_under_way or row.members != target[id].members:
+        if row.members != target[id].members:
             yield f"the row is {row}, not {target[id].members}"
         yield from _unsettled_replicas(row, machines)
 
