@@ -16,7 +16,8 @@ COMPILED := .venv-compiled
 PROCESS_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py)
 CAMPAIGN_TESTS := tests/storage/test_bitflips.py tests/storage/test_crashes.py \
 	$(wildcard tests/core/raft/test_any_*.py) tests/simulation/raft/test_simulation.py \
-	tests/simulation/nodes/test_simulation.py tests/simulation/nodes/test_mutants.py
+	tests/simulation/nodes/test_simulation.py tests/simulation/nodes/test_mutants.py \
+	tests/simulation/transactions/test_simulation.py
 FAST_TESTS := $(filter-out $(PROCESS_TESTS) $(CAMPAIGN_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py tests/*/*/*/test_*.py))
 
@@ -89,12 +90,14 @@ NODE_SEEDS ?= 500
 simulate: $(INSTALLED) ## run SEEDS simulations of a Raft group, NODE_SEEDS of whole clusters
 	$(BIN)/python -m tests.simulation raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
 	$(BIN)/python -m tests.simulation nodes --seeds 0:$(NODE_SEEDS)
+	$(BIN)/python -m tests.simulation transactions --seeds 0:$(NODE_SEEDS)
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180
-chaos: $(INSTALLED) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES, ENGINE
+chaos: $(INSTALLED) ## kill, freeze, restart and cut off real nodes under load; SECONDS, SEED, CHANGES, ENGINE, TRANSACTIONS
 	$(BIN)/python -m tests.chaos --seconds $(SECONDS) $(if $(SEED),--seed $(SEED)) \
-		$(if $(CHANGES),--changes $(CHANGES)) $(if $(ENGINE),--engine $(ENGINE))
+		$(if $(CHANGES),--changes $(CHANGES)) $(if $(ENGINE),--engine $(ENGINE)) \
+		$(if $(TRANSACTIONS),--transactions)
 
 lessons: $(INSTALLED) ## record the lessons as web pages in build/lessons
 	$(BIN)/python docs/lessons/record.py build/lessons

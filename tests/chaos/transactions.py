@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, TimeoutError, gatherResults
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
-from kvtwist.client.client import Client
+from kvtwist.client import Client, Get
 from tests.chaos.campaign import RECOVERY_SECONDS_MAX, WATCH_SECONDS, Plan
 from tests.chaos.cluster import Cluster
 from tests.chaos.network import Network
@@ -73,6 +73,11 @@ class TransactionCampaign(NodeCampaign):
         with (directory / FILE).open("w") as file:
             for bank in self._banks.all:
                 print(*bank.history.transactions(), bank.history.versions, sep="\n", file=file)
+
+    async def _begin(self) -> None:
+        """The cluster version can rise only while all members run."""
+        await self._control.with_timeout(RECOVERY_SECONDS_MAX).transaction(Get("any"))
+        await super()._begin()
 
     async def _disturb(self) -> None:
         work = [*map(self._serve, range(self._plan.clients)), self._back_up()]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import permutations
 from random import Random
 from typing import Any, Final
 
@@ -83,9 +84,12 @@ class Teller:
             await self._scan(bank)
 
     async def _write_skew(self, bank: Bank) -> None:
-        """Two at once, each with conditions on both keys, and a write of one."""
+        """Two at once, each with a condition on the key that the other one writes."""
         if seen := await self._get_many(bank, self._some([*bank.registers, bank.lease], 2, 2)):
-            both = [self._send(bank, "transaction", [self._put(bank, key)], seen) for key in seen]
+            both = [
+                self._send(bank, "transaction", [self._put(bank, key)], {other: seen[other]})
+                for key, other in permutations(seen)
+            ]
             await gatherResults([*map(Deferred.fromCoroutine, both)], consumeErrors=True)
 
     async def _overwrite(self, bank: Bank) -> None:
@@ -152,8 +156,10 @@ class Teller:
     # -- reads of keys at different moments -----------------------------------------------------
 
     async def _get(self, bank: Bank, key: bytes) -> Seen | None:
-        call = lambda: self._timed(self._client.get(key))  # noqa: E731
-        return await self._read(bank, "get", lambda: call().addCallback(lambda one: {key: one}))
+        async def get() -> Seen:
+            return {key: await self._timed(self._client.get(key))}
+
+        return await self._read(bank, "get", get)
 
     async def _get_many(self, bank: Bank, keys: list[bytes]) -> Seen | None:
         return await self._read(bank, "get_many", lambda: self._timed(self._client.get_many(keys)))

@@ -76,6 +76,7 @@ class Plan:
     :ivar value_bytes: the size of the largest values.
     :ivar recent_bytes: the size of the record cache of a group.
     :ivar locks: whether there are programs that take locks.
+    :ivar backups: whether a program makes backups, in `tests.simulation.transactions`.
     :ivar zones: how many zones the machines are in; 0: each is in its own.
     :ivar watch_bytes: the memory of a node for the latest changes.
     """
@@ -112,6 +113,7 @@ class Plan:
     zones: int = 0
     watch_bytes: int = 32 << 20
     locks: bool = False
+    backups: bool = False
 
 
 def draw(seed: int) -> Plan:

@@ -2,7 +2,7 @@
 and shorter runs.
 
 * `plan`: the random choices for a run
-* `clients`: processes that run `tests.serializability.teller`, and one that makes backups
+* `clients`: processes that run `tests.serializability.teller`; `backups`: one that makes backups
 * `faults`: failures between the entries of a transaction
 * `simulation`: one run; `simulator`: what a campaign of many needs
 * `mutants`: bugs that the simulator must find

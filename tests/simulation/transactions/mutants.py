@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from kvtwist.cli.files.backup_cut import Cut
+
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.steps import ABORT, Part
@@ -13,7 +15,7 @@ from kvtwist.node.replication import reads
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage import snapshots
-from tests.simulation.planting import Mutants, Patch, instead
+from tests.simulation.planting import Mutants, Patch, instead, planted
 
 MUTANTS = Mutants()
 
@@ -46,14 +48,12 @@ def conditions_unlocked(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def without_conditions(*arguments: Any) -> None:
-            inner = Patch()
-            inner.replace(Part, "unique_keys", lambda keys: _of_operations(keys))
-            before(*arguments)
-            inner.undo()
+            with planted(lambda inner: inner.replace(Part, "unique_keys", of_operations)):
+                before(*arguments)
 
         return without_conditions
 
-    def _of_operations(keys: Any) -> Any:
+    def of_operations(keys: Any) -> Any:
         return lambda part: keys(replace(part, conditions=()))
 
     patch.replace(Transactions, "lock", made)
@@ -123,3 +123,13 @@ def orphans_stay(patch: Patch) -> None:
         pass
 
     patch.replace(Recovery, "_ask_home", instead(_ask_home))
+
+
+@MUTANTS.add
+def backup_of_any_moment(patch: Patch) -> None:
+    """A backup pins its views while transactions go on."""
+
+    async def _survey(_: Cut, led: Any) -> Any:
+        return {number: 0 for numbers in led.values() for number in numbers}, {}
+
+    patch.replace(Cut, "_survey", instead(_survey))

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from kvtwist.core.cluster.cluster_version import SINCE
 from kvtwist.core.cluster.groups import META
@@ -23,6 +24,7 @@ from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.simulation import RECOVERY_SECONDS, Simulation, run_alone
 from tests.simulation.planting import Patch
 from tests.simulation.results import Report
+from tests.simulation.transactions.backups import Backups
 from tests.simulation.transactions.clients import TellerProcess
 from tests.simulation.transactions.faults import Saboteur
 from tests.simulation.transactions.plan import draw
@@ -36,6 +38,8 @@ class TransactionSimulation(Simulation):
         self.banks = Banks(lambda: self.clock.now)
         self._recovered: Counter[str] = Counter()
         super().__init__(plan)
+        self._backups = Backups(plan.seed, self.network, self.inspector, self.banks, self.addresses)
+        self._programs: list[Deferred[None]] = []
 
     def _client(self, number: int) -> Any:
         plan, network = self.plan, self.network
@@ -47,10 +51,17 @@ class TransactionSimulation(Simulation):
 
     def _start_programs(self) -> None:
         self.watcher.start()
+        if self.plan.backups:
+            self._start(self._backups.run())
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        self._programs.append(Deferred.fromCoroutine(work).addErrback(self.history.is_bug))
 
     def _last_round(self) -> None:
+        self._backups.is_ending = True
         self._rest()
         self._must_end_transactions()
+        self._must_finish("backups_succeed")
         self._must_read_banks()
         self._must_converge()
         self._must_end_transactions()
@@ -73,24 +84,22 @@ class TransactionSimulation(Simulation):
         async def read() -> None:
             for bank in self.banks.all:
                 while (seen := await teller.read_all(bank)) is None or seen[bank.lease]:
-                    await self._pause()
+                    await deferLater(self.host, 0.1)
                 values.update({key: each.value for key, each in seen.items() if each})
 
-        self._must_finish(read(), "keys_are_served_and_expire")
+        self._start(read())
+        self._must_finish("keys_are_served_and_expire")
         self._judge([])
         if totals := unbalanced(values):
             raise Violation("totals_stay", str(totals))
 
-    def _pause(self) -> Deferred[None]:
-        paused: Deferred[None] = Deferred()
-        self.host.callLater(0.1, paused.callback, None)
-        return paused
-
-    def _must_finish(self, work: Coroutine[Any, Any, None], invariant: str) -> None:
-        ends: list[None] = []
-        Deferred.fromCoroutine(work).addCallbacks(ends.append, self.history.is_bug)
-        if not self._run_until(lambda: bool(ends), RECOVERY_SECONDS):
+    def _must_finish(self, invariant: str) -> None:
+        """All programs end."""
+        if not self._run_until(
+            lambda: all(each.called for each in self._programs), RECOVERY_SECONDS
+        ):
             raise Violation(invariant, f"not within {RECOVERY_SECONDS} s")
+        self._look()
 
     def _judge(self, counters: list[bytes]) -> None:
         if wrong := self.banks.violations():
