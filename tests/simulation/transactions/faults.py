@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import product
 from typing import Any
 
 from twisted.internet.task import deferLater
@@ -18,8 +19,10 @@ from tests.simulation.nodes.supervised import SupervisedMachine
 from tests.simulation.planting import Patch
 from tests.simulation.raft.network import between
 
-ENTRIES = (Begin, Prepare, Decide, Resolve, Forget)
-MOMENTS = ("proposed", "applied")
+TARGETS = (
+    (Begin, "applied"),
+    *product((Prepare, Decide, Resolve, Forget), ("proposed", "applied")),
+)
 """An entry is applied first by its leader, which has not told anybody yet."""
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
 
@@ -33,6 +36,10 @@ class Saboteur(Nemesis):
         self._holding: Counter[type] = Counter()
         self._repeating = 0
         self._prepares: dict[tuple[int, int, int], Prepare] = {}
+
+    def begin(self) -> None:
+        super().begin()
+        self._in(0.7 * self._plan.chaos_seconds * self._random.random(), self._aimed_fault)
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -112,8 +119,7 @@ class Saboteur(Nemesis):
 
     def _aimed_fault(self) -> None:
         """Hit the leader at an entry: before anything has left its memory, or soon after."""
-        entry = self._random.choice(ENTRIES)
-        self._targets.add((entry, "applied" if entry is Begin else self._random.choice(MOMENTS)))
+        self._targets.add(self._random.choice(TARGETS))
 
     def _reached(self, name: str, step: object, moment: str) -> None:
         if (type(step), moment) not in self._targets or self._is_over:

@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Any
 
 from kvtwist.cli.files.backup_cut import Cut
-
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.steps import ABORT, Part
