@@ -200,3 +200,22 @@ tests:
             exp_annotations:
               summary: "b has an old copy of its data, and cannot be rebuilt."
               description: "Each partition needs a majority without it. `kvcli status` says what is missing."
+
+  - name: Transactions in doubt are one alert for each partition that they wait for, unless an election ends them.
+    interval: 5s
+    input_series:
+      - series: 'kvtwist_transactions_in_doubt{job="kvtwist", instance="a", waits_for="3"}'
+        values: "2x20"
+      - series: 'kvtwist_transactions_in_doubt{job="kvtwist", instance="b", waits_for="3"}'
+        values: "1x20"
+      - series: 'kvtwist_transactions_in_doubt{job="kvtwist", instance="b", waits_for="4"}'
+        values: "1 1 stale"
+    alert_rule_test:
+      - {eval_time: 25s, alertname: TransactionsInDoubt}
+      - eval_time: 40s
+        alertname: TransactionsInDoubt
+        exp_alerts:
+          - exp_labels: {job: kvtwist, waits_for: "3", severity: critical}
+            exp_annotations:
+              summary: "Transactions wait for partition 3."
+              description: "Their keys can be locked in other partitions, and backups fail. `kvcli status` says what that partition needs."

@@ -21,6 +21,16 @@ groups:
           summary: "{{ $labels.instance }} has diverged from other members."
           description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
 
+      # Several nodes can report one transaction, so the sum would be too high.
+      - alert: TransactionsInDoubt
+        expr: max by (job, waits_for) (kvtwist_transactions_in_doubt) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Transactions wait for partition {{ $labels.waits_for }}."
+          description: "Their keys can be locked in other partitions, and backups fail. `kvcli status` says what that partition needs."
+
       - alert: NodeRolledBack
         expr: kvtwist_rolled_back == 1
         for: 1m

@@ -22,11 +22,13 @@ from pathlib import Path
 from typing import TypeAlias
 
 from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.groups import partition_of_group
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, EntryKind, HardState
 from kvtwist.core.state.commands import decode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import NEVER
+from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged
 from kvtwist.storage import layout, logs, states
 from kvtwist.storage.directory import (
@@ -61,6 +63,7 @@ _NAMES = {
     layout.ANSWER: "answer",
     layout.RECORD: "record",
     layout.DUE: "expiry",
+    layout.TRANSACTION: "transaction",
     layout.LINEAGE[:1]: "lineage",
 }
 
@@ -86,6 +89,7 @@ class Data:
     :ivar expiring: a sum of hashes over all records that expire. ``due`` is the same sum over the
         keys of the expiry index. They are equal if index and records match. This needs no list in
         memory.
+    :ivar items: the number of keys that *transactions* was read from.
     """
 
     records: int = 0
@@ -96,6 +100,8 @@ class Data:
     answered: set[int] = field(default_factory=set)
     expiring: int = 0
     due: int = 0
+    transactions: Transactions = field(default_factory=Transactions)
+    items: int = 0
 
 
 @dataclass(slots=True)
@@ -193,7 +199,8 @@ def check_view(view: EngineView, watch: Watch = lambda _: None) -> Report:
     if report.is_complete:
         for number, group in sorted(report.groups.items()):
             if number not in walk.broken:
-                for what in (*_log_problems(group), *_data_problems(group)):
+                of_transactions = _transaction_problems(number, group)
+                for what in (*_log_problems(group), *_data_problems(group), *of_transactions):
                     report.add("group", number, what)
     return report
 
@@ -303,6 +310,7 @@ class _Walk:
             layout.ANSWER: (self._answer, range(33, 34)),
             layout.RECORD: (self._record, range(DATA_PREFIX_BYTES, 1 << 20)),
             layout.DUE: (self._due, range(DATA_PREFIX_BYTES + _TIME_BYTES, 1 << 20)),
+            layout.TRANSACTION: (self._item, range(DATA_PREFIX_BYTES + 1, 1 << 20)),
         }
 
     def visit(self, key: bytes, frame: bytes) -> None:
@@ -383,6 +391,11 @@ class _Walk:
             raise StoreDamaged("this value should be empty")
         data.due += _hash(key[DATA_PREFIX_BYTES:])
 
+    def _item(self, number: int, key: bytes, frame: bytes) -> None:
+        data = self._data(number, key)
+        data.transactions.add(key[DATA_PREFIX_BYTES:], decode_frame(key, frame))
+        data.items += 1
+
 
 def _hash(due_key: bytes) -> int:
     return int.from_bytes(blake2b(due_key, digest_size=16).digest(), "big")
@@ -417,3 +430,24 @@ def _data_problems(group: CheckedGroup) -> Iterator[str]:
         yield f"it has answers of sessions that do not exist: {sorted(unknown)[:5]}"
     if early := [id for id in data.sessions if id > header.applied_index]:
         yield f"it has sessions that were not opened yet: {sorted(early)[:5]}"
+
+
+def _transaction_problems(number: int, group: CheckedGroup) -> Iterator[str]:
+    header, data = group.header, group.current
+    if header is None:
+        return
+    found = data.transactions
+    if not header.has_transactions:
+        if data.items:
+            yield "it has transactions, but its state says that it never had one"
+        return
+    if data.items == len(found.intents) + len(found.coordinated) or not found.latest:
+        yield "the index of its latest transaction is missing"
+    elif found.latest > header.applied_index:
+        yield f"its latest transaction is at {found.latest}, but its state at {header.applied_index}"
+    if late := [each.vote for each in found.intents.values() if each.vote > found.latest]:
+        yield f"it has intents after its latest transaction, {found.latest}: {late[:5]}"
+    undecided = {index for index, each in found.coordinated.items() if not each.votes}
+    own = {index for home, index in found.intents if home == partition_of_group(number)}
+    if unmatched := undecided ^ own:
+        yield f"its undecided transactions do not match its intents: {sorted(unmatched)[:5]}"

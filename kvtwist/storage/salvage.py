@@ -11,6 +11,9 @@ voters is left.
 **Rollbacks.** A directory that is known to be an old copy does not count for that majority.
 Directories that have diverged are not combined: their terms and indexes cannot be compared.
 
+**Transactions.** A first pass collects the decisions of all partitions. The second one ends the
+intents by them (`kvtwist.storage.decisions`).
+
 The directories are only read. Changes of the state stay in memory, and the records are copied as in
 an ordinary backup, one after the other.
 """
@@ -30,13 +33,14 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.state.commands import decode_entry
+from kvtwist.core.state.commands import decode_entry, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.machine import StateMachine
-from kvtwist.core.state.partition_state import PartitionState
+from kvtwist.core.state.partition_state import PartitionState, StateView
+from kvtwist.core.state.snapshot import Snapshot
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, Unavailable
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupHeader, BackupWriter
+from kvtwist.storage.decisions import Decisions, settle
 from kvtwist.storage.directory import (
     check_format,
     read_lineages,
@@ -48,6 +52,7 @@ from kvtwist.storage.directory import (
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.new_file import new_file
 from kvtwist.storage.rocks import RocksEngine
+from kvtwist.storage.snapshots import backup_of
 from kvtwist.storage.states import StoredState, load_state
 from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks
 
@@ -222,7 +227,7 @@ def catch_up(state: StoredState, engine: Engine, entries: Iterable[Entry]) -> No
         records.forget_fetched()
 
 
-def _last_state(engine: Engine, group: int) -> StateMachine:
+def _last_state(engine: Engine, group: int) -> StoredState:
     """Return the state after the last entry of the log."""
     state, restored = load_state(group, engine, engine.get_cached), logs.load(engine, group, 0)
     if state is None or restored is None:
@@ -231,15 +236,13 @@ def _last_state(engine: Engine, group: int) -> StateMachine:
     applied, last = state.machine.applied_index, restored.compacted_index + len(restored.entries)
     if applied != last:
         raise StoreDamaged(f"its state is at entry {applied}, and its log ends at {last}")
-    return state.machine
+    return state
 
 
-def _empty_state() -> StateMachine:
+def _empty_state() -> StateView:
     """Return the state of a missing partition. It has one entry, because the log of a new replica
     begins at 0, and all others must begin later."""
-    machine = StateMachine(PartitionState(FIRST_GENERATION))
-    machine.skip(1)
-    return machine
+    return PartitionState(FIRST_GENERATION).freeze()._replace(applied_index=1)
 
 
 # -- the backup -----------------------------------------------------------------------------------
@@ -261,12 +264,16 @@ class Salvaged(NamedTuple):
 
     :ivar sources: one for each partition.
     :ivar keys: the number of keys.
+    :ivar in_doubt: the keys that lack the changes of a transaction that may have committed.
+    :ivar may_be_torn: whether the backup may have half of a transaction.
     """
 
     header: BackupHeader
     sources: list[Source]
     keys: int
     digest: str
+    in_doubt: list[bytes]
+    may_be_torn: bool
 
 
 def salvage(
@@ -309,6 +316,8 @@ class Salvage:
         self._warn = warn
         self._watch = watch
         self._read_bytes = 0
+        self._decisions: dict[int, Decisions] = {}
+        self._in_doubt: list[bytes] = []
 
     def write(self, stream: BinaryIO, created_ms: int, without_missing: bool) -> Salvaged:
         """Write the backup. The parameters and errors are those of `salvage`."""
@@ -323,13 +332,20 @@ class Salvage:
         )
         ranked = [self._rank(partition) for partition in range(settings.partitions)]
         _check_missing([not each for each in ranked], without_missing)
+        ranked = [self._collect(partition, each) for partition, each in enumerate(ranked)]
         writer, sources, keys = BackupWriter(stream, header), [], 0
         for partition, replicas in enumerate(ranked):
-            source, machine = self._copy(writer, partition, replicas)
+            source, key_count = self._copy(writer, partition, replicas)
             sources.append(source)
-            keys += machine.key_count
+            keys += key_count
         _check_missing([each.disk is None for each in sources], without_missing)
-        return Salvaged(header, sources, keys, writer.finish())
+        may_be_torn = bool(self._decisions) and not all(each.is_complete for each in sources)
+        if may_be_torn:
+            self._warn(
+                "transactions may be torn, because not every partition is complete: one partition "
+                "can have their changes and another lack them, also for keys that are not in doubt"
+            )
+        return Salvaged(header, sources, keys, writer.finish(), sorted(self._in_doubt), may_be_torn)
 
     def _rank(self, partition: int) -> list[tuple[Survivor, bool]]:
         group, survivors = group_of(partition), []
@@ -341,15 +357,45 @@ class Salvage:
         wanted = {each.id for each in self._topology.groups[group].replicas}
         return rank([each for each in survivors if each is not None], wanted)
 
+    def _collect(
+        self, partition: int, ranked: list[tuple[Survivor, bool]]
+    ) -> list[tuple[Survivor, bool]]:
+        """Note the decisions of the best sound replica. Return the replicas that may be copied.
+
+        Other partitions follow these decisions, so no other replica may take its place later.
+        """
+        for at, (survivor, is_complete) in enumerate(ranked):
+            disk = self._disks[survivor.disk]
+            try:
+                machine = _last_state(disk.engine, group_of(partition)).machine
+                if not machine.transactions.latest:
+                    return ranked[at:]
+                machine.digest()  # damage must show now
+            except _DAMAGE as error:
+                self._warn_of(partition, disk, error)
+            else:
+                coordinated = machine.transactions.coordinated
+                self._decisions[partition] = Decisions(coordinated, is_complete)
+                return [ranked[at]]
+        return []
+
+    def _settled(self, partition: int, engine: Engine) -> tuple[StateView, list[bytes]]:
+        """Return the last state with its committed intents carried out, and the keys in doubt."""
+        state = _last_state(engine, group_of(partition))
+        resolves, in_doubt = settle(partition, state.machine.transactions, self._decisions)
+        numbered = enumerate(resolves, state.machine.applied_index + 1)
+        catch_up(state, engine, [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered])
+        return backup_of(state.freeze()), in_doubt
+
     def _copy(
         self, writer: BackupWriter, partition: int, ranked: Iterable[tuple[Survivor, bool]]
-    ) -> tuple[Source, StateMachine]:
-        """Write the best replica whose data is sound."""
+    ) -> tuple[Source, int]:
+        """Write the best replica whose data is sound. Also return its number of keys."""
         for survivor, is_complete in ranked:
             disk = self._disks[survivor.disk]
             try:
-                machine = _last_state(disk.engine, group_of(partition))
-                writer.write(partition, machine.applied_index, self._chunks(partition, machine))
+                state, in_doubt = self._settled(partition, disk.engine)
+                writer.write(partition, state.applied_index, self._chunks(partition, state))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
             else:
@@ -362,13 +408,14 @@ class Salvage:
                     self._warn(
                         f"partition {partition} can be very old: {disk.path} was rolled back"
                     )
-                return Source(disk, is_complete), machine
-        machine = _empty_state()
-        writer.write(partition, machine.applied_index, self._chunks(partition, machine))
-        return Source(None, False), machine
+                self._in_doubt += in_doubt
+                return Source(disk, is_complete), len(state.records)
+        state = _empty_state()
+        writer.write(partition, state.applied_index, self._chunks(partition, state))
+        return Source(None, False), 0
 
-    def _chunks(self, partition: int, machine: StateMachine) -> Iterator[bytes]:
-        for chunk in machine.snapshot().chunks():
+    def _chunks(self, partition: int, state: StateView) -> Iterator[bytes]:
+        for chunk in Snapshot(state).chunks():
             self._read_bytes += len(chunk)
             self._watch(partition, self._read_bytes)
             yield chunk

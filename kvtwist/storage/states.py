@@ -20,7 +20,7 @@ from kvtwist.core.state.commands import NO_SESSION, Command, Expire, OpenSession
 from kvtwist.core.state.commands import Write as WriteCommand
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.machine import StateMachine
-from kvtwist.core.state.partition_state import PartitionState
+from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.core.state.scan import ScanPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import Session, Sessions
@@ -126,6 +126,9 @@ class StoredState:
     def read(self, key: bytes) -> RecordTuple | None:
         """Return the record at the current log time. *key* must not be missing in `records`."""
         return self._contents.find(key)
+
+    def freeze(self) -> StateView:
+        return self._contents.freeze()
 
     def take_batch(self) -> tuple[Batch, int]:
         """Return a batch with all changes since the last call, and its number for `committed`."""

@@ -153,6 +153,14 @@ _SEEN: _Pairs = [
     (b"for_ms", Natural()),
     (b"accusers", amp.ListOf(amp.Unicode())),
 ]
+_IN_DOUBT: _Pairs = [
+    (b"partition", Natural()),
+    (b"home", Natural()),
+    (b"index", Natural()),
+    (b"waits_for", Numbers()),
+    (b"key_count", Natural()),
+    (b"for_ms", Natural()),
+]
 _SETTINGS: _Pairs = [
     (b"partitions", Natural()),
     (b"replicas", Natural()),
@@ -408,6 +416,8 @@ class Status(amp.Command):
     * ``trouble``: a text that explains the condition.
     * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
     * ``diverged``: the members that it refuses, because each may have writes that the other lacks.
+    * ``in_doubt``: the 256 oldest transactions that do not end in a ``partition`` that it leads:
+      their ``home`` and ``index``, up to 8 partitions that each ``waits_for``, and its locked keys.
 
     Those of a gateway are about its external engine.
     """
@@ -439,6 +449,7 @@ class Status(amp.Command):
         (b"cluster_version_max", Natural(optional=True)),
         (b"rolled_back", amp.Unicode(optional=True)),
         (b"diverged", amp.ListOf(amp.Unicode(), optional=True)),
+        (b"in_doubt", amp.AmpList(_IN_DOUBT, optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS
 

@@ -242,7 +242,7 @@ class CommandTests(SynchronousTestCase):
                     "waiting_for", "unreachable", "silent", "seen", "unknown_peers", "security?",
                     "reads?", "writes?", "durations?", "leads?", "held?", "condition?", "trouble?",
                     "cluster_version?", "cluster_version_supported?", "cluster_version_max?",
-                    "rolled_back?", "diverged?",
+                    "rolled_back?", "diverged?", "in_doubt?",
                 ],
                 "DescribeReplicas": ["following", "statuses"],
                 "ReadEvents": ["name", "started_ms", "latest", "events"],

@@ -20,7 +20,6 @@ from typing import Any, Final, TypeAlias, TypeVar
 from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
 from twisted.internet.task import deferLater
 from twisted.protocols import amp
-from twisted.python.failure import Failure
 
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
@@ -127,10 +126,9 @@ class Cut:
             self._pins[node] = (await self._ask(node, commands.PinBackup, led[node]))["pin"]
 
         # All answers are awaited, so that `release` knows every pin.
-        pinning = [Deferred.fromCoroutine(pin(node)) for node in led]
-        ended: Sequence[tuple[bool, object]] = await DeferredList(pinning, consumeErrors=True)
-        for _, result in ended:
-            if isinstance(result, Failure):
+        pinning: list[Deferred[Any]] = [Deferred.fromCoroutine(pin(node)) for node in led]
+        for is_pinned, result in await DeferredList(pinning, consumeErrors=True):
+            if not is_pinned:
                 result.raiseException()
         await self._confirm(led)
 

@@ -49,9 +49,9 @@ def check(invocation: Invocation, directory: Path, digest: str | None) -> None:
 def backup(invocation: Invocation, file: Path, force: bool) -> None:
     """Write all data of the running cluster into FILE.
 
-    The copy of a partition shows one moment, and has all writes that were acknowledged before its
-    copy began. The moments of different partitions differ, because nothing stops during a backup.
-    So only keys with the same hash tag are consistent with each other.
+    The copy of a partition shows one moment, and has all writes that were acknowledged before the
+    backup began. The moments of different partitions differ, but FILE never holds half a
+    transaction. Transactions across partitions pause for at most a second at a time.
 
     FILE has checksums of everything. It appears only when it is complete and on the disk. Nodes may
     be down while every partition is available (see `kvcli status`). A cluster in memory (--memory)
@@ -150,7 +150,8 @@ def salvage(
 
     For each partition, the replica with the newest log is used. The output names its directory, and
     says whether the last writes may be missing. If a replica is damaged, the next best one is used.
-    `kvcli restore` makes a new cluster from FILE.
+    Transactions are whole if every partition is complete. Otherwise the output lists the keys that
+    are in doubt. `kvcli restore` makes a new cluster from FILE.
 
     Exits with 2 if a directory cannot be used, or if FILE exists. Exits with 3, and writes no file,
     if the data of a partition is missing. Exits with 74 if FILE cannot be written.

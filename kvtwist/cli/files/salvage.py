@@ -11,7 +11,7 @@ from typing import Any
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.files.backup import failed
 from kvtwist.cli.progress import ProgressLine
-from kvtwist.cli.show import Printer, counted, table
+from kvtwist.cli.show import Printer, json_of, counted, table, field_of
 from kvtwist.cli.signals import Interruption, end_by, interrupt
 from kvtwist.errors import KvtwistError
 from kvtwist.storage.salvage import Salvaged, salvage
@@ -76,6 +76,8 @@ def _as_object(file: Path, file_bytes: int, salvaged: Salvaged) -> dict[str, Any
             }
             for number, each in enumerate(salvaged.sources)
         ],
+        "may_be_torn": salvaged.may_be_torn,
+        "in_doubt": [json_of("key", key) for key in salvaged.in_doubt],
         "cluster_id": salvaged.header.cluster_id,
         "digest": salvaged.digest,
     }
@@ -90,9 +92,14 @@ def _lines(file: Path, file_bytes: int, salvaged: Salvaged, columns_max: int | N
             writes = "complete" if is_complete else "the last ones may be missing"
             rows.append((f"{number}", disk.name, f"{disk.path}", writes))
     what = f"{counted(salvaged.keys, 'key')} of {counted(len(rows), 'partition')}"
+    in_doubt = [f"  {field_of(key)}" for key in salvaged.in_doubt]
+    if in_doubt:
+        about = "In doubt: these keys lack the changes of transactions that may have committed."
+        in_doubt = [about, *in_doubt, ""]
     return [
         *table(("PARTITION", "NODE", "DIRECTORY", "WRITES"), rows, columns_max),
         "",
+        *in_doubt,
         f"{file}: {what}, {counted(file_bytes, 'byte')}, digest {salvaged.digest}",
         f"Make a new cluster from it: kvcli restore {file} --id=NAME, for each new node",
     ]

@@ -14,6 +14,7 @@ from kvtwist.core.cluster.cluster_version import FIRST_VERSION, Support, blocker
 from kvtwist.core.cluster.groups import meta_voters
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ACTIVE
+from kvtwist.core.status.doubts import Doubt, doubts, with_doubts
 from kvtwist.core.status.health import (
     ReplicaHealth,
     Verdict,
@@ -105,6 +106,10 @@ class ClusterStatus:
     def divergence(self) -> Summary | None:
         """Return the state of the cluster if members have diverged. Nothing is more important."""
         return divergence(self.by_name().values())
+
+    def doubts(self) -> list[Doubt]:
+        """Return the transactions in doubt, by the partition that they wait for."""
+        return doubts(self.by_name().values())
 
     def waiting(self) -> dict[str, list[str]]:
         """Return for each node that answers which other founders it waits for."""
@@ -253,9 +258,10 @@ class ClusterStatus:
             return diverged
         states = states or self.states()
         _, faults = self._links()
-        return summarize(
+        summary = summarize(
             verdicts, states, settings.replicas, settings.durable, slowest_seconds, faults
         )
+        return with_doubts(summary, self.doubts())
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
         """What people should know about members that come, go or stay away, about their links, and
@@ -275,6 +281,7 @@ class ClusterStatus:
             *filter(None, about_security),
             *about_rollbacks,
             *(f"{each.fact}: {each.advice}" for each in faults),
+            *map(str, self.doubts()),
             *notes(self.partition_map, self.silent(), groups, old_copies),
         ]
 
@@ -374,6 +381,7 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
             for short, partitions in by_replica_problem(verdicts).items()
         ],
         "diverged": status.divergence() is not None,
+        "in_doubt": [each._asdict() for each in status.doubts()],
         "cannot_catch_up": by_endless_copy(verdicts),
         "nodes": [{**node, "lag": lags.get(node["name"])} for node in _nodes(status)],
         "notes": status.notes(verdicts),

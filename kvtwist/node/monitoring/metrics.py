@@ -125,6 +125,7 @@ class NodeMetrics:
             end_seconds = self._tls.credentials().own.end_seconds
             yield gauge("kvtwist_certificate_expiry_timestamp_seconds", meaning, end_seconds)
         yield from self._partition_metrics()
+        yield from self._transaction_metrics()
         yield from self._member_metrics()
         yield from self._request_metrics()
         yield from self._disk_metrics()
@@ -166,6 +167,20 @@ class NodeMetrics:
         yield counter("kvtwist_applied_entries_total", meaning, self._applied)
         meaning = "Entries that this node has written to its logs."
         yield counter("kvtwist_synced_entries_total", meaning, self._synced)
+
+    def _transaction_metrics(self) -> Iterator[Metric]:
+        in_doubt = self._server.in_doubt()
+        waiting = {(number, each.id) for each in in_doubt for number in each.waits_for}
+        counts = Counter(number for number, _ in waiting)
+        yield Metric(
+            "kvtwist_transactions_in_doubt",
+            GAUGE,
+            "Transactions open for over 1 s in partitions led here, by the one they wait for.",
+            {(f"{number}",): count for number, count in sorted(counts.items())},
+            ("waits_for",),
+        )
+        meaning = "Keys that transactions in doubt lock in the partitions led here."
+        yield gauge("kvtwist_keys_in_doubt", meaning, sum(each.key_count for each in in_doubt))
 
     def _on_event(self, event: Event) -> None:
         """Count what has happened. `NodeEvents` tells each event once."""

@@ -40,6 +40,7 @@ from kvtwist.node.requests.waits import Waits
 from kvtwist.node.requests.watches import Watches
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.pauses import Pauses
+from kvtwist.node.transactions.recovery import InDoubt
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.event_codec import write_events
 from kvtwist.wire.codecs.replica_status import write_replicas
@@ -56,6 +57,9 @@ from kvtwist.wire.values import write_member, write_topology, write_view
 DRAIN_SECONDS_MAX = 2.0
 SWEEP_SECONDS = 5.0
 QUIET_SECONDS = 0.05
+DOUBTS_MAX = 256
+WAITED_FOR_MAX = 8
+"""With these two limits, the transactions in doubt fit into one value of a box."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -112,6 +116,7 @@ class Server(Factory):
         self._write_batch = write_batch or WriteBatch()
         self._cluster = cluster
         self._partitions = partitions
+        self._coordinator = coordinator
         self._peers = peers
         self._connection_limits = limits.per_connection()
         self._admission = Admission(limits, lambda: len(peers.control()))
@@ -290,6 +295,10 @@ class Server(Factory):
             held_bytes=self._memory_limit.held_bytes,
         )
 
+    def in_doubt(self) -> list[InDoubt]:
+        """In the partitions that this node leads."""
+        return self._coordinator.in_doubt() if self._coordinator else []
+
     def ask(
         self,
         address: Address,
@@ -417,6 +426,7 @@ class Server(Factory):
             "cluster_version_max": self._cluster.support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
             "diverged": self._witness.diverged_members() or None,
+            "in_doubt": _oldest(self.in_doubt()) or None,
             **self._request_counts(),
             **(node_status._asdict() if node_status is not None else {}),
         }
@@ -455,6 +465,20 @@ class Server(Factory):
             "latest": self._events.latest,
             "events": write_events(events, self._timeouts.seconds()),
         }
+
+
+def _oldest(in_doubt: list[InDoubt]) -> list[Arguments]:
+    return [
+        {
+            "partition": each.partition,
+            "home": each.id[0],
+            "index": each.id[1],
+            "waits_for": each.waits_for[:WAITED_FOR_MAX],
+            "key_count": each.key_count,
+            "for_ms": int(each.seconds * 1000),
+        }
+        for each in sorted(in_doubt, key=lambda each: -each.seconds)[:DOUBTS_MAX]
+    ]
 
 
 def _setting_in(refusal: str) -> str:

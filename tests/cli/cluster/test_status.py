@@ -163,6 +163,7 @@ class MemberTests(StatusTestCase):
                 "short": [],
                 "cannot_catch_up": {},
                 "diverged": False,
+                "in_doubt": [],
                 "cluster_version": 1,
                 "cluster_version_blocked_by": None,
                 "notes": [],
