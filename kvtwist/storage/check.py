@@ -444,7 +444,7 @@ def _transaction_problems(number: int, group: CheckedGroup) -> Iterator[str]:
     if data.items == len(found.intents) + len(found.coordinated) or not found.latest:
         yield "the index of its latest transaction is missing"
     elif found.latest > header.applied_index:
-        yield f"its latest transaction is at {found.latest}, but its state at {header.applied_index}"
+        yield f"its latest intent is at {found.latest}, but its state at {header.applied_index}"
     if late := [each.vote for each in found.intents.values() if each.vote > found.latest]:
         yield f"it has intents after its latest transaction, {found.latest}: {late[:5]}"
     undecided = {index for index, each in found.coordinated.items() if not each.votes}

@@ -384,7 +384,9 @@ class Salvage:
         state = _last_state(engine, group_of(partition))
         resolves, in_doubt = settle(partition, state.machine.transactions, self._decisions)
         numbered = enumerate(resolves, state.machine.applied_index + 1)
-        catch_up(state, engine, [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered])
+        catch_up(
+            state, engine, [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered]
+        )
         return backup_of(state.freeze()), in_doubt
 
     def _copy(

@@ -71,7 +71,9 @@ class BusySalvageTests(TransferCase):
         self.warnings, with_intents = [], 0
         for _ in range(25):
             self.cluster.run(0.0137)
-            with_intents += any(each.transactions.intents for each in self.replicas().all().values())
+            with_intents += any(
+                each.transactions.intents for each in self.replicas().all().values()
+            )
             found = SalvageCase.salvage(self, *[SalvageCase.disk(self, at) for at in (1, 2, 3)])
             self.assertEqual((self.total(), found.in_doubt), (100 * len(ACCOUNTS), []))
             self.assertEqual(check_view(self.cluster.disks[1].synced).problems, [])
@@ -130,6 +132,9 @@ class StatusTests(TransferCase):
     def test_the_home_knows_better(self):
         """Partition 2 waits for its home, which waits for 5. Old nodes report nothing."""
         row = {"home": 1, "index": 9, "key_count": 2, "for_ms": 1500}
-        rows = [{**row, "partition": 2, "waits_for": [1]}, {**row, "partition": 1, "waits_for": [5]}]
+        rows = [
+            {**row, "partition": 2, "waits_for": [1]},
+            {**row, "partition": 1, "waits_for": [5]},
+        ]
         answers = [{"in_doubt": rows[:1]}, {"in_doubt": rows}, {"in_doubt": None}, {}]
         self.assertEqual(doubts(answers), [Doubt(5, 1, 4, [1, 2], 1.5)])

@@ -11,7 +11,7 @@ from typing import Any
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.files.backup import failed
 from kvtwist.cli.progress import ProgressLine
-from kvtwist.cli.show import Printer, json_of, counted, table, field_of
+from kvtwist.cli.show import Printer, counted, field_of, json_of, table
 from kvtwist.cli.signals import Interruption, end_by, interrupt
 from kvtwist.errors import KvtwistError
 from kvtwist.storage.salvage import Salvaged, salvage

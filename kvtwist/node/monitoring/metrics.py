@@ -171,12 +171,12 @@ class NodeMetrics:
     def _transaction_metrics(self) -> Iterator[Metric]:
         in_doubt = self._server.in_doubt()
         waiting = {(number, each.id) for each in in_doubt for number in each.waits_for}
-        counts = Counter(number for number, _ in waiting)
+        counts = Counter(number for number, _ in waiting)  # if empty, `sum` shall still give 0
         yield Metric(
             "kvtwist_transactions_in_doubt",
             GAUGE,
             "Transactions open for over 1 s in partitions led here, by the one they wait for.",
-            {(f"{number}",): count for number, count in sorted(counts.items())},
+            {(f"{number}",): count for number, count in sorted(counts.items())} or {("",): 0},
             ("waits_for",),
         )
         meaning = "Keys that transactions in doubt lock in the partitions led here."
