@@ -54,6 +54,7 @@ ROWS = CORE | {
     "large": Row("put", 64, value_bytes=10_000),
     "million-put": Row("put", 64, keys=1_000_000),
     "million-get": Row("get", 64, keys=1_000_000),
+    **{f"{name}-{n}": Row(name, n) for n in (1, 64) for name in ("batch", "local", "across")},
 }
 
 

@@ -3,6 +3,9 @@
 `harness.load`, `harness.blocking_load` and ``peers/etcdload`` read lines ``OPERATION VALUE_BYTES
 IN_FLIGHT SECONDS``, and answer with a `Sample`. An operation is ``put``, ``get``, ``mix`` (95 %
 gets), or ``fill``, which puts every key once. A get that finds no value fails.
+
+Three more put two keys atomically: ``batch`` and ``local`` (a transaction) with one hash tag, and
+``across`` in two partitions. For etcd, all three are one ``Txn``.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from twisted.internet.threads import deferToThread
 from harness.cluster import Cluster
 from harness.generator import KEY_FORMAT, MIX_PUT_SHARE, REQUEST_SECONDS_MAX
 from harness.nodes import react
-from kvtwist.client import Client
+from kvtwist.client import Client, Put
 from kvtwist.errors import KvtwistError
 
 KEYS_PER_FILL = 500
@@ -56,6 +56,23 @@ def random_numbers(keys: int, seconds: float) -> Iterator[int]:
         yield int(random() * keys)
 
 
+async def pair_writer(
+    client: Client, operation: str, keys: int, value: bytes
+) -> Callable[[int], Awaitable[object]]:
+    """A call that puts the key with a number, and another one."""
+    partition_of = (await client.topology()).partition_of
+    write = client.batch if operation == "batch" else client.transaction
+
+    def call(number: int) -> Awaitable[object]:
+        key = KEY_FORMAT % number
+        other = b"{%s}" % key
+        while operation == "across" and partition_of(other) == partition_of(key):
+            other = KEY_FORMAT % int(random() * keys)
+        return write(Put(key, value), Put(other, value))
+
+    return call
+
+
 async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
     """Make the measurement that a line asks for."""
     operation, value_bytes, in_flight, seconds = question.split()
@@ -67,6 +84,9 @@ async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
 
     if operation == "fill":
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))
+    if operation in ("batch", "local", "across"):
+        pair = await pair_writer(client, operation, keys, value)
+        return await measure(pair, random_numbers(keys, float(seconds)), int(in_flight))
     put_share = {"put": 1.0, "get": 0.0, "mix": MIX_PUT_SHARE}[operation]
 
     def call(number: int) -> Awaitable[object]:

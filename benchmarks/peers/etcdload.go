@@ -63,6 +63,8 @@ func main() {
 		next := requests(client, keys, value, putShares[operation], seconds)
 		if operation == "fill" {
 			next = fill(client, keys, value)
+		} else if _, isPlain := putShares[operation]; !isPlain {
+			next = pairs(client, keys, value, seconds)
 		}
 		check(json.NewEncoder(os.Stdout).Encode(measure(next, inFlight)))
 	}
@@ -116,6 +118,21 @@ func requests(client *clientv3.Client, keys int, value string, putShare, seconds
 		if err == nil && len(answer.Kvs) == 0 {
 			return errors.New("a key has no value")
 		}
+		return err
+	}
+}
+
+// pairs puts two random keys in one transaction, until the time is over.
+func pairs(client *clientv3.Client, keys int, value string, seconds float64) call {
+	started := time.Now()
+	return func(within context.Context) error {
+		if time.Since(started).Seconds() >= seconds {
+			return io.EOF
+		}
+		first := rand.Intn(keys)
+		second := (first + 1 + rand.Intn(keys-1)) % keys
+		puts := []clientv3.Op{clientv3.OpPut(key(first), value), clientv3.OpPut(key(second), value)}
+		_, err := client.Txn(within).Then(puts...).Commit()
 		return err
 	}
 }

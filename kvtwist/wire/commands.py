@@ -74,7 +74,6 @@ from kvtwist.core.state import commands as log
 from kvtwist.core.state import operations
 from kvtwist.core.state.commands import NO_SESSION, SinglePut, Write
 from kvtwist.core.state.operations import Operation
-from kvtwist.core.state.steps import Begin, Part
 from kvtwist.errors import (
     DifferentTags,
     DiskFull,
@@ -492,7 +491,7 @@ class ReadEvents(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
 
 
-def _whose(request_id: bytes | None, generation: int) -> tuple[int, int, int, int]:
+def whose_write(request_id: bytes | None, generation: int) -> tuple[int, int, int, int]:
     """Whose write it is: generation, session, seq and lowest unanswered seq."""
     return (generation, NO_SESSION, 0, 0) if request_id is None else unpack_request_id(request_id)
 
@@ -522,7 +521,7 @@ class DataCommand(amp.Command):
         :param generation: the partition's, for a request without ``request_id``.
         :raises MalformedRequest: when ``request_id`` is invalid.
         """
-        whose = _whose(arguments["request_id"], generation)
+        whose = whose_write(arguments["request_id"], generation)
         return Write(stamp_ms, *whose, (cls.operation(arguments),))
 
 
@@ -548,7 +547,7 @@ class Put(DataCommand):
     @classmethod
     def entry(cls, arguments: Values, stamp_ms: int, generation: int) -> LogCommand:
         """The short form of a write: nearly all entries are puts."""
-        whose = _whose(arguments["request_id"], generation)
+        whose = whose_write(arguments["request_id"], generation)
         ttl_ms = arguments["ttl_ms"] or 0
         return SinglePut(stamp_ms, *whose, arguments["key"], arguments["value"], ttl_ms)
 
@@ -648,7 +647,7 @@ class Batch(DataCommand):
 
     @classmethod
     def entry(cls, arguments: Values, stamp_ms: int, generation: int) -> LogCommand:
-        whose = _whose(arguments["request_id"], generation)
+        whose = whose_write(arguments["request_id"], generation)
         return Write(stamp_ms, *whose, arguments["operations"], arguments["conditions"])
 
 
@@ -672,15 +671,6 @@ class Transaction(DataCommand):
         *_WRITE,
     ]
     outcome = TRANSACTION
-
-    @staticmethod
-    def begin(
-        arguments: Values, stamp_ms: int, generation: int, home: int, parts: Mapping[int, Part]
-    ) -> Begin:
-        """Its first log entry, in the place of `entry`."""
-        whose = _whose(arguments["request_id"], generation)
-        others = tuple(number for number in parts if number != home)
-        return Begin(stamp_ms, *whose, home, others, parts[home], bool(arguments["fails_early"]))
 
 
 class OpenSession(DataCommand):

@@ -80,6 +80,9 @@ from kvtwist.wire.retry_policy import is_retryable
 RETRY_DELAY_SECONDS: Final = 0.02
 LOCK_WAIT_SECONDS: Final = (LOCK_WAIT_TICKS + 2) * TICK_SECONDS
 """With less time left, a request does not wait for a lock again: its error must arrive in time."""
+HEAD_START_SECONDS: Final = 0.1
+"""A forwarded transaction ends so much earlier at its leader, which can then say in time that a
+partition has not voted, and nothing was done."""
 
 _READS: Final = frozenset((Get, GetMany))
 
@@ -387,7 +390,7 @@ class Router:
                     return
                 except KvtwistError as error:
                     request.is_sent = request.is_proposed = False
-                    if isinstance(error, KeyLocked) or not is_retryable(request.command, error):
+                    if self._is_final(request, error):
                         raise
                     request.last_error = str(error)
                     if isinstance(error, NotLeader | NotSent):
@@ -397,6 +400,13 @@ class Router:
             await self.pause(attempt)
             if attempt % 2:
                 refused.clear()
+
+    def _is_final(self, request: DataRequest, error: KvtwistError) -> bool:
+        """A leader that reports a lock has waited for as long as it could."""
+        if isinstance(error, KeyLocked) or not is_retryable(request.command, error):
+            return True
+        left_seconds = request.deadline - self.seconds()
+        return request.command is Transaction and left_seconds < 2 * HEAD_START_SECONDS
 
     async def _attempt(self, request: DataRequest, leader: Member) -> None:
         """Have *leader* carry out *request*. *leader* may be this node."""
@@ -425,9 +435,10 @@ class Router:
         """
         self.forwarded_count += 1
         left_seconds = max(0.0, deadline - self.seconds())
+        ahead = min(HEAD_START_SECONDS, left_seconds / 4) if command is Transaction else 0.0
         forwarded_arguments = arguments | {
             "forwarded": True,
-            "timeout_ms": max(1, int(left_seconds * 1000)),
+            "timeout_ms": max(1, int((left_seconds - ahead) * 1000)),
         }
         call = self._peers.bulk(leader.address).call(command, forwarded_arguments, left_seconds)
         has_request_id = bool(arguments.get("request_id") or arguments.get("request_ids"))

@@ -9,11 +9,11 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.state.answers import Answer, Locked, Voted
 from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.core.state.records import FoundRecord
-from kvtwist.core.state.steps import Part
+from kvtwist.core.state.steps import Begin, Part
 from kvtwist.errors import DifferentTags, KvtwistError
 from kvtwist.node.replication.lock_waits import Resume
 from kvtwist.node.requests.request import DataRequest, Routing
-from kvtwist.wire.commands import Transaction
+from kvtwist.wire.commands import Transaction, whose_write
 from kvtwist.wire.connection.connection import Arguments
 from kvtwist.wire.connection.request_tally import RequestTally
 
@@ -74,7 +74,10 @@ class TransactionRequest(DataRequest):
     def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
         if self._coordinator is not None and len(self.parts) > 1:
             self._coordinator.check_not_paused()
-        return Transaction.begin(self.arguments, stamp_ms, generation, self.partition, self.parts)
+        whose, home = whose_write(self.arguments["request_id"], generation), self.partition
+        others = tuple([number for number in self.parts if number != home])
+        fails_early = bool(self.arguments["fails_early"])
+        return Begin(stamp_ms, *whose, home, others, self.parts[home], fails_early)
 
     def conclude(self, answer: Answer) -> None:
         if not isinstance(answer, Voted):

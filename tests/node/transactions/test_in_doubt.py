@@ -1,0 +1,191 @@
+"""What requests see while a transaction is stuck, and how it ends."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Get, Increment, Put
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.ring import partition_of
+from kvtwist.core.state.steps import Decide, Forget, Prepare, Resolve
+from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.node.transactions.participant import Participants
+from kvtwist.testing import SimulatedCluster
+
+HOME, OTHER = (partition_of(key, 16) for key in (b"a", b"b"))
+
+
+class TransactionCase(SynchronousTestCase):
+    def setUp(self):
+        self.cluster = SimulatedCluster()
+        self.addCleanup(self.cluster.close)
+        self.finish, self.client = self.cluster.run, self.cluster.client()
+        self.finish(self.client.transaction(Put("a", "10"), Put("b", "0")))
+        self.cluster.advance(3)
+        self.held, self.kinds = [], ()
+        propose = Participants.propose
+
+        def holding(participants, number, step):
+            if not isinstance(step, self.kinds):
+                return propose(participants, number, step)
+            self.held.append(Deferred())
+            return self.held[-1].addCallback(lambda _: propose(participants, number, step))
+
+        self.patch(Participants, "propose", holding)
+
+    def release(self):
+        self.kinds, held, self.held = (), self.held, []
+        for each in held:
+            each.callback(None)
+
+    def transfer(self, client=None):
+        return (client or self.client).transaction(Increment("a", -1), Increment("b"))
+
+    def values(self):
+        return [each.value for each in self.finish(self.client.get_many(["a", "b"])).values()]
+
+    def assert_nothing_is_open(self):
+        self.cluster.advance(3)
+        for machine in self.cluster._machines.values():
+            for replica in (
+                machine.node._partitions.replicas.all().values() if machine.is_up else ()
+            ):
+                self.assertEqual(
+                    (replica.transactions.intents, replica.transactions.coordinated), ({}, {})
+                )
+
+
+class LockedKeyTests(TransactionCase):
+    """The client has its answer, and ``b`` is still locked."""
+
+    def setUp(self):
+        super().setUp()
+        self.kinds = Resolve
+        self.assertEqual(self.finish(self.transfer()), (9, 1))
+
+    def test_requests_wait(self):
+        async def scan():
+            return [(item.key, item.value) async for item in self.client.scan()]
+
+        waiting = [
+            self.client.get("b").addCallback(lambda record: record.value),
+            self.client.get_many(["b"]).addCallback(lambda records: records["b"].value),
+            self.client.transaction(Get("b")).addCallback(lambda records: records[0].value),
+            Deferred.fromCoroutine(scan()),
+        ]
+        self.cluster.advance(1)
+        for each in waiting:
+            self.assertNoResult(each)
+        self.release()
+        found = self.finish(gatherResults(waiting))
+        self.assertEqual(found, [b"1", b"1", b"1", [(b"a", b"9"), (b"b", b"1")]])
+
+    def test_a_write_goes_on_as_soon_as_the_key_is_free(self):
+        adding = self.client.increment("b")
+        self.cluster.advance(0.1)
+        self.assertNoResult(adding)
+        self.release()
+        self.cluster.advance(0.05)
+        self.assertEqual(self.successResultOf(adding).number, 2)
+
+    def test_at_the_deadline_nothing_is_done(self):
+        for seconds in (0.2, 0.45, 1, 3):
+            client = self.cluster.client(timeout_seconds=seconds)
+            for request in (client.put("b", "7"), client.get("b")):
+                error = self.assertRaises(Unavailable, self.finish, request)
+                self.assertIn(f"'b' is locked by a transaction that partition {HOME}", str(error))
+        self.release()
+        self.assertEqual(self.values(), [b"9", b"1"])
+
+    def test_others_do_not_wait(self):
+        """Neither stale reads, nor other keys of the partition, nor scans of them."""
+
+        async def scan():
+            return [item.key async for item in self.client.scan(prefix="{b}")]
+
+        self.assertEqual(self.finish(self.client.get("b", consistency="stale")).value, b"0")
+        self.finish(self.client.put("{b}:x", "1"))
+        self.assertEqual(self.finish(scan()), [b"{b}:x"])
+
+    def test_a_barrier_is_no_read_of_the_empty_key(self):
+        self.finish(self.client.transaction(Put("", "1"), Put("zz", "1")))
+        self.kinds = Decide
+        stuck = self.client.transaction(Put("", "2"), Put("c", "1"))
+        self.cluster.advance(0.1)
+        node = self.cluster._machines[self.cluster.leader("").name].node
+        replica = node._partitions.replicas.replica(group_of(partition_of(b"", 16)))
+        self.assertIn(b"", replica.transactions.locks)
+        self.finish(replica.when_saved(), seconds_max=0.1)
+        self.release()
+        self.finish(stuck)
+
+
+class RecoveryTests(TransactionCase):
+    def test_all_nodes_die_before_each_entry(self):
+        """The client sends it again, and it is carried out once."""
+        client = self.cluster.client(timeout_seconds=30)
+        for count, kind in enumerate((Prepare, Decide, Resolve, Forget), 1):
+            self.kinds = kind
+            transfer = self.transfer(client)
+            self.cluster.advance(0.3)
+            self.assertTrue(self.held)
+            self.kinds, self.held = (), []
+            for node in self.cluster.nodes:
+                node.cut_power()
+            for node in self.cluster.nodes:
+                node.start()
+            self.assertEqual(self.finish(transfer), (10 - count, count))
+            self.assert_nothing_is_open()
+            self.assertEqual(self.values(), [b"%d" % (10 - count), b"%d" % count])
+
+    def test_the_coordinator_and_its_client_die(self):
+        self.kinds, client = Decide, self.cluster.client()
+        transfer = self.transfer(client)
+        self.cluster.advance(0.2)
+        self.kinds = ()
+        client.close()
+        self.cluster.leader("a").kill()
+        self.assertRaises(OutcomeUnknown, self.finish, transfer)
+        self.assert_nothing_is_open()
+        self.assertEqual(self.values(), [b"10", b"0"])
+
+    def test_a_prepare_after_the_abort(self):
+        """The caller is told that nothing was done. The late intent finds no record at its home."""
+        self.assertNotEqual(self.cluster.leader("a").name, self.cluster.leader("b").name)
+        self.kinds = Prepare
+        transfer = self.transfer(self.cluster.client(timeout_seconds=1))
+        error = self.assertRaises(Unavailable, self.finish, transfer)
+        self.assertIn(f"partition {OTHER} of the transaction", str(error))
+        self.cluster.advance(2)
+        self.release()
+        self.assert_nothing_is_open()
+        self.assertEqual(self.values(), [b"10", b"0"])
+
+
+class ContentionTests(TransactionCase):
+    def test_opposite_orders(self):
+        """Each one begins with a key that the other needs."""
+        pairs = ("{a}1", "{b}9"), ("0{b}", "{b}9", "{a}1")
+        clients = [self.cluster.client() for _ in range(20)]
+        self.finish(
+            gatherResults(
+                [each.transaction(*map(Increment, keys)) for each in clients for keys in pairs]
+            )
+        )
+        self.assertEqual(
+            self.finish(self.client.transaction(*map(Increment, pairs[1]))), (21, 41, 41)
+        )
+
+    def test_a_busy_key_starves_no_reader(self):
+        async def write(client):
+            while not reading.called:
+                await self.transfer(client)
+
+        reading = Deferred()
+        writers = [Deferred.fromCoroutine(write(self.cluster.client())) for _ in range(5)]
+        self.cluster.advance(0.2)
+        for key in "ab" * 5:
+            self.finish(self.client.get(key), seconds_max=0.1)
+        reading.callback(None)
+        self.finish(gatherResults(writers))
