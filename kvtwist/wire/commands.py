@@ -982,13 +982,12 @@ class TransactionStep(amp.Command):
 class ReadTransactions(amp.Command):
     """Ask the leader of a ``partition`` which transactions it coordinates. It is linearizable.
 
-    * ``open``: the log indexes at which they began. Any other one that has begun there is aborted,
-      or carried out in all its partitions.
-    * ``latest``: the index of the last entry that has locked keys in the partition; else 0.
+    ``open`` has the log indexes at which they began. Any other one that has begun there is aborted,
+    or carried out in all its partitions.
     """
 
     arguments: ClassVar[_Pairs] = [(b"partition", Natural()), *_DATA]
-    response: ClassVar[_Pairs] = [(b"open", Numbers()), (b"latest", Natural())]
+    response: ClassVar[_Pairs] = [(b"open", Numbers())]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
@@ -1110,7 +1109,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     CloseBackup: Kind.CLIENT,
     BackupDone: Kind.CLIENT,
     TransactionStep: Kind.NODE,
-    ReadTransactions: Kind.CLIENT,
+    ReadTransactions: Kind.NODE,
     RaftMessages: Kind.NODE,
     OfferSnapshot: Kind.NODE,
     SnapshotPiece: Kind.NODE,

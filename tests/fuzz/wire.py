@@ -27,7 +27,8 @@ from zope.interface import implementer
 from kvtwist.core.raft import Configuration, Entry, EntryKind, SnapshotMetadata
 from kvtwist.core.raft.messages import AppendRequest, AppendResponse, Heartbeat, InstallSnapshot
 from kvtwist.core.state import operations
-from kvtwist.core.state.commands import VersionCondition
+from kvtwist.core.state.commands import VersionCondition, encode
+from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import MalformedRequest
 from kvtwist.wire.amp.boxes import (
     COMMAND,
@@ -166,6 +167,7 @@ def valid_streams(rng: random.Random) -> Iterator[bytes]:
         "change": "remove", "subjects": ["n"], "ttl_ms": 1000,
         "watched": (0,), "revisions": (0,), "prefix": b"k",
         "conditions": (VersionCondition(b"k", 3),), "operations": (operations.Put(b"k", b"v"),),
+        "entry": encode(Resolve(1, 1, 2, 3)), "numbers": (0,), "paused": False, "pin": 1,
         "piece": write_box({COMMAND: b"Get", b"key": b"k"}),
     }  # fmt: skip
     frequent = {name: values[name] for name in ("key", "value", "timeout_ms")}

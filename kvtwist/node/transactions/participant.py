@@ -151,5 +151,4 @@ class Participants:
     async def _read(self, number: int) -> Arguments:
         replica = self._partitions.leading_replica(number)
         await replica.catch_up()
-        transactions = replica.transactions
-        return {"open": [*transactions.coordinated], "latest": transactions.latest}
+        return {"open": [*replica.transactions.coordinated]}

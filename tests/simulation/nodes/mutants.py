@@ -155,7 +155,7 @@ def learner_answers_stale_reads(patch: Patch) -> None:
 
         return _leading_replica
 
-    patch.replace(RaftPartitions, "_leading_replica", made)
+    patch.replace(RaftPartitions, "leading_replica", made)
 
 
 @mutant
