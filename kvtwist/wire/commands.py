@@ -1109,7 +1109,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     CloseBackup: Kind.CLIENT,
     BackupDone: Kind.CLIENT,
     TransactionStep: Kind.NODE,
-    ReadTransactions: Kind.NODE,
+    ReadTransactions: Kind.CLIENT,
     RaftMessages: Kind.NODE,
     OfferSnapshot: Kind.NODE,
     SnapshotPiece: Kind.NODE,
