@@ -40,6 +40,7 @@ from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.locks import TTL_SECONDS
 from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.operations import Duration
+from kvtwist.client.transaction_types import AsyncioTransaction
 from kvtwist.errors import LockLost
 
 __all__ = [
@@ -187,7 +188,9 @@ class Client(LoopClient):
     compare_and_set = _awaited(Core.compare_and_set)
     increment = _awaited(Core.increment)
     batch = typed_as(AsyncioBatch)(_awaited(cast("Any", Core.batch)))
+    transaction = typed_as(AsyncioTransaction)(_awaited(cast("Any", Core.transaction)))
     update = _awaited(Core.update)
+    update_many = _awaited(Core.update_many)
     get_json = _awaited(Core.get_json)
     put_json = _awaited(Core.put_json)
     update_json = _awaited(Core.update_json)

@@ -41,6 +41,7 @@ from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
 from kvtwist.client.loop_client import Batches, LoopClient, described
 from kvtwist.client.loop_thread import LoopThread
+from kvtwist.client.transaction_types import BlockingTransaction
 from kvtwist.errors import LockLost
 
 __all__ = [
@@ -183,7 +184,9 @@ class Client(LoopClient):
     compare_and_set = _blocked(Core.compare_and_set)
     increment = _blocked(Core.increment)
     batch = typed_as(BlockingBatch)(_blocked(cast("Any", Core.batch)))
+    transaction = typed_as(BlockingTransaction)(_blocked(cast("Any", Core.transaction)))
     update = _blocked(Core.update)
+    update_many = _blocked(Core.update_many)
     get_json = _blocked(Core.get_json)
     put_json = _blocked(Core.put_json)
     update_json = _blocked(Core.update_json)

@@ -15,10 +15,11 @@
     |   +-- Unavailable         no node that can serve the request was reached in time
     |   |   +-- NotSent         no byte of the request has left this process
     |   |   +-- EngineUnavailable   the database behind a gateway did nothing
+    |   |   +-- KeyLocked       a transaction has the key, and has not ended in time
     |   +-- Overloaded          too many requests are in flight: try again later
     |   +-- NotLeader           the node does not lead the partition, and may not forward
     |   +-- VersionMismatch     the key has another version than the request demands
-    |   |   +-- ConditionsFailed    the same, for the keys of a batch
+    |   |   +-- ConditionsFailed    the same, for the keys of a batch or transaction
     |   +-- NotANumber          the value to increment is not a decimal int64
     |   |   +-- OutOfRange      the sum is not an int64
     |   +-- Compacted           no replica has the changes that a watch needs: scan again
@@ -311,7 +312,8 @@ class TooLarge(Refused):
 class DifferentTags(Refused):
     """The keys of a batch have different tags, so they may be on different nodes.
 
-    The *tag* of a key is its part in braces.
+    The *tag* of a key is its part in braces. A transaction takes any keys, except in a cluster in
+    memory.
     """
 
     code = "DIFFERENT_TAGS"

@@ -18,10 +18,10 @@ A = TypeVar("A")
 B = TypeVar("B")
 C = TypeVar("C")
 D = TypeVar("D")
-_Later: TypeAlias = Coroutine[Any, Any, A]
+Later: TypeAlias = Coroutine[Any, Any, A]
 
 
-class _Options(TypedDict, total=False):
+class Options(TypedDict, total=False):
     when: Iterable[Condition]
     held: HeldLock | None
 
@@ -35,22 +35,22 @@ class TwistedBatch:
     """`kvtwist.client.Client.batch`."""
 
     @overload
-    def __call__(self, a: Gives[A], /, **options: Unpack[_Options]) -> Deferred[tuple[A]]: ...
+    def __call__(self, a: Gives[A], /, **options: Unpack[Options]) -> Deferred[tuple[A]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], /, **options: Unpack[_Options]
+        self, a: Gives[A], b: Gives[B], /, **options: Unpack[Options]
     ) -> Deferred[tuple[A, B]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[_Options]
+        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[Options]
     ) -> Deferred[tuple[A, B, C]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[_Options]
+        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[Options]
     ) -> Deferred[tuple[A, B, C, D]]: ...
     @overload
     def __call__(
-        self, *operations: Gives[Any], **options: Unpack[_Options]
+        self, *operations: Gives[Any], **options: Unpack[Options]
     ) -> Deferred[tuple[Any, ...]]: ...
     def __call__(self, *operations: Any, **options: Any) -> Any:
         raise NotImplementedError
@@ -60,23 +60,23 @@ class AsyncioBatch:
     """`kvtwist.aio.Client.batch`."""
 
     @overload
-    def __call__(self, a: Gives[A], /, **options: Unpack[_Options]) -> _Later[tuple[A]]: ...
+    def __call__(self, a: Gives[A], /, **options: Unpack[Options]) -> Later[tuple[A]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], /, **options: Unpack[_Options]
-    ) -> _Later[tuple[A, B]]: ...
+        self, a: Gives[A], b: Gives[B], /, **options: Unpack[Options]
+    ) -> Later[tuple[A, B]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[_Options]
-    ) -> _Later[tuple[A, B, C]]: ...
+        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[Options]
+    ) -> Later[tuple[A, B, C]]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[_Options]
-    ) -> _Later[tuple[A, B, C, D]]: ...
+        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[Options]
+    ) -> Later[tuple[A, B, C, D]]: ...
     @overload
     def __call__(
-        self, *operations: Gives[Any], **options: Unpack[_Options]
-    ) -> _Later[tuple[Any, ...]]: ...
+        self, *operations: Gives[Any], **options: Unpack[Options]
+    ) -> Later[tuple[Any, ...]]: ...
     def __call__(self, *operations: Any, **options: Any) -> Any:
         raise NotImplementedError
 
@@ -85,18 +85,18 @@ class BlockingBatch:
     """`kvtwist.blocking.Client.batch`."""
 
     @overload
-    def __call__(self, a: Gives[A], /, **options: Unpack[_Options]) -> tuple[A]: ...
+    def __call__(self, a: Gives[A], /, **options: Unpack[Options]) -> tuple[A]: ...
     @overload
-    def __call__(self, a: Gives[A], b: Gives[B], /, **options: Unpack[_Options]) -> tuple[A, B]: ...
+    def __call__(self, a: Gives[A], b: Gives[B], /, **options: Unpack[Options]) -> tuple[A, B]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[_Options]
+        self, a: Gives[A], b: Gives[B], c: Gives[C], /, **options: Unpack[Options]
     ) -> tuple[A, B, C]: ...
     @overload
     def __call__(
-        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[_Options]
+        self, a: Gives[A], b: Gives[B], c: Gives[C], d: Gives[D], /, **options: Unpack[Options]
     ) -> tuple[A, B, C, D]: ...
     @overload
-    def __call__(self, *operations: Gives[Any], **options: Unpack[_Options]) -> tuple[Any, ...]: ...
+    def __call__(self, *operations: Gives[Any], **options: Unpack[Options]) -> tuple[Any, ...]: ...
     def __call__(self, *operations: Any, **options: Any) -> Any:
         raise NotImplementedError

@@ -44,6 +44,7 @@ class BulkSender(Generic[_Key, _Result]):
     """Sends one call.
 
     :param single_command: the command for one key.
+    :param deadline: if this is a part of a call that has begun earlier.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class BulkSender(Generic[_Key, _Result]):
         runner: RequestRunner,
         leaders: LeaderGuesses,
         timeout_seconds: float,
+        deadline: float | None = None,
     ) -> None:
         self._request = request
         self._single_command = single_command
@@ -62,7 +64,7 @@ class BulkSender(Generic[_Key, _Result]):
         self._seconds = runner.windows.seconds
         self._began = self._seconds()
         self._timeout_seconds = timeout_seconds
-        self._deadline = self._began + timeout_seconds
+        self._deadline = self._began + timeout_seconds if deadline is None else deadline
         self._has_sessions = False
         self._has_waited = False
         self._is_write = request.command in commands.WRITES

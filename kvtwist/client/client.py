@@ -20,13 +20,13 @@ import random
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
+from dataclasses import replace
 from functools import partial
-from itertools import count
 from os import PathLike
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
-from twisted.internet.defer import Deferred, fail, gatherResults, succeed
+from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -51,7 +51,6 @@ from kvtwist.client.operations import (
     Operation,
     Put,
     Touch,
-    checked_batch,
     checked_bytes,
     checked_consistency,
     checked_delta,
@@ -67,7 +66,9 @@ from kvtwist.client.runner import (
     RequestRunner,
 )
 from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
-from kvtwist.client.transactions import TransactionResult, without_new_versions
+from kvtwist.client.transaction_types import TwistedTransaction
+from kvtwist.client.transactions import TransactionResult, Transactions, check_held
+from kvtwist.client.updates import Update
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Change, Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
@@ -75,17 +76,14 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.deprecated import former_keywords
 from kvtwist.core.state.outcomes import Counted
-from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.errors import (
     ConfigurationError,
     KvtwistError,
-    Refused,
     Unavailable,
     VersionMismatch,
 )
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.batches import check_tags
 from kvtwist.wire.clock import elapsed_clock
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.tls import Tls
@@ -118,8 +116,8 @@ class Client:
     ``keep_ttl=True`` the key expires when the old value would have expired.
 
     A write can have ``held=``, a lock that this client has taken (`lock`). The cluster carries out
-    the write only if the client still has the lock. Otherwise the method fails with `LockLost`. The
-    keys of the write and of the lock must have the same tag, as for `batch`.
+    the write only if the client still has the lock. Otherwise the method fails with `LockLost`. If
+    a key has another tag than the lock, the write is a `transaction`.
 
     These errors can come from every method:
 
@@ -177,6 +175,7 @@ class Client:
             reactor, self._links, self._leaders, seconds, random, self._timeout_seconds
         )
         self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
+        self._transactions = Transactions(self._runner, self._calls, self._timeout_seconds)
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
         self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
         self._followers: list[Follower] = []
@@ -204,6 +203,7 @@ class Client:
         view = copy(self)
         view._origin = self._origin or self
         view._timeout_seconds = checked_timeout(timeout_seconds)
+        view._transactions = replace(self._transactions, timeout_seconds=view._timeout_seconds)
         return view
 
     def get(
@@ -231,7 +231,7 @@ class Client:
     ) -> Deferred[int]:
         """Write *value* under *key*, and replace an existing value. Returns the new version."""
         if held is not None:
-            return self._write_held(held, Put(key, value, ttl_seconds, keep_ttl))
+            return self._transactions.write_held(held, Put(key, value, ttl_seconds, keep_ttl))
         arguments: Values = {
             "key": checked_bytes("key", key),
             "value": checked_bytes("value", value),
@@ -249,7 +249,7 @@ class Client:
             with `VersionMismatch`.
         """
         if held is not None:
-            return self._write_held(held, Delete(key, version))
+            return self._transactions.write_held(held, Delete(key, version))
         arguments = {
             "key": checked_bytes("key", key),
             "version": checked_version(version),
@@ -271,7 +271,7 @@ class Client:
         :param version: as for `delete`.
         """
         if held is not None:
-            return self._write_held(held, Touch(key, ttl_seconds, version))
+            return self._transactions.write_held(held, Touch(key, ttl_seconds, version))
         arguments = {
             "key": checked_bytes("key", key),
             "version": checked_version(version),
@@ -316,7 +316,7 @@ class Client:
         if checked_version(version) is None:
             raise TypeError("compare_and_set needs a version: 0 if the key must not exist")
         if held is not None:
-            return self._write_held(
+            return self._transactions.write_held(
                 held, Put(key, value, ttl_seconds, keep_ttl), Condition(key, version)
             )
         arguments = {
@@ -345,7 +345,7 @@ class Client:
             before.
         """
         if held is not None:
-            return self._write_held(held, Increment(key, delta, ttl_seconds))
+            return self._transactions.write_held(held, Increment(key, delta, ttl_seconds))
         arguments = {
             "key": checked_bytes("key", key),
             "delta": checked_delta(delta),
@@ -360,14 +360,15 @@ class Client:
         """Carry out all *operations*, or none of them. Returns the result of each.
 
         All keys must have the same *tag*. That is the part in braces: ``{cart:7}:total`` and
-        ``{cart:7}:items`` have the same one. Otherwise the method fails with `DifferentTags`. Each
-        operation sees the changes of those before it.
+        ``{cart:7}:items`` have the same one. Otherwise the method fails with `DifferentTags`:
+        use `transaction`. Each operation sees the changes of those before it.
 
         :param when: versions that keys must have before the first operation. If one of them has
             another version, the method fails with `ConditionsFailed`, and nothing is changed.
         """
-        return self._batch(operations, when, held)
+        return self._transactions.batch(operations, when, held)
 
+    @typed_as(TwistedTransaction)
     def transaction(
         self, *operations: Operation, when: Iterable[Condition] = (), held: HeldLock | None = None
     ) -> Deferred[tuple[TransactionResult, ...]]:
@@ -376,18 +377,7 @@ class Client:
         Its results have no new versions. A `Put` gives ``None``, and an `Increment` the sum. A
         `Get` of a key that it has written has version 0.
         """
-        if held is not None:
-            _check_held(held)
-            others = checked_list("when", when)
-            return held.guard(lambda fence: self.transaction(*operations, when=(fence, *others)))
-        try:
-            parts, conditions = checked_batch(operations, when, "transaction")
-        except Refused as error:
-            return fail(error)
-        home = min(part.key for part in (*parts, *conditions))
-        arguments = {"key": home, "conditions": conditions, "operations": parts}
-        request = self._runner.request(commands.Transaction, arguments, self._timeout_seconds)
-        return request.addCallback(without_new_versions, parts)
+        return self._transactions.transaction(operations, when, held)
 
     def update(
         self,
@@ -409,10 +399,29 @@ class Client:
         :param ttl_seconds: the new time to live. ``None``: the key expires as before.
         """
         checked_function("change", change)
-        checked_ttl(ttl_seconds)
-        _check_held(held)
-        updating = self._update(checked_bytes("key", key), change, ttl_seconds, held)
-        return Deferred.fromCoroutine(updating)
+        return self._started(self._update(ttl_seconds, held).one(checked_bytes("key", key), change))
+
+    def update_many(
+        self,
+        keys: Iterable[KeyOrText],
+        function: Callable[
+            [dict[KeyOrText, Record | None]], Mapping[KeyOrText, bytes | str | None]
+        ],
+        *,
+        ttl_seconds: Duration | None = None,
+        held: HeldLock | None = None,
+    ) -> Deferred[dict[KeyOrText, bytes | None]]:
+        """`update` any *keys* in one `transaction`. Returns the values that they have after it.
+
+        *function* gets a dict of their records, and returns a dict of those to change. ``None``
+        deletes a key. If another client writes any of *keys* meanwhile, *function* is called again,
+        also if it has raised an exception. When the time is up, that is `ConditionsFailed`.
+        """
+        checked_function("function", function)
+        update, unique = self._update(ttl_seconds, held), _unique_keys("update", keys)
+        as_bytes = {key: checked_bytes("key", key) for key in unique}
+        read = partial(self._get_many, unique, None, update.deadline)
+        return self._started(update.many(as_bytes, read, function))
 
     def get_json(
         self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
@@ -475,11 +484,7 @@ class Client:
 
         :param consistency: as for `get`.
         """
-        unique_keys = _unique_keys("get", keys)
-        columns = (_all_bytes("key", unique_keys),)
-        common: Values = {"consistency": self._consistency_of(consistency)}
-        request = BulkRequest(commands.GetMany, unique_keys, columns, results.records, common)
-        return self._send_bulk(request, commands.Get)
+        return self._get_many(_unique_keys("get", keys), self._consistency_of(consistency))
 
     def put_many(
         self, mapping: Mapping[KeyOrText, bytes | str], *, ttl_seconds: Duration | None = None
@@ -693,41 +698,30 @@ class Client:
         closing = [each.stop() for each in self._followers.copy()]
         return gatherResults([*closing, self._runner.close()]).addCallback(lambda _: None)
 
-    def _batch(
-        self,
-        operations: Sequence[Operation],
-        when: Iterable[Condition],
-        held: HeldLock | None,
-        deadline: float | None = None,
-    ) -> Deferred[tuple[BatchResult, ...]]:
-        if held is not None:
-            _check_held(held)
-            others = checked_list("when", when)
-            return held.guard(
-                lambda fence: self._batch(operations, (fence, *others), None, deadline)
-            )
-        try:
-            parts, conditions = checked_batch(operations, when)
-            keys = [part.key for part in (*parts, *conditions)]
-            check_tags(keys)
-        except Refused as error:
-            return fail(error)
-        arguments = {"key": keys[0], "conditions": conditions, "operations": parts}
-        return self._runner.request(commands.Batch, arguments, self._timeout_seconds, deadline)
+    def _update(self, ttl_seconds: Duration | None, held: HeldLock | None) -> Update:
+        checked_ttl(ttl_seconds)
+        check_held(held)
+        deadline = self._seconds() + self._timeout_seconds
+        return Update(self._transactions, ttl_seconds, held, self._seconds, deadline)
 
-    def _write_held(
-        self, held: HeldLock, operation: Operation, *when: Condition, deadline: float | None = None
-    ) -> Deferred[Any]:
-        return self._batch((operation,), when, held, deadline).addCallback(lambda each: each[0])
+    def _get_many(
+        self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None
+    ) -> Deferred[dict[KeyOrText, Record | None]]:
+        columns, common = (_all_bytes("key", keys),), {"consistency": consistency}
+        request = BulkRequest(commands.GetMany, keys, columns, results.records, common)
+        return self._send_bulk(request, commands.Get, deadline)
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
 
     def _send_bulk(
-        self, request: BulkRequest[KeyOrText, _Result], single_command: type[commands.DataCommand]
+        self,
+        request: BulkRequest[KeyOrText, _Result],
+        single_command: type[commands.DataCommand],
+        deadline: float | None = None,
     ) -> Deferred[dict[KeyOrText, _Result]]:
         sender = BulkSender(
-            request, single_command, self._runner, self._leaders, self._timeout_seconds
+            request, single_command, self._runner, self._leaders, self._timeout_seconds, deadline
         )
         return self._started(sender.outcome())
 
@@ -762,56 +756,6 @@ class Client:
         if self._links.is_stopped:
             raise Unavailable(self._links.why_stopped)
         return leaders.partition_map or await self._runner.topology(self._timeout_seconds)
-
-    async def _update(
-        self,
-        key: bytes,
-        change: Callable[[Record | None], bytes | str | None],
-        ttl_seconds: Duration | None,
-        held: HeldLock | None,
-    ) -> Record | None:
-        runner, seconds = self._runner, self._timeout_seconds
-        deadline, ttl_ms = self._seconds() + seconds, checked_ttl(ttl_seconds)
-
-        def write(value: bytes | None, version: int) -> Deferred[Any]:
-            if held is not None:
-                operation = (
-                    Delete(key) if value is None else Put(key, value, ttl_seconds, not ttl_ms)
-                )
-                return self._write_held(held, operation, Condition(key, version), deadline=deadline)
-            arguments: Values = {"key": key, "version": version}
-            if value is None:
-                return runner.request(commands.Delete, arguments, seconds, deadline)
-            arguments |= {"value": value, "ttl_ms": ttl_ms or KEEP_TTL}
-            return runner.request(commands.CompareAndSet, arguments, seconds, deadline)
-
-        for attempt in count():
-            record: Record | None = await runner.request(
-                commands.Get, {"key": key}, seconds, deadline
-            )
-            value = change(record)
-            try:
-                if value is None:
-                    if record is not None:
-                        await write(None, record.version)
-                    elif held is not None:
-                        held.check()
-                    return None
-                value = checked_bytes("value", value)
-                version = await write(value, 0 if record is None else record.version)
-                left_seconds = None if record is None else record.ttl_seconds
-                return Record(value, version, ttl_ms / 1000 if ttl_ms else left_seconds)
-            except VersionMismatch:
-                # The first pauses are short, because another client has just finished.
-                await runner.pause(attempt - 3, deadline)
-                if self._seconds() >= deadline:
-                    raise
-        raise AssertionError("unreachable: counting never ends")
-
-
-def _check_held(held: object) -> None:
-    if held is not None and not isinstance(held, HeldLock):
-        raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
 
 
 def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:

@@ -149,10 +149,10 @@ class HeldLock:
         self, operations: Iterable[Operation], when: Iterable[Condition]
     ) -> Deferred[tuple[BatchResult, ...]]:
         """The same for a batch."""
-        return self.guard(lambda fence: self._client.batch(*operations, when=(fence, *when)))
+        return self._client.batch(*operations, when=when, held=self)
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
-        """Call *send* with the condition that the lock is held. It must be a batch's first."""
+        """Call *send* with the condition that the lock is held. It must be the first one."""
         try:
             condition = Condition(self._key, self.token)
         except LockLost as error:

@@ -19,6 +19,7 @@ from kvtwist.client.runner import (
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import (
+    KeyLocked,
     NotDone,
     NotLeader,
     OutcomeUnknown,
@@ -66,7 +67,13 @@ class NodeCalls:
                 return member, await self.ask(member.address, command, dict(arguments), seconds)
             except (NotLeader, Unavailable) as error:
                 await runner.pause(attempt, deadline)
-                if self._seconds() >= deadline or self._links.is_stopped:
+                is_over = self._seconds() >= deadline or self._links.is_stopped
+                if isinstance(error, KeyLocked):  # only the leader says so
+                    if is_over:
+                        raise
+                    named, avoided = member.name, None
+                    continue
+                if is_over:
                     raise Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
                         f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",

@@ -52,8 +52,14 @@ class Gives(Generic[_Result_co]):
     __slots__ = ()
 
 
+class InTransaction(Generic[_Result_co]):
+    """The same for its result in a transaction (`kvtwist.client.transaction_types`)."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
-class Put(Gives[int]):
+class Put(Gives[int], InTransaction[None]):
     """Write *value* under *key*, as `Client.put` does. Its result is the new version."""
 
     key: bytes | str
@@ -67,7 +73,7 @@ class Put(Gives[int]):
 
 
 @dataclass(frozen=True, slots=True)
-class Delete(Gives[bool]):
+class Delete(Gives[bool], InTransaction[bool]):
     """Remove *key*, as `Client.delete` does. Its result is whether the key existed."""
 
     key: bytes | str
@@ -78,7 +84,7 @@ class Delete(Gives[bool]):
 
 
 @dataclass(frozen=True, slots=True)
-class Increment(Gives[Counted]):
+class Increment(Gives[Counted], InTransaction[int]):
     """Add *delta* to the number under *key*, as `Client.increment` does. Its result is a
     `Counted`."""
 
@@ -92,7 +98,7 @@ class Increment(Gives[Counted]):
 
 
 @dataclass(frozen=True, slots=True)
-class Touch(Gives[bool]):
+class Touch(Gives[bool], InTransaction[bool]):
     """Give *key* another time to live, as `Client.touch` does. Its result is whether the key
     exists."""
 
@@ -106,7 +112,7 @@ class Touch(Gives[bool]):
 
 
 @dataclass(frozen=True, slots=True)
-class Get(Gives[Record | None]):
+class Get(Gives[Record | None], InTransaction[Record | None]):
     """Read *key*. Its result is a `Record`, or ``None``. It sees the changes of the operations
     before it."""
 

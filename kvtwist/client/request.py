@@ -57,6 +57,7 @@ class Request(Call):
     :ivar attempts: how many attempts have failed.
     :ivar last_error: the error of the last failed attempt.
     :ivar preparing: runs while the client prepares the next attempt.
+    :ivar size_bytes: its attempts get the time to send so much. 0 for a small request.
     :ivar kind: of its window; an index of `kvtwist.client.window.Windows.by_kind`.
     :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
     :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
@@ -69,6 +70,7 @@ class Request(Call):
     preparing: Deferred[None] | None = None
     is_retrying = False
     weight = 1
+    size_bytes = 0
     kind = WRITES
     window: Window | None = None
     sent_at = 0.0
@@ -92,7 +94,8 @@ class Request(Call):
         self.write_attempts = write_attempts
         if command is not Get:
             if len(arguments.get("value") or b"") >= BYTES_PER_WEIGHT:
-                self.weight = weight_of(1, len(arguments["value"]))
+                self.size_bytes = len(arguments["value"])
+                self.weight = weight_of(1, self.size_bytes)
         elif arguments.get("consistency"):
             self.kind, self.is_stale = STALE_READS, True
         else:

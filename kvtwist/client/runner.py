@@ -320,8 +320,8 @@ class RequestRunner:
         if request_id is not None:
             arguments["request_id"] = request_id
         timeout_ms = ATTEMPT_MS
-        if request.attempts or request.weight > 1:
-            timeout_ms = attempt_timeout_ms(len(arguments.get("value", b"")), request.attempts)
+        if request.attempts or request.size_bytes:
+            timeout_ms = attempt_timeout_ms(request.size_bytes, request.attempts)
         window = request.window
         if window is not None and window.latency_seconds > _SLOW_SECONDS:
             timeout_ms = max(timeout_ms, whole_ms(min(window.answer_seconds(), left_seconds / 2)))
@@ -425,6 +425,8 @@ class RequestRunner:
         if isinstance(last_error, Unavailable) and not isinstance(last_error, NotSent):
             # The opening of its session may have noted what was left of the time.
             text = str(last_error).partition(" (timeout: ")[0] + self.timeout_note(seconds)
+            if isinstance(last_error, KeyLocked):
+                return KeyLocked(text, waiting_for=last_error.waiting_for, home=last_error.home)
             return Unavailable(text, waiting_for=last_error.waiting_for)
         return Unavailable(
             f"no answer within {seconds:g} s: {last_error or 'not tried'}",

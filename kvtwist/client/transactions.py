@@ -1,18 +1,156 @@
-"""The results of `kvtwist.client.Client.transaction`."""
+"""Writes that depend on more than their own key: batches, transactions, and all with ``held=``.
+
+A lock fences a write with a condition on the lock's key. If all keys then have one hash tag, the
+write is a `Batch`, which every release knows. Otherwise it is a `Transaction`. Its home is the
+partition of the write, because only the changes there have their versions in the answer.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TypeAlias
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn, TypeAlias
 
+from twisted.internet.defer import Deferred, DeferredList, fail
+from twisted.python.failure import Failure
+
+from kvtwist.client.locks import HeldLock
+from kvtwist.client.node_calls import NodeCalls
+from kvtwist.client.operations import Condition, Operation, checked_batch, checked_list
+from kvtwist.client.request import Request
 from kvtwist.client.results import BatchResult, Record
+from kvtwist.client.runner import ATTEMPT_SECONDS, SENT_BYTES_PER_MS, RequestRunner
+from kvtwist.client.sessions import WriteAttempts
+from kvtwist.core.cluster.cluster_version import FIRST_VERSION, SINCE, Support, blockers
+from kvtwist.core.ring import tag
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.outcomes import Counted
+from kvtwist.core.state.steps import Begin, size_bytes
+from kvtwist.errors import Refused, Unavailable, UnknownCommand
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.batches import check_tags
 
 TransactionResult: TypeAlias = int | bool | Record | None
 
+PART_MS: Final = 1
+"""An attempt of a transaction gets this much more time for each operation and condition."""
 
-def without_new_versions(
+
+@dataclass(frozen=True, slots=True)
+class Transactions:
+    """Sends them for one client. A *deadline* is that of a call that has begun earlier."""
+
+    runner: RequestRunner
+    calls: NodeCalls
+    timeout_seconds: float
+
+    def batch(
+        self,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        held: HeldLock | None,
+        deadline: float | None = None,
+    ) -> Deferred[tuple[BatchResult, ...]]:
+        if held is None:
+            return self._batch(operations, when, None, deadline)
+        check_held(held)
+        others = checked_list("when", when)
+        return held.guard(lambda fence: self._batch(operations, others, fence, deadline))
+
+    def write_held(
+        self, held: HeldLock, operation: Operation, *when: Condition, deadline: float | None = None
+    ) -> Deferred[Any]:
+        """The result of *operation*, as in a batch."""
+        return self.batch((operation,), when, held, deadline).addCallback(lambda each: each[0])
+
+    def transaction(
+        self,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        held: HeldLock | None,
+        deadline: float | None = None,
+        fails_early: bool = False,
+    ) -> Deferred[tuple[TransactionResult, ...]]:
+        """:param fails_early: `ConditionsFailed` need not have all failures."""
+        if held is not None:
+            check_held(held)
+            others = checked_list("when", when)
+            return held.guard(
+                lambda fence: self.transaction(
+                    operations, (fence, *others), None, deadline, fails_early
+                )
+            )
+        try:
+            parts, conditions = checked_batch(operations, when, "transaction")
+        except Refused as error:
+            return fail(error)
+        # Transactions on the same keys then queue in one partition, and do not abort each other.
+        home = min(part.key for part in (*parts, *conditions))
+        arguments: Values = {"key": home, "conditions": conditions, "operations": parts}
+        if fails_early:
+            arguments["fails_early"] = True
+        return self._send(arguments, deadline).addCallback(_without_new_versions, parts)
+
+    def _batch(
+        self,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        fence: Condition | None,
+        deadline: float | None,
+    ) -> Deferred[tuple[BatchResult, ...]]:
+        try:
+            parts, conditions = checked_batch(operations, when if fence is None else (fence, *when))
+            keys = [part.key for part in (*parts, *conditions[0 if fence is None else 1 :])]
+            check_tags(keys)
+        except Refused as error:
+            return fail(error)
+        key = (keys or [conditions[0].key])[0]
+        arguments = {"key": key, "conditions": conditions, "operations": parts}
+        if fence is not None and tag(conditions[0].key) != tag(key):
+            return self._send(arguments, deadline)
+        return self.runner.request(commands.Batch, arguments, self.timeout_seconds, deadline)
+
+    def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
+        runner, seconds = self.runner, self.timeout_seconds
+        end = runner.windows.seconds() + seconds if deadline is None else deadline
+        attempts = WriteAttempts(runner.sessions)
+        request = Request(runner, commands.Transaction, arguments, end, seconds, attempts)
+        conditions, operations = arguments["conditions"], arguments["operations"]
+        parts_ms = PART_MS * (len(conditions) + len(operations))
+        request.size_bytes = size_bytes(conditions, operations) + parts_ms * SENT_BYTES_PER_MS
+        return runner.run(request).addErrback(self._explain, end)
+
+    def _explain(self, failure: Failure, deadline: float) -> Deferred[Any]:
+        failure.trap(UnknownCommand)
+        return Deferred.fromCoroutine(self._name_old_members(deadline))
+
+    async def _name_old_members(self, deadline: float) -> NoReturn:
+        """A node of an old release cannot say why it refuses, so ask each member what it runs."""
+        members = (await self.runner.topology(self.timeout_seconds, deadline)).members
+        asking = [self.calls.ask(m.address, commands.Status, {}, ATTEMPT_SECONDS) for m in members]
+        answers = await DeferredList(map(Deferred.fromCoroutine, asking), consumeErrors=True)
+        supports = {
+            member.name: _support(status) if has_answered else None
+            for member, (has_answered, status) in zip(members, answers, strict=True)
+        }
+        what = f"this request needs cluster version {SINCE[Begin]}"
+        if why := blockers(SINCE[Begin], supports):
+            raise Refused(f"{what}: {why}")
+        raise Unavailable(f"{what}, and has reached a node just before its upgrade: try again")
+
+
+def check_held(held: object) -> None:
+    if held is not None and not isinstance(held, HeldLock):
+        raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
+
+
+def _support(status: Values) -> Support:
+    supported = status["cluster_version_supported"] or FIRST_VERSION
+    return Support(supported, status["cluster_version_max"] or 0)
+
+
+def _without_new_versions(
     results: Sequence[BatchResult], operations: Sequence[log.Operation]
 ) -> tuple[TransactionResult, ...]:
     """Most partitions assign them after the answer. No result should depend on where a key is."""

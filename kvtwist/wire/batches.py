@@ -91,5 +91,5 @@ def check_tags(keys: Iterable[bytes]) -> None:
         raise DifferentTags(
             f"the keys of a batch need the same hash tag, but {quoted(first)} and "
             f"{quoted(second)} differ: "
-            "write {cart:7}:total and {cart:7}:items, for example"
+            "write {cart:7}:total and {cart:7}:items, for example, or use a transaction"
         )

@@ -671,6 +671,7 @@ class Transaction(DataCommand):
         *_WRITE,
     ]
     outcome = TRANSACTION
+    errors: ClassVar[_Errors] = DataCommand.errors | _errors(DifferentTags)
 
 
 class OpenSession(DataCommand):

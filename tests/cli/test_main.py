@@ -47,6 +47,7 @@ CODES = {
     errors.EngineUnavailable: 3,
     errors.Overloaded: 3,
     errors.Compacted: 3,
+    errors.KeyLocked: 3,
     errors.LockTaken: 3,
     errors.NotLeader: 3,
     errors.VersionMismatch: 1,
@@ -122,6 +123,7 @@ SAYING = {
     "incr": ["Add to the number under KEY", "counts as 0", "exit code is 4", "--by"],
     "touch": ["after what time KEY expires", "exit with 1", "never"],
     "batch": ["atomically", "incr {cart:7}:items", "same hash tag"],
+    "transaction": ["any keys atomically", "incr account:bob 30", "exit code is 1"],
     "lock": ["Run COMMAND", "KVTWIST_TOKEN", "Signals are forwarded", "exit code is 5", "--wait"],
     "where": ["where KEY is stored", "partition", "owner", "tag", "quorum", "LAG"],
     "status": [

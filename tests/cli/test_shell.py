@@ -103,7 +103,7 @@ class FileTests(ShellCase):
     def test_bad_lines(self) -> None:
         """It stops with one error, which has the line, the cause and what was written. A command
         cannot read from standard input, because it would get the next commands."""
-        readers = ("put a -", "cas a - 0", "batch", "import")
+        readers = ("put a -", "cas a - 0", "batch", "transaction", "import")
         for line, why in (
             ("put a", "Missing argument 'VALUE'. (see kvcli put --help)"),
             ("put a 'b", "no closing quotation"),

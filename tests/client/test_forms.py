@@ -84,6 +84,16 @@ class Suite(NodeCase if TYPE_CHECKING else object):  # type: ignore[misc]
 
         self.run_with_client(test)
 
+    def test_transactions(self) -> None:
+        async def test(kv: Any) -> None:
+            self.assertEqual(await kv.transaction(Put("{a}1", "x"), Delete("{a}2")), (None, False))
+            moved = await kv.update_many(
+                ["{a}1", "{a}2"], lambda found: {"{a}1": None, "{a}2": found["{a}1"].value}
+            )
+            self.assertEqual(moved, {"{a}1": None, "{a}2": b"x"})
+
+        self.run_with_client(test)
+
     def test_scan_that_ends_early(self) -> None:
         """A program can leave the loop at any item. The client stays usable."""
 

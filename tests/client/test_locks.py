@@ -22,7 +22,6 @@ from kvtwist.client.lock_claim import SUFFIX
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import (
     ConditionsFailed,
-    DifferentTags,
     LockLost,
     LockTaken,
     OutcomeUnknown,
@@ -575,11 +574,6 @@ class WriteTests(LockCase):
         with self.assertRaises(ConditionsFailed):
             self.result(client.batch(Delete(key), when=[Condition(key, 7)], held=held))
         held.check()
-
-    def test_other_tags(self) -> None:
-        """The store can check the lock only for keys with the same tag."""
-        _, held = self.take()
-        self.assertRaises(DifferentTags, self.result, self.client.put("state", "1", held=held))
 
     def test_lost(self) -> None:
         """The store refuses the write, even if the client does not know yet that the lock is

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Touch
-from kvtwist.errors import ConditionsFailed, NotANumber, OutOfRange, VersionMismatch
+from kvtwist.errors import ConditionsFailed, LockLost, NotANumber, OutOfRange, VersionMismatch
 
 
 class Place(NamedTuple):
@@ -28,6 +28,9 @@ Test = Callable[[Place], Coroutine[Any, Any, None]]
 
 class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignore[misc]
     """The tests. A subclass says where the data is."""
+
+    tag = ""
+    """Begins the keys of transactions. A cluster in memory needs one."""
 
     def run_test(self, test: Test) -> None:
         raise NotImplementedError
@@ -157,6 +160,66 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
             records = await one.get_many(["{a}1", "{a}2", "{a}n"])
             values = [record and record.value for record in records.values()]
             self.assertEqual(values, [None, b"new", b"4"])
+
+        self.run_test(test)
+
+    def test_transaction(self) -> None:
+        """A transaction does everything or nothing, on any keys."""
+
+        async def test(place: Place) -> None:
+            one, two = place.clients
+            a, b, c, n = (self.tag + key for key in "abcn")
+            version = await one.put(a, "x")
+            operations = Put(b, "new"), Get(b), Increment(n, 2), Get(a), Delete(a), Touch(c, 9)
+            with self.assertRaises(ConditionsFailed) as caught:
+                await two.transaction(*operations, when=[Condition(c, 7), Condition(a, 0)])
+            failures = ((c.encode(), 0, None), (a.encode(), version, b"x"))
+            self.assertEqual(caught.exception.failures, failures)
+            with self.assertRaisesRegex(NotANumber, "operation 2"):
+                await two.transaction(Put(b, "new"), Increment(a))
+            self.assertEqual(await one.transaction(Get(b), Get(n)), (None, None))
+            self.assertEqual(
+                await two.transaction(*operations, when=[Condition(a, version)]),
+                (None, (b"new", 0, None), 2, (b"x", version, None), True, False),
+            )
+            records = await one.get_many([a, b, n])
+            self.assertEqual(
+                [each and each.value for each in records.values()], [None, b"new", b"2"]
+            )
+
+        self.run_test(test)
+
+    def test_update_many(self) -> None:
+        """Transfers of several clients at the same time all count."""
+
+        async def test(place: Place) -> None:
+            alice, bob = f"{self.tag}alice", f"{self.tag}bob"
+
+            def transfer(records: Any) -> dict[str, str]:
+                amounts = {alice: -1, bob: 1}
+                return {key: f"{int(records[key].value) + amounts[key]}" for key in records}
+
+            await place.clients[0].put_many({alice: "8", bob: "0"})
+            updating = [client.update_many([alice, bob], transfer) for client in place.clients * 4]
+            balances = [
+                (int(each[bob]), int(each[alice])) for each in await gatherResults(updating)
+            ]
+            self.assertEqual(sorted(balances), [(moved, 8 - moved) for moved in range(1, 9)])
+
+        self.run_test(test)
+
+    def test_fence(self) -> None:
+        """A lock fences the write of any key."""
+
+        async def test(place: Place) -> None:
+            one, two = place.clients
+            key, lock = f"{self.tag}state", f"{self.tag}lock"
+            held = await one.lock(lock).take()
+            version = await one.put(key, "first", held=held)
+            await two.delete(lock)
+            with self.assertRaises(LockLost):
+                await one.put(key, "late", held=held)
+            self.assertEqual(await two.get(key), (b"first", version, None))
 
         self.run_test(test)
 

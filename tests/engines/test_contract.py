@@ -26,6 +26,8 @@ class DiskTests(Contract, SynchronousTestCase):
 class MemoryTests(Contract, SynchronousTestCase):
     """A cluster in memory."""
 
+    tag = "{t}"
+
     def run_test(self, test: Test) -> None:
         cluster = MemoryCluster()
         cluster.found()

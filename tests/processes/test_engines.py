@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from kvtwist.client import Client, Put
+from kvtwist.client import Client, Increment, Put
 from kvtwist.client.loop_reactor import LoopReactor
-from kvtwist.errors import OutcomeUnknown, Refused, TooLarge, Unavailable
+from kvtwist.errors import OutcomeUnknown, TooLarge, Unavailable
 from tests.engines.contract import Contract, Place, Test
 from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.nodes import Processes
@@ -84,8 +84,16 @@ class EtcdTests(Contract, SynchronousTestCase):
             with self.assertRaisesRegex(TooLarge, "over etcd's --max-request-bytes"):
                 await client.put("fig", bytes(2_000_000))
             many = [Put(f"{{a}}{number}", "") for number in range(128)]
-            with self.assertRaisesRegex(Refused, "^etcd refuses .*: too many operations in txn"):
+            with self.assertRaisesRegex(TooLarge, "over etcd's --max-txn-ops"):
                 await client.batch(*many)
+            keys = [f"{number}" for number in range(1024)]
+            for many_keys in (keys[:127], keys):
+                with self.assertRaisesRegex(TooLarge, "over etcd's --max-txn-ops"):
+                    await client.transaction(*[Put(key, "") for key in many_keys])
+                with self.assertRaisesRegex(TooLarge, "over etcd's --max-txn-ops"):
+                    await client.update_many(many_keys, lambda found: dict.fromkeys(found, ""))
+            self.assertEqual([item async for item in client.scan()], [])
+            await client.update_many(keys[:126], lambda found: dict.fromkeys(found, ""))
 
         self.run_test(test)
 
@@ -102,6 +110,10 @@ class PostgresqlTests(EtcdTests):
             client, _ = place.clients
             await client.put("fig", bytes(2_000_000))
             await client.batch(*[Put(f"{{a}}{number}", "") for number in range(128)])
+            keys = [f"n{number}" for number in range(1024)]
+            await client.update_many(keys, lambda found: dict.fromkeys(found, "1"))
+            sums = await client.transaction(*[Increment(key, at) for at, key in enumerate(keys)])
+            self.assertEqual(sums, tuple(range(1, 1025)))
 
         self.run_test(test)
 

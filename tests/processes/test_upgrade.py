@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from threading import Event
 from typing import Any
@@ -17,8 +19,10 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import __version__
+from kvtwist.blocking import Client, Increment, Put
 from kvtwist.client.loop_reactor import LoopReactor
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
+from kvtwist.errors import Refused
 from tests.chaos.load import History, Keys, Worker
 from tests.linearizability.judge import assert_linearizable
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
@@ -26,6 +30,7 @@ from tests.releases import command
 
 OLD = "31bb5bb"
 PARTITIONS = 4
+ACCOUNTS = [f"account:{number}" for number in range(12)]
 OLD_PROGRAM = """
 import os, sys, time
 from kvtwist.blocking import Client
@@ -107,6 +112,7 @@ class UpgradeTests(SynchronousTestCase):
         for node in [self.start(number, self.old) for number in (1, 2, 3)]:
             node.wait_for("founded cluster")
         self.status()
+        self.assert_no_transactions(1, 2, 3)
         peers = self.processes.peers
         program = self.processes.run((*command(OLD, "python"), "-c", OLD_PROGRAM, peers), "program")
         with load(peers) as history:
@@ -115,6 +121,8 @@ class UpgradeTests(SynchronousTestCase):
         self.assertEqual(program.wait(), 0, program.output)
         self.assertEqual(history.errors, {}, history.examples)
         self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
+        with Client(peers) as kv:
+            self.assertEqual(kv.transaction(*map(Increment, ACCOUNTS)), (1,) * len(ACCOUNTS))
         self.refuse_the_old_release()
 
     def test_a_node_from_before_the_first_release(self) -> None:
@@ -122,11 +130,26 @@ class UpgradeTests(SynchronousTestCase):
         self.start(1, command("9e09182", "twistd")).wait_for("listens")
         self.assertIn(b"see kvcli migrate", self.processes.kvcli("status").stdout)
 
+    def assert_no_transactions(self, *old: int) -> None:
+        """Whichever node gets one, the error names the *old* members. A batch can be fenced."""
+        with Client(self.processes.peers, timeout_seconds=15) as kv, kv.lock("{job}") as held:
+            kv.put("{job}:state", "", held=held)
+            for key in ACCOUNTS:  # each is the home once
+                for call in (
+                    partial(kv.transaction, Increment(key), Put("z", bytes(100_000))),
+                    partial(kv.update_many, [key], lambda found: dict.fromkeys(found, "5")),
+                    partial(kv.increment, key, held=held),
+                ):
+                    error = str(self.assertRaises(Refused, call))
+                    named = re.findall(r"node-(\d) runs an older release", error)
+                    self.assertEqual(sorted(map(int, named)), [*old], error)
+
     def roll(self) -> None:
         status = self.restart(1, TWISTD, "--cluster-version-max=1")
         releases = {each["name"]: each["software"] for each in status["nodes"]}
         self.assertEqual(releases, {"node-1": __version__, "node-2": "0.1.0", "node-3": "0.1.0"})
         self.assertIn("node-3 runs an older release", status["cluster_version_blocked_by"])
+        self.assert_no_transactions(2, 3)
         self.restart(2, TWISTD)
         status = self.restart(3, TWISTD)
         self.assertRegex(status["cluster_version_blocked_by"], "^node-1 holds it [^,]*$")

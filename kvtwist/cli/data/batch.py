@@ -1,4 +1,4 @@
-"""``kvcli batch``: reads a batch from standard input, and carries it out.
+"""``kvcli batch`` and ``kvcli transaction``: read operations from standard input, and run them.
 
 In: lines such as ``put {cart:7}:total 15``. Out: an operation of `kvtwist.client` for each.
 """
@@ -35,7 +35,7 @@ _FORMS = {
 }
 """For each operation: its usage, the number of arguments that it needs, and its option."""
 _COMMANDS_MAX = 10_000
-"""Far more than a batch can have. Reading ends here, so that endless input needs no memory."""
+"""Far more than either can have. Reading ends here, so that endless input needs no memory."""
 
 
 @cli.command(cls=DataCommand)
@@ -55,23 +55,54 @@ def batch(invocation: Invocation, line_bytes_max: int) -> None:
     touch {cart:7}:note 30s       set the time to live
     delete {cart:7}:old
 
-    All keys need the same hash tag (the part in braces). Quote as in a shell. In a condition,
-    version 0 means that KEY must not exist, and "any" that it must exist. If a condition fails,
-    nothing is changed, and the exit code is 1.
+    All keys need the same hash tag (the part in braces); "kvcli transaction" takes any keys. Quote
+    as in a shell. In a condition, version 0 means that KEY must not exist, and "any" that it must
+    exist. If a condition fails, nothing is changed, and the exit code is 1.
     """
-    try:
-        source = Source(binary_stdin(), line_bytes_max)
-        operations, conditions = parse(source, invocation.printer.error)
-    except OSError as error:
-        raise click.ClickException(f"cannot read the input: {error.strerror}") from error
-    except ConfigurationError as error:
-        raise click.UsageError(str(error)) from error
+    operations, conditions = _read(invocation, line_bytes_max, "batch")
     invocation.run(
         lambda client, printer: carry_out(client, printer, operations, conditions), is_write=True
     )
 
 
-def parse(source: Source, warn: Callable[[str], object]) -> tuple[list[Operation], list[Condition]]:
+@cli.command(cls=DataCommand)
+@line_limit_option
+@json_too
+@click.pass_obj
+def transaction(invocation: Invocation, line_bytes_max: int) -> None:
+    """Run operations on any keys atomically.
+
+    They come from standard input, as for "kvcli batch", but need no common hash tag:
+
+    \b
+    if account:alice 12           only if KEY is at this version
+    incr account:alice -30        add to a number, and print the sum
+    incr account:bob 30
+    put transfer:7 done           also get, touch and delete
+
+    If a condition fails, nothing is changed, and the exit code is 1. The output has no new
+    versions.
+    """
+    operations, conditions = _read(invocation, line_bytes_max, "transaction")
+    invocation.run(
+        lambda client, printer: transact(client, printer, operations, conditions), is_write=True
+    )
+
+
+def _read(
+    invocation: Invocation, line_bytes_max: int, kind: str
+) -> tuple[list[Operation], list[Condition]]:
+    try:
+        return parse(Source(binary_stdin(), line_bytes_max), invocation.printer.error, kind)
+    except OSError as error:
+        raise click.ClickException(f"cannot read the input: {error.strerror}") from error
+    except ConfigurationError as error:
+        raise click.UsageError(str(error)) from error
+
+
+def parse(
+    source: Source, warn: Callable[[str], object], kind: str = "batch"
+) -> tuple[list[Operation], list[Condition]]:
     """The operations and conditions in *source*.
 
     :raises ConfigurationError: when a line is neither. The message names the line.
@@ -87,14 +118,14 @@ def parse(source: Source, warn: Callable[[str], object]) -> tuple[list[Operation
         except ValueError as error:
             written = shown_words([name, *words])
             raise bad_input(
-                f"{number} of the batch", f"{error}{comment_hint(words)}", written
+                f"{number} of the {kind}", f"{error}{comment_hint(words)}", written
             ) from error
         if (option := _option_as_argument(name.lower(), words)) is not None:
             warn(f"warning: line {number}: {excerpt(option, 40)} is taken as text, not an option")
         if len(operations) + len(conditions) > _COMMANDS_MAX:
             break  # the client refuses it, and names the limit
     if not operations and not conditions:
-        raise ConfigurationError("the batch on standard input is empty")
+        raise ConfigurationError(f"the {kind} on standard input is empty")
     return operations, conditions
 
 
@@ -176,6 +207,33 @@ async def carry_out(
         if printer.as_json:
             printer.object({**json_of("key", key), **_fields(operation, result)})
         else:
+            _print(printer, key, result)
+    return EXIT_OK
+
+
+async def transact(
+    client: Client, printer: Printer, operations: list[Operation], conditions: list[Condition]
+) -> int:
+    """As `carry_out`, without new versions."""
+    from kvtwist.client import Increment, Put, Record
+
+    results = await client.transaction(*operations, when=conditions)
+    for operation, result in zip(operations, results, strict=True):
+        key = operation.key
+        assert isinstance(key, bytes)
+        if printer.as_json:
+            if isinstance(operation, Put):
+                fields: dict[str, Any] = {"written": True}
+            elif isinstance(operation, Increment):
+                fields = {"number": result}
+            elif isinstance(result, Record) and not result.version:
+                fields = {**json_of("value", result.value)}  # version 0 would mean "not found"
+            else:
+                fields = _fields(operation, result)
+            printer.object({**json_of("key", key), **fields})
+        elif isinstance(operation, Increment):
+            printer.line(str(result))
+        elif not isinstance(operation, Put):
             _print(printer, key, result)
     return EXIT_OK
 

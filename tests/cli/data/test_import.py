@@ -290,6 +290,32 @@ class ImportTests(CommandLineTestCase):
         self.assertIn("line 1: '--ttl=5' is taken as text", err)
         self.assertEqual(self.command("batch", text="put n -- --ttl=5"), (0, "", ""))
 
+    def test_transaction(self):
+        """It has the reader of ``batch``, and prints no new versions."""
+        text = "if {t}a 0\nput {t}a x\nincr {t}n 0\nget {t}a\nget {t}b\ndelete {t}a"
+        said = self.command("transaction", text=text)
+        self.assertEqual(said, (0, "0\nx\n", "kvcli: {t}b: not found\n"))
+        self.assertEqual(
+            [*map(json.loads, self.command("transaction", "--json", text=text)[1].splitlines())],
+            [
+                {"key": "{t}a", "written": True},
+                {"key": "{t}n", "number": 0},
+                {"key": "{t}a", "value": "x"},
+                {"key": "{t}b", "version": 0},
+                {"key": "{t}a", "deleted": True},
+            ],
+        )
+        for text, expected, why in (
+            ("put {t}a 1\nif {t}n 0", 1, "the transaction changed nothing"),
+            ("put {t}a 1\nput b", 2, "line 2 of the transaction: no operation"),
+            ("", 2, "the transaction on standard input is empty"),
+            ("put {t}a 1\n" * 1025, 4, "at most 1,024 operations"),
+        ):
+            code, out, err = self.command("transaction", text=text)
+            self.assertEqual((code, out, err.count("\n")), (expected, "", 1), err)
+            self.assertIn(why, err)
+        self.assertEqual(self.command("get", "{t}a")[0], 1)
+
     def test_comment_after_an_operation(self):
         self.assertIn("comment needs a line", self.command("batch", text="put a 1 # why")[2])
 

@@ -12,13 +12,16 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
 from kvtwist.cli.cert.authority import Authority, now
-from kvtwist.client import Client
+from kvtwist.client import Client, Condition, Get, Put
 from kvtwist.core.address import Address
 from kvtwist.core.rights import ALL_KEYS, Kind, Principal
+from kvtwist.core.state.commands import encode
+from kvtwist.core.state.steps import ABORT, Resolve
 from kvtwist.errors import ConfigurationError, Forbidden, ManyFailed, Unavailable
 from kvtwist.node.port.secure_port import PLACES
 from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import ERROR_CODE
+from kvtwist.wire.commands import TransactionStep
 from kvtwist.wire.handshake import Handshake
 from kvtwist.wire.tls import Tls
 from tests.certificates import Certificates
@@ -85,6 +88,28 @@ class KeyTests(SecureCase):
         ):
             self.assert_forbidden(request)
         self.assertEqual(self.get("user:42"), b"alice")
+
+    def test_transactions(self) -> None:
+        """As in a batch, each key needs the right to write, also one that is only read."""
+        web, own = self.web, Put("app:1", "x")
+        self.cluster.run(2.0)
+        for request in (
+            web.transaction(own, Put("user:42", "eve")),
+            web.transaction(own, Get("shared:1")),
+            web.transaction(own, when=[Condition("user:42", 0)]),
+            web.update_many(["app:1", "user:42"], lambda _: {"app:1": "x"}),
+            web.update_many(["app:1", "shared:1"], lambda _: {"app:1": "x"}),
+            web.batch(Get("shared:1")),
+        ):
+            self.assert_forbidden(request)
+        self.assertEqual([self.get("app:1"), self.get("user:42")], [None, b"alice"])
+        self.result(web.transaction(*[Put(f"app:{at}", "x") for at in range(10)]))
+
+    def test_steps_of_transactions(self) -> None:
+        """Only nodes may send them."""
+        arguments = {"partition": 0, "entry": encode(Resolve(0, 1, 1, ABORT))}
+        for client in (self.web, self.admin()):
+            self.assert_forbidden(client.ask_leader(0, TransactionStep, arguments))
 
     def test_many_keys(self) -> None:
         """Each key has its own error, and the others are done."""

@@ -23,6 +23,11 @@ _NOT_FOUND, _DENIED, _EXHAUSTED, _OUT_OF_RANGE, _UNAUTHENTICATED = 5, 7, 8, 11, 
 _UNKNOWN: Final = 2
 _UNSURE: Final = (1, _UNKNOWN, 4, 13, 14)
 """After these codes, a write may have been done."""
+_LIMITS: Final = {
+    "too large": "--max-request-bytes",
+    "larger than max": "--max-request-bytes",
+    "too many operations": "--max-txn-ops",
+}
 _NO_LOGIN: Final = ("user name is empty", "revision of auth store is old", "invalid auth token")
 _ADVICE: Final = {
     404: "it has no JSON gateway: set enable-grpc-gateway: true in its configuration file",
@@ -81,8 +86,8 @@ def error_of(answer: Body, is_write: bool) -> KvtwistError:
         return NoLogin(f"etcd wants a user and a password ({message}): see --engine")
     if code == _DENIED or "authentication failed" in message:
         return Denied(f"etcd refuses this gateway's user ({message})")
-    if "too large" in message or "larger than max" in message:
-        return TooLarge(f"the request is over etcd's --max-request-bytes: {message}")
+    if option := next((name for text, name in _LIMITS.items() if text in message), None):
+        return TooLarge(f"the request is over etcd's {option}: {message}")
     if code == _NOT_FOUND and "lease" in message:
         return LeaseEnded(message)
     if code == _OUT_OF_RANGE and "revision" in message:

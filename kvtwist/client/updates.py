@@ -1,0 +1,190 @@
+"""Read-modify-write: read, call the user's function, and write on the versions read, or retry.
+
+`update_many` reads each key on its own, because a transaction can read only 32 KiB. So its function
+may see a state that never existed, and whatever it concludes counts only if the versions still hold
+together. That includes an exception, and the decision to change nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, Final, TypeAlias, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.client.locks import HeldLock
+from kvtwist.client.operations import (
+    Condition,
+    Delete,
+    Duration,
+    Put,
+    checked_bytes,
+    checked_ttl,
+)
+from kvtwist.client.results import Record
+from kvtwist.client.transactions import Transactions
+from kvtwist.core.state.records import KEEP_TTL
+from kvtwist.core.state.steps import PARTS_MAX
+from kvtwist.core.text import quoted
+from kvtwist.errors import (
+    ConditionsFailed,
+    ManyFailed,
+    OutcomeUnknown,
+    Refused,
+    TooLarge,
+    Unavailable,
+    VersionMismatch,
+)
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+
+DOUBLINGS_MAX: Final = 3
+"""`update_many` pauses for at most 0.4 s. After longer pauses the keys would lie idle."""
+
+_Key = TypeVar("_Key", bytes, str)
+_Changes: TypeAlias = dict[bytes, bytes | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """One call of `kvtwist.client.Client.update` or ``update_many``.
+
+    :ivar seconds: the clock of *deadline*.
+    """
+
+    transactions: Transactions
+    ttl_seconds: Duration | None
+    held: HeldLock | None
+    seconds: Callable[[], float]
+    deadline: float
+
+    async def one(
+        self, key: bytes, change: Callable[[Record | None], bytes | str | None]
+    ) -> Record | None:
+        ttl_ms = checked_ttl(self.ttl_seconds)
+        for attempt in count():
+            record: Record | None = await self._request(commands.Get, {"key": key})
+            value = change(record)
+            try:
+                if value is None:
+                    if record is not None:
+                        await self._write(key, None, record.version)
+                    elif self.held is not None:
+                        self.held.check()
+                    return None
+                value = checked_bytes("value", value)
+                version = await self._write(key, value, 0 if record is None else record.version)
+                left_seconds = None if record is None else record.ttl_seconds
+                return Record(value, version, ttl_ms / 1000 if ttl_ms else left_seconds)
+            except VersionMismatch:
+                # The first pauses are short, because another client has just finished.
+                await self.transactions.runner.pause(attempt - 3, self.deadline)
+                if self.seconds() >= self.deadline:
+                    raise
+        raise AssertionError("unreachable: counting never ends")
+
+    async def many(
+        self,
+        keys: Mapping[_Key, bytes],
+        read: Callable[[], Awaitable[dict[_Key, Record | None]]],
+        function: Callable[[dict[_Key, Record | None]], object],
+    ) -> dict[_Key, bytes | None]:
+        """:param keys: as the caller has passed them, and as bytes."""
+        limit = PARTS_MAX - (self.held is not None)
+        if len(keys) > limit:
+            raise TooLarge(
+                f"update_many takes at most {limit:,} keys, not {len(keys):,}",
+                limit=limit,
+                actual=len(keys),
+            )
+        for attempt in count():
+            began = self.seconds()
+            if attempt and keys:
+                # The home is locked first. Without this wait for it, the other keys would be read
+                # before a commit and the home after it: that attempt would lock them all in vain.
+                await self._request(commands.Get, {"key": min(keys.values())})
+            records = await _without_many_failed(read())
+            when = [Condition(key, each.version if each else 0) for key, each in records.items()]
+            raised = None
+            try:
+                changes = _checked_changes(function(dict(records)), {*keys.values()})
+            except Exception as error:
+                changes, raised = {}, error
+            try:
+                await self._commit(changes, when)
+            except ConditionsFailed:
+                # An attempt that the deadline cuts short would have an unknown outcome.
+                last_start = self.deadline - 2 * (self.seconds() - began)
+                await self.transactions.runner.pause(min(attempt - 1, DOUBLINGS_MAX), last_start)
+                if self.seconds() >= last_start:
+                    raise
+                continue
+            if raised is not None:
+                raise raised
+            return {
+                key: changes.get(keys[key], each.value if each else None)
+                for key, each in records.items()
+            }
+        raise AssertionError("unreachable: counting never ends")
+
+    async def _commit(self, changes: _Changes, when: list[Condition]) -> None:
+        if not when and self.held is None:
+            return
+        operations = [self._operation(key, value) for key, value in changes.items()]
+        try:
+            await self.transactions.transaction(
+                operations, when, self.held, self.deadline, fails_early=True
+            )
+        except OutcomeUnknown as error:
+            if changes:
+                raise
+            raise Unavailable(
+                "nothing was changed: the versions read could not be confirmed"
+            ) from error
+
+    def _write(self, key: bytes, value: bytes | None, version: int) -> Deferred[Any]:
+        if self.held is not None:
+            operation, when = self._operation(key, value), Condition(key, version)
+            return self.transactions.write_held(self.held, operation, when, deadline=self.deadline)
+        arguments: Values = {"key": key, "version": version}
+        if value is None:
+            return self._request(commands.Delete, arguments)
+        arguments |= {"value": value, "ttl_ms": checked_ttl(self.ttl_seconds) or KEEP_TTL}
+        return self._request(commands.CompareAndSet, arguments)
+
+    def _operation(self, key: bytes, value: bytes | None) -> Put | Delete:
+        if value is None:
+            return Delete(key)
+        return Put(key, value, self.ttl_seconds, keep_ttl=self.ttl_seconds is None)
+
+    def _request(self, command: type[commands.DataCommand], arguments: Values) -> Deferred[Any]:
+        sender = self.transactions
+        return sender.runner.request(command, arguments, sender.timeout_seconds, self.deadline)
+
+
+async def _without_many_failed(
+    reading: Awaitable[dict[_Key, Record | None]],
+) -> dict[_Key, Record | None]:
+    """Fails with the error of one key, so that the caller sees one of the three outcomes."""
+    try:
+        return await reading
+    except ManyFailed as error:
+        errors = [*error.errors.values()]
+        raise next((each for each in errors if isinstance(each, Refused)), errors[0]) from None
+
+
+def _checked_changes(result: object, keys: set[bytes]) -> _Changes:
+    if not isinstance(result, Mapping):
+        raise TypeError(
+            f"function must return a dict of the keys to change, not {type(result).__name__}"
+        )
+    changes = {
+        checked_bytes("key", key): None if value is None else checked_bytes("value", value)
+        for key, value in result.items()
+    }
+    for key in changes:
+        if key not in keys:
+            raise ValueError(f"function changes {quoted(key)}: add it to the keys of update_many")
+    return changes
