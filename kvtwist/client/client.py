@@ -68,6 +68,7 @@ from kvtwist.client.runner import (
 from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import TransactionResult, Transactions, check_held
+from kvtwist.client.turns import Turns
 from kvtwist.client.updates import Update
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Change, Watch, WatchedCluster
@@ -176,6 +177,7 @@ class Client:
         )
         self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
         self._transactions = Transactions(self._runner, self._calls, self._timeout_seconds)
+        self._turns = Turns(reactor)
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
         self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
         self._followers: list[Follower] = []
@@ -421,7 +423,7 @@ class Client:
         update, unique = self._update(ttl_seconds, held), _unique_keys("update", keys)
         as_bytes = {key: checked_bytes("key", key) for key in unique}
         read = partial(self._get_many, unique, None, update.deadline)
-        return self._started(update.many(as_bytes, read, function))
+        return self._started(update.many(self._turns, as_bytes, read, function))
 
     def get_json(
         self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None

@@ -53,7 +53,7 @@ class NodeCalls:
             self._seconds() + timeout_seconds,
             self._leaders.partition_map,
         )
-        named, avoided = "", None
+        named, avoided, locked = "", None, None
         for attempt in count():
             # Members may have moved since the last attempt, or new ones may have joined.
             if partition_map is None or attempt:
@@ -67,19 +67,19 @@ class NodeCalls:
                 return member, await self.ask(member.address, command, dict(arguments), seconds)
             except (NotLeader, Unavailable) as error:
                 await runner.pause(attempt, deadline)
-                is_over = self._seconds() >= deadline or self._links.is_stopped
-                if isinstance(error, KeyLocked):  # only the leader says so
-                    if is_over:
-                        raise
-                    named, avoided = member.name, None
-                    continue
-                if is_over:
+                if isinstance(error, KeyLocked | NotLeader):
+                    locked = error if isinstance(error, KeyLocked) else None
+                if self._seconds() >= deadline or self._links.is_stopped:
+                    if locked is not None:  # the deadline may have cut the last attempt short
+                        raise locked from None
                     raise Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
                         f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",
                         waiting_for=[member.name],
                     ) from error
                 named, avoided = getattr(error, "leader", ""), member.name
+                if error is locked:  # only the leader says so
+                    named, avoided = member.name, None
         raise AssertionError("unreachable: counting never ends")
 
     async def change_map(

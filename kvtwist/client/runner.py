@@ -448,6 +448,10 @@ class RequestRunner:
         seconds = min(seconds * (1 + self._random()) / 2, deadline - self._seconds())
         await self._links.pause(max(0.0, seconds))
 
+    async def pause_up_to(self, seconds: float) -> None:
+        """Wait for a random part of this time, or until the client is closed."""
+        await self._links.pause(seconds * self._random())
+
 
 def attempt_timeout_ms(size_bytes: int, attempt: int) -> int:
     """The timeout of an attempt that is not the last one.

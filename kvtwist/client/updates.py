@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -25,6 +26,7 @@ from kvtwist.client.operations import (
 )
 from kvtwist.client.results import Record
 from kvtwist.client.transactions import Transactions
+from kvtwist.client.turns import Turns
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.core.text import quoted
@@ -40,8 +42,13 @@ from kvtwist.errors import (
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 
-DOUBLINGS_MAX: Final = 3
-"""`update_many` pauses for at most 0.4 s. After longer pauses the keys would lie idle."""
+PAUSE_ATTEMPTS: Final = 8
+"""The first pause of `update_many` lasts up to as long as so many attempts. Later ones double."""
+PAUSE_SECONDS_MAX: Final = 1.0
+PAUSE_PART_MAX: Final = 0.25
+"""Of the time that is left. So the oldest calls of `update_many` try most often."""
+RESERVE_PART_MAX: Final = 0.05
+"""Of the timeout."""
 
 _Key = TypeVar("_Key", bytes, str)
 _Changes: TypeAlias = dict[bytes, bytes | None]
@@ -87,6 +94,7 @@ class Update:
 
     async def many(
         self,
+        turns: Turns,
         keys: Mapping[_Key, bytes],
         read: Callable[[], Awaitable[dict[_Key, Record | None]]],
         function: Callable[[dict[_Key, Record | None]], object],
@@ -99,6 +107,16 @@ class Update:
                 limit=limit,
                 actual=len(keys),
             )
+        wait_seconds = (1 - RESERVE_PART_MAX) * self.transactions.timeout_seconds
+        work = partial(self._many, keys, read, function)
+        return await turns.run(frozenset(keys.values()), wait_seconds, work)
+
+    async def _many(
+        self,
+        keys: Mapping[_Key, bytes],
+        read: Callable[[], Awaitable[dict[_Key, Record | None]]],
+        function: Callable[[dict[_Key, Record | None]], object],
+    ) -> dict[_Key, bytes | None]:
         for attempt in count():
             began = self.seconds()
             if attempt and keys:
@@ -115,10 +133,7 @@ class Update:
             try:
                 await self._commit(changes, when)
             except ConditionsFailed:
-                # An attempt that the deadline cuts short would have an unknown outcome.
-                last_start = self.deadline - 2 * (self.seconds() - began)
-                await self.transactions.runner.pause(min(attempt - 1, DOUBLINGS_MAX), last_start)
-                if self.seconds() >= last_start:
+                if not await self._back_off(attempt, self.seconds() - began):
                     raise
                 continue
             if raised is not None:
@@ -128,6 +143,24 @@ class Update:
                 for key, each in records.items()
             }
         raise AssertionError("unreachable: counting never ends")
+
+    async def _back_off(self, attempt: int, took_seconds: float) -> bool:
+        """Pause after a conflict. Returns whether there is time for another attempt.
+
+        Each attempt that fails delays the one that wins. So the pause is a multiple of the time
+        that an attempt takes, which grows with the number of rivals and the latency of the disks.
+        """
+        sender = self.transactions
+        # An attempt that the deadline cuts short would have an unknown outcome.
+        reserve_seconds = min(2 * took_seconds, RESERVE_PART_MAX * sender.timeout_seconds)
+        left_seconds = self.deadline - reserve_seconds - self.seconds()
+        if left_seconds <= 0:
+            return False
+        seconds = PAUSE_ATTEMPTS * took_seconds * 2.0 ** min(attempt, 16)
+        await sender.runner.pause_up_to(
+            min(seconds, PAUSE_PART_MAX * left_seconds, PAUSE_SECONDS_MAX)
+        )
+        return True
 
     async def _commit(self, changes: _Changes, when: list[Condition]) -> None:
         if not when and self.held is None:

@@ -1,6 +1,7 @@
 """Timeouts of single calls, durations, `update` under a lock, and arguments of the wrong kind."""
 
 from datetime import timedelta
+from itertools import count
 from math import nan
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -24,13 +25,14 @@ class TimeoutTests(ClusterCase):
         for node in self.cluster.nodes:
             node.kill()
         self.cluster.advance(1)
+        numbers = count()
         calls = [
             lambda kv: kv.get("a"),
             lambda kv: kv.put("b", ""),
             lambda kv: kv.put("{a}", "", held=held),
             lambda kv: kv.batch(Get("a")),
             lambda kv: kv.transaction(Get("a"), Get("b")),
-            lambda kv: kv.update_many(["a", "b"], dict),
+            lambda kv: kv.update_many(["a", f"{next(numbers)}"], dict),
             lambda kv: kv.update_json("a", str),
             lambda kv: kv.get_many(["a"]),
             lambda kv: kv.put_many({"c": ""}),

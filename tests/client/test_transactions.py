@@ -3,7 +3,7 @@
 from dataclasses import replace
 from random import Random
 
-from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put
@@ -153,6 +153,27 @@ class UpdateManyTests(Case):
         updating.cancel()
         self.failure(CancelledError, updating)
 
+    def test_queue_of_one_client(self):
+        """Its calls do not conflict. Those that get no turn in time have changed nothing."""
+        calls, kv = [], self.client.with_timeout(0.5)
+
+        def counted(records):
+            calls.append(records)
+            return transfer(records)
+
+        updating = [kv.update_many(["alice", "bob"], counted) for _ in range(100)]
+        outcomes = self.result(DeferredList(updating, consumeErrors=True))
+        errors = [each.type for is_done, each in outcomes if not is_done]
+        self.assertEqual({*errors}, {Unavailable})
+        self.assertEqual([len(calls), int(self.get("bob"))], [100 - len(errors)] * 2)
+        self.assertEqual(kv._turns._locks, {})
+
+    def test_close_with_a_long_queue(self):
+        updating = [self.client.update_many(["alice", "bob"], transfer) for _ in range(1000)]
+        self.client.close()
+        outcomes = self.result(DeferredList(updating, consumeErrors=True))
+        self.assertEqual({failure.type for _, failure in outcomes}, {Unavailable})
+
     def transfer_at_once(self, clients):
         """With disks that take 6 ms for a sync, three times as long as usual."""
         for disk in self.cluster.disks.values():
@@ -279,6 +300,8 @@ class LockedKeyTests(Case):
         self.patch(leaders, "_replace", lambda *_: wrong.append((seconds, name, "shunned")))
         for seconds in (0.2, 0.7, 2, 5):
             for name, call in self.calls(self.client.with_timeout(seconds)).items():
+                if seconds < 0.3 and name in ("scan", "participant"):
+                    continue  # it ends before the locked partition has answered once
                 error = self.failure(Exception, call())
                 if isinstance(error, ManyFailed):
                     self.assertEqual(len(error.results), 1)

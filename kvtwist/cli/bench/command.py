@@ -97,7 +97,7 @@ def bench(
     seed: int,
     no_prepare: bool,
 ) -> None:
-    """Measure the rate and the latencies of gets and puts under load.
+    """Measure the rate and latency of gets and puts under load.
 
     A fixed number of operations is in flight; when one ends, the next starts. So this shows the
     highest rate that the cluster reaches, and the latencies at that rate. --in-flight=1 shows the

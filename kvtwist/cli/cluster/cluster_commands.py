@@ -168,7 +168,7 @@ def local(
     partitions: int | None,
     verbose: bool,
 ) -> None:
-    """Start a cluster of N nodes on this machine, in the foreground.
+    """Start a cluster of N nodes here, in the foreground.
 
     N is 3 by default. When the cluster is ready, this prints the address of the dashboard,
     and opens it if there is a screen. Ctrl-C stops the cluster.

@@ -54,7 +54,7 @@ async def put(
 @click.argument("time", type=TIME_TO_LIVE)
 @json_too
 async def touch(client: Client, printer: Printer, key: bytes, time: float | None) -> int:
-    """Set after what time KEY expires; exit with 1 if there is none.
+    """Set after what time KEY expires; exit with 1 if absent.
 
     A TIME is a duration such as 90 (seconds), 30s or 1h30m. With "never", KEY stays for ever.
     Its value and version stay as they are.

@@ -20,12 +20,13 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.rights import KeyRights
-from kvtwist.core.ring import partitions_of
+from kvtwist.core.ring import partition_of, partitions_of
 from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.commands import NO_SESSION, Command, SinglePut
 from kvtwist.core.state.outcomes import Changed
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import (
+    KeyLocked,
     KvtwistError,
     MalformedRequest,
     NotLeader,
@@ -305,6 +306,8 @@ class BulkRequests:
             ]
             if results.pending:
                 here = self._router.with_deadline(results.done, command, deadline)
+                if command is GetMany:
+                    here.addErrback(self._fail_locked, arguments["keys"], results)
                 parts.append(here.addErrback(results.fail_pending))
             await gatherResults(parts, consumeErrors=True)
             positions = self._retryable(command, arguments, results, positions)
@@ -367,6 +370,17 @@ class BulkRequests:
             results.end(position)
         return keys_by_leader
 
+    def _fail_locked(self, failure: Failure, keys: Sequence[bytes], results: KeyResults) -> Failure:
+        """The deadline has passed. Reads that wait for a lock are no sign of a lost majority."""
+        transactions = self._router.transactions
+        if transactions is not None and failure.check(Unavailable):
+            for position in [*results.pending]:
+                number = partition_of(keys[position], len(self._router.ownership()))
+                if error := transactions.lock_error(number, keys[position]):
+                    results.errors[position] = error
+                    results.pending.remove(position)
+        return failure
+
     def _retryable(
         self,
         command: type[amp.Command],
@@ -374,13 +388,14 @@ class BulkRequests:
         results: KeyResults,
         positions: Sequence[int],
     ) -> list[int]:
-        """The positions of the keys that can be retried."""
+        """The positions of the keys that can be retried. The client sends a locked key on its own:
+        here it would delay the others, and the deadline could cut a write short."""
         retryable: list[int] = []
         for position in positions:
             error = results.errors.get(position)
             if isinstance(error, NotLeader):
                 self._router.learn(arguments["keys"][position], error)
-            if error is not None and is_retryable(command, error):
+            if error and is_retryable(command, error) and not isinstance(error, KeyLocked):
                 retryable.append(position)
         return retryable
 

@@ -74,7 +74,8 @@ class DataRequest(PendingRequest):
     :ivar is_sent: whether a log or another node may have the command, so that it may still be
         carried out.
     :ivar target: the member that the router tried last; ``None`` if the first attempt succeeded.
-    :ivar last_error: why *target* did not carry out the command.
+    :ivar last_error: why *target* did not carry out the command, or the `KeyLocked` that it
+        waits for.
     :ivar retry_loop: brings the request to other leaders, until one of them answers.
     :ivar is_proposed: whether the replica here has this request, and will report its outcome.
     :ivar retry: of a late write: the request that gets this outcome.
@@ -114,7 +115,7 @@ class DataRequest(PendingRequest):
         self.is_stale = self.is_read and arguments["consistency"] == STALE
         self.is_sent = False
         self.target: Member | None = None
-        self.last_error = ""
+        self.last_error: str | KvtwistError = ""
         self.retry_loop: Deferred[None] | None = None
         self.is_proposed = False
         self.retry: DataRequest | None = None

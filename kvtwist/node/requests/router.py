@@ -174,7 +174,7 @@ class Router:
     def wait_for_lock(self, request: DataRequest, locked: Locked) -> None:
         """Nothing was done. Begin *request* again when the key is free."""
         assert self.transactions is not None
-        request.is_sent, request.last_error = False, str(error_of(locked))
+        request.is_sent, request.last_error = False, error_of(locked)
         self.transactions.when_released(request.partition, locked, partial(self._resume, request))
 
     def _resume(self, request: DataRequest, error: KvtwistError | None) -> None:
@@ -196,6 +196,8 @@ class Router:
         """The error for a request whose deadline has passed."""
         is_write, target = request.command in WRITES, request.target
         if not request.is_sent:
+            if isinstance(request.last_error, KvtwistError):
+                return request.last_error
             if target is None and request.last_error:
                 return Unavailable(request.last_error)
             return self._no_leader_error(request.partition, target, request.last_error)

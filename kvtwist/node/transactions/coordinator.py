@@ -135,7 +135,7 @@ class _Attempt:
         with suppress(KvtwistError):  # a later tick aborts it, here or at the next leader
             await self._settle(Decide(0, self._index))
         if error is not None and request.incoming is not None:
-            request.last_error = str(error)
+            request.last_error = error if isinstance(error, KeyLocked) else str(error)
             if isinstance(error, KeyLocked):
                 request.conflicts += 1
                 await self._router.pause(request.conflicts - 2)
