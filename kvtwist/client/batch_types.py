@@ -22,6 +22,8 @@ Later: TypeAlias = Coroutine[Any, Any, A]
 
 
 class Options(TypedDict, total=False):
+    """The keyword arguments."""
+
     when: Iterable[Condition]
     held: HeldLock | None
 

@@ -32,6 +32,7 @@ from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.core.text import quoted
 from kvtwist.errors import (
     ConditionsFailed,
+    KvtwistError,
     ManyFailed,
     OutcomeUnknown,
     Refused,
@@ -123,7 +124,10 @@ class Update:
                 # The home is locked first. Without this wait for it, the other keys would be read
                 # before a commit and the home after it: that attempt would lock them all in vain.
                 await self._request(commands.Get, {"key": min(keys.values())})
-            records = await _without_many_failed(read())
+            try:
+                records = await read()
+            except ManyFailed as failed:
+                raise _error_of_one_key(failed) from None
             when = [Condition(key, each.version if each else 0) for key, each in records.items()]
             raised = None
             try:
@@ -197,15 +201,10 @@ class Update:
         return sender.runner.request(command, arguments, sender.timeout_seconds, self.deadline)
 
 
-async def _without_many_failed(
-    reading: Awaitable[dict[_Key, Record | None]],
-) -> dict[_Key, Record | None]:
-    """Fails with the error of one key, so that the caller sees one of the three outcomes."""
-    try:
-        return await reading
-    except ManyFailed as error:
-        errors = [*error.errors.values()]
-        raise next((each for each in errors if isinstance(each, Refused)), errors[0]) from None
+def _error_of_one_key(failed: ManyFailed) -> KvtwistError:
+    """So that the caller sees one of the three outcomes. A refusal says most."""
+    errors = [*failed.errors.values()]
+    return next((each for each in errors if isinstance(each, Refused)), errors[0])
 
 
 def _checked_changes(result: object, keys: set[bytes]) -> _Changes:

@@ -296,6 +296,8 @@ class LockedKeyTests(Case):
 
     def test_until_the_deadline(self):
         """Each call ends with `KeyLocked`, and the client stays with the leaders."""
+        self.waiting.cancel()
+        self.failure(CancelledError, self.waiting)
         leaders, wrong = self.client._leaders, []
         self.patch(leaders, "_replace", lambda *_: wrong.append((seconds, name, "shunned")))
         for seconds in (0.2, 0.7, 2, 5):
