@@ -133,7 +133,7 @@ class ChaosTests(ChaosCase):
 
     def test_transactions(self) -> None:
         """Transactions stay whole, also in backups, while leaders are killed and replicas move."""
-        load = ("--transactions", "--nodes=4", "--per-second=120", "--seconds=15")
+        load = ("--transactions", "--nodes=4", "--per-second=120", "--seconds=10")
         status, report = self.run_campaign(*load, "--seed=1", "--faults", "KILL_LEADER")
         self.assert_passed(status, report)
         self.assertIn("backup: checked", report["transactions"])

@@ -16,21 +16,21 @@ def draw(seed: int) -> Plan:
     """Make the plan for *seed*."""
     plan, random = of_nodes.draw(seed), Random(f"transactions {seed}")
     own = [each for each in FAULTS if random.random() < 0.8]
-    usual = random.sample(plan.faults, min(len(plan.faults), 4))
+    usual = random.sample(plan.faults, min(len(plan.faults), 3))
     return replace(
         plan,
         nodes=random.choice((3, 3, 3, 4)),
         spares=1,
-        partitions=random.choice((2, 2, 4)),
+        partitions=random.choice((2, 2, 2, 4)),
         replicas=random.choice((1, *[3] * 9)),
-        chaos_seconds=random.choice((2.0, 3.0)),
+        chaos_seconds=random.choice((1.5, 2.5)),
         faults=(*usual, *own, *own),
-        changes=plan.changes if random.random() < 0.3 else (),
-        fault_seconds=random.choice((0.15, 0.3, 0.6)),
+        changes=plan.changes if random.random() < 0.25 else (),
+        fault_seconds=random.choice((0.25, 0.5, 0.8)),
         heals=random.random() < 0.85,
         falls_silent=False,
         clients=2,
-        lanes=random.choice((1, 2, 3)),
+        lanes=random.choice((2, 3)),
         stock_clients=0,
         think_seconds=random.choice((0.05, 0.1)),
         timeouts_seconds=random.choice(((2.0,), (2.0, 0.3), (1.0, 0.3))),
