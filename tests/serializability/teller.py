@@ -11,9 +11,8 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
 from kvtwist.client.operations import Operation, checked_batch
-from kvtwist.client.transactions import without_new_versions
+from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import ConditionsFailed, ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
-from kvtwist.wire import commands
 from tests.serializability.banks import STAMP_MAX, UNIT, Bank, Banks
 from tests.serializability.history import PRESENT
 
@@ -224,12 +223,11 @@ class Teller:
     ) -> Deferred[Any]:
         """Fires with a result for each operation."""
         client, first = self._client, operations[0]
-        if fails_early:  # no public method has that, or another home than the lowest key
+        if fails_early:  # also with any home, and the new versions there, as for ``held=``
             parts, conditions = checked_batch(operations, when, kind)
             key = self._random.choice([*parts, *conditions]).key
             asked = {"key": key, "conditions": conditions, "operations": parts, "fails_early": True}
-            request = client._runner.request(commands.Transaction, asked, client._timeout_seconds)
-            return request.addCallback(without_new_versions, parts)
+            return client._transactions._send(asked, None)
         call: Deferred[Any]
         match kind:
             case "transaction":
@@ -298,6 +296,6 @@ def _effects(
             found[key], writes[key] = b"%d" % before if before else None, b"%d" % total
         else:
             found[key] = PRESENT if result else None
-        if version is not None:
+        if version not in (None, UNASSIGNED):
             bank.history.has_version(key, writes[key], version)
     return found, writes
