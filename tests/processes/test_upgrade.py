@@ -165,7 +165,9 @@ class UpgradeTests(SynchronousTestCase):
         options = ("--id=node-4", f"--addr=:{free_ports(1)[0]}", f"--join={self.processes.peers}")
         joiner = self.processes.run((*self.old, "-n", "kvnode", *options), "node-4")
         self.assert_refused(joiner, "upgrade kvtwist on node-4")
-        self.assertIn("the cluster version is 2 now", self.processes.nodes[3].output)
+        self.assertIn(
+            f"the cluster version is {CLUSTER_VERSION} now", self.processes.nodes[3].output
+        )
         self.stop(3)
         self.assert_refused(self.start(3, self.old), "use a later kvtwist")
         self.start(3, TWISTD).wait_for("is back in cluster")
