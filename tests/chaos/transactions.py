@@ -26,7 +26,7 @@ LANES = 2
 LANES_PER_BANK = 5
 SHARE = 0.25
 """Their pace, compared with the usual load. Most of their actions are several requests."""
-BACKUP_PAUSE_SECONDS = 4.0
+BACKUP_PAUSE_SECONDS = 3.0
 BACKUP_SECONDS = 60.0
 """In each time of this length, one backup must have succeeded."""
 END_SECONDS_MAX = 90.0
@@ -87,7 +87,9 @@ class TransactionCampaign(NodeCampaign):
         try:
             await working.addTimeout(END_SECONDS_MAX, self._reactor)
         except TimeoutError:
-            self._problems.append(f"a transaction or backup took over {END_SECONDS_MAX:g} s")
+            self._problems.append(
+                f"no backup, or no end of a request, within {END_SECONDS_MAX:g} s"
+            )
 
     async def _end(self) -> None:
         client = Client(self._reactor, self._cluster.peers, insecure=True)
@@ -126,19 +128,21 @@ class TransactionCampaign(NodeCampaign):
         await client.close()
 
     async def _back_up(self) -> None:
-        """One that is torn stays as evidence."""
-        number = 0
-        while not self._is_ending:
+        """The last one must succeed. One that is torn stays as evidence."""
+        number, has_failed = 0, True
+        while has_failed or not self._is_ending:
             await self._sleep(BACKUP_PAUSE_SECONDS)
             number += 1
             file = self._cluster.directory / f"backup-{number}"
             program = self._cluster.kvcli(file.name, "backup", str(file))
             while program.status is None:
                 await self._sleep(WATCH_SECONDS)
-            if program.status == EXIT_OK:
+            has_failed = program.status != EXIT_OK
+            if not has_failed:
                 self._check(file)
             elif program.status == EXIT_UNAVAILABLE and not file.exists():
                 self._banks.counts["backup: unavailable"] += 1
+                self._say(f"no {file.name}: {program.output.strip()}")
             else:
                 self._problems.append(f"{file.name} ended with {program.status}: {program.output}")
 

@@ -55,8 +55,8 @@ def conditions_unlocked(patch: Patch) -> None:
     def of_operations(keys: Any) -> Any:
         return lambda part: keys(replace(part, conditions=()))
 
-    patch.replace(Transactions, "lock", made)
-    patch.replace(Transactions, "unlock", made)
+    for method in ("lock", "unlock", "add"):
+        patch.replace(Transactions, method, made)
 
 
 @MUTANTS.add
@@ -132,3 +132,4 @@ def backup_of_any_moment(patch: Patch) -> None:
         return {number: 0 for numbers in led.values() for number in numbers}, {}
 
     patch.replace(Cut, "_survey", instead(_survey))
+    patch.replace(Cut, "_pause", instead(lambda *_: None))

@@ -4,33 +4,30 @@ from __future__ import annotations
 
 from collections import Counter
 
-from tests.simulation.campaign import hunt
 from tests.simulation.nodes.test_simulation import RunCase
 from tests.simulation.results import Failure
 from tests.simulation.transactions.mutants import MUTANTS
+from tests.simulation.transactions.plan import draw
 from tests.simulation.transactions.simulation import run
 from tests.simulation.transactions.simulator import MINIMUM_PER_RUN, SIMULATOR
 
 SEEDS = range(20)
-HUNTED_SEEDS = range(80)
+HUNTED_SEEDS = range(100)
 """A hunt ends at its first finding, mostly within ten."""
 
 FOUND_BY = {
-    "get_ignores_locks": {"strict_serializability"},
-    "put_ignores_locks": {"strict_serializability"},
-    "conditions_unlocked": {"strict_serializability"},
-    "no_index_check": {"strict_serializability", "backups_are_whole"},
-    "early_forget": {"strict_serializability", "backups_are_whole"},
-    "participant_times_out": {"strict_serializability", "backups_are_whole"},
-    "snapshot_omits_intents": {
-        "same_state_everywhere",
-        "same_answer_everywhere",
-        "replicas_do_not_stop",
-    },
-    "orphans_stay": {"no_key_stays_locked"},
-    "backup_of_any_moment": {"backups_are_whole"},
+    "get_ignores_locks": "strict_serializability",
+    "put_ignores_locks": "strict_serializability",
+    "conditions_unlocked": "strict_serializability",
+    "no_index_check": "strict_serializability",
+    "early_forget": "strict_serializability",
+    "participant_times_out": "strict_serializability",
+    "snapshot_omits_intents": "same_",
+    "orphans_stay": "no_key_stays_locked",
+    "backup_of_any_moment": "backups_are_whole",
 }
-"""The invariants that may find each mutant. With another one, the planted code may be broken."""
+"""How the name of the invariant begins that must find each mutant. Any other failure could come
+from a mistake in the planted code."""
 
 
 class SimulationTests(RunCase):
@@ -50,7 +47,17 @@ class SimulationTests(RunCase):
 
     def test_mutants(self) -> None:
         self.assertEqual({*FOUND_BY}, {*MUTANTS})
-        for name, invariants in FOUND_BY.items():
-            found = hunt(SIMULATOR, name, HUNTED_SEEDS, enough=1)
+        for name, invariant in FOUND_BY.items():
+            seeds = [seed for seed in HUNTED_SEEDS if draw(seed).backups == ("backup" in name)]
+            with MUTANTS.planted(name):
+                is_found = any(broken_by(seed).startswith(invariant) for seed in seeds)
             self.flushLoggedErrors()
-            self.assertTrue(found.invariants.keys() & invariants, str(found))
+            self.assertTrue(is_found, name)
+
+
+def broken_by(seed: int) -> str:
+    try:
+        run(seed)
+    except Failure as failure:
+        return failure.invariant
+    return ""
