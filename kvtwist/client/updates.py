@@ -45,8 +45,8 @@ from kvtwist.wire.amp.codec import Values
 
 PAUSE_ATTEMPTS: Final = 8
 """The first pause of `update_many` lasts up to as long as so many attempts. Later ones double."""
-PAUSE_SECONDS_MAX: Final = 1.0
-PAUSE_PART_MAX: Final = 0.25
+PAUSE_SECONDS_MAX: Final = 1.5
+PAUSE_PART_MAX: Final = 0.4
 """Of the time that is left. So the oldest calls of `update_many` try most often."""
 RESERVE_PART_MAX: Final = 0.05
 """Of the timeout."""
