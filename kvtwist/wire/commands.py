@@ -876,18 +876,25 @@ class PauseTransactions(amp.Command):
 
 
 class SurveyTransactions(amp.Command):
-    """`ReadTransactions` for many partitions of one leader, by their ``numbers``.
+    """Ask the leader of the partitions ``numbers`` what it has applied of transactions.
 
-    ``indexes`` has the ``latest`` of each, and ``counts`` how many transactions are ``open``.
+    ``indexes`` and ``counts`` stand for ``latest`` and ``open`` of `ReadTransactions`. With
+    ``confirmed``, it answers only when quorums have confirmed it as the leader in these ``terms``.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"numbers", Numbers())]
-    response: ClassVar[_Pairs] = [(b"indexes", Numbers()), (b"counts", Numbers())]
+    arguments: ClassVar[_Pairs] = [(b"numbers", Numbers()), (b"confirmed", amp.Boolean())]
+    response: ClassVar[_Pairs] = [
+        (b"terms", Numbers()),
+        (b"indexes", Numbers()),
+        (b"counts", Numbers()),
+    ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
 class PinBackup(amp.Command):
     """Have their leader keep the present state of the partitions ``numbers`` for `OpenBackup`.
+
+    No quorum confirms the leader: use `SurveyTransactions` for that, before and afterwards.
 
     ``pin`` is valid on this connection only, and counts as one open backup. It ends with its last
     partition, with `CloseBackup`, with its connection, or after 60 s without `KeepBackup`.

@@ -10,6 +10,10 @@ The intents in the views belong to aborted ones, and are left out.
 
 The nodes pause new transactions meanwhile. That only makes step 3 likely to succeed: the argument
 needs no clock.
+
+These steps read each leader's own state, because a quorum round for 1,024 partitions can take as
+long as the whole pause. They are linearizable nevertheless: one round before the pause and one
+after it confirm that each node has led its partitions in one term.
 """
 
 from __future__ import annotations
@@ -62,9 +66,10 @@ class Cut:
                 led = await self._find_leaders()
             except UnknownCommand:  # an earlier release, a cluster in memory or a gateway
                 return
-            self._pause(True)
             try:
+                terms = await self._terms(led)
                 await self._pin(led)
+                await self._confirm_leaders(led, terms)
                 return
             except Unavailable as error:
                 if attempt == ATTEMPTS:
@@ -72,8 +77,6 @@ class Cut:
                         f"the backup cannot begin: {error} ({ATTEMPTS} attempts)",
                         waiting_for=error.waiting_for,
                     ) from error
-            finally:
-                self._pause(False)
             self.release()
             await deferLater(self._reactor, REST_SECONDS, lambda: None)
 
@@ -106,7 +109,7 @@ class Cut:
             self._tell(node, commands.CloseBackup, {"backup": pin})
 
     async def _find_leaders(self) -> _Led:
-        """This waits for elections, and wakes quiescent groups, before anything is paused."""
+        """This waits for elections before anything is paused."""
         numbers, self._leaders = range(self._table.settings.partitions), []
         for at in numbers[::_QUESTIONS_MAX]:
             answers = await _all(
@@ -119,8 +122,29 @@ class Cut:
             led.setdefault(leader, []).append(number)
         return led
 
+    async def _terms(self, led: _Led) -> dict[int, int]:
+        """The term of each partition, after a quorum has confirmed its leader."""
+        terms: dict[int, int] = {}
+        for numbers, answer in zip(led.values(), await self._ask_all(led, True), strict=True):
+            terms.update(zip(numbers, answer["terms"], strict=True))
+        return terms
+
+    async def _confirm_leaders(self, led: _Led, before: dict[int, int]) -> None:
+        for number, term in (await self._terms(led)).items():
+            if term != before[number]:
+                raise unreadable([number], self._leaders[number], Unavailable("it had an election"))
+
     async def _pin(self, led: _Led) -> None:
-        self._latest = await self._settled(led)
+        self._pause(True)
+        try:
+            self._latest = await self._settled(led)
+            await self._pin_views(led)
+            await self._confirm(led)
+        finally:
+            self._pause(False)
+
+    async def _pin_views(self, led: _Led) -> None:
+        """Step 2."""
 
         async def pin(node: Member) -> None:
             self._pins[node] = (await self._ask(node, commands.PinBackup, led[node]))["pin"]
@@ -130,7 +154,6 @@ class Cut:
         for is_pinned, result in await DeferredList(pinning, consumeErrors=True):
             if not is_pinned:
                 result.raiseException()
-        await self._confirm(led)
 
     async def _settled(self, led: _Led) -> dict[int, int]:
         """Step 1. Returns the ``latest`` of each partition."""
@@ -161,10 +184,7 @@ class Cut:
 
     async def _survey(self, led: _Led) -> tuple[dict[int, int], _Led]:
         """The ``latest`` of each partition, and those that coordinate transactions."""
-        answers = await _all(
-            Deferred.fromCoroutine(self._ask(node, commands.SurveyTransactions, numbers))
-            for node, numbers in led.items()
-        )
+        answers = await self._ask_all(led, False)
         latest: dict[int, int] = {}
         busy: _Led = {}
         for (node, numbers), answer in zip(led.items(), answers, strict=True):
@@ -175,9 +195,18 @@ class Cut:
                     busy.setdefault(node, []).append(number)
         return latest, busy
 
-    async def _ask(self, node: Member, command: type[amp.Command], numbers: list[int]) -> Values:
+    async def _ask_all(self, led: _Led, confirmed: bool) -> list[Values]:
+        survey = commands.SurveyTransactions
+        return await _all(
+            Deferred.fromCoroutine(self._ask(node, survey, numbers, confirmed=confirmed))
+            for node, numbers in led.items()
+        )
+
+    async def _ask(
+        self, node: Member, command: type[amp.Command], numbers: list[int], **more: bool
+    ) -> Values:
         try:
-            return await self._client.ask(node.address, command, {"numbers": numbers})
+            return await self._client.ask(node.address, command, {"numbers": numbers, **more})
         except (Unavailable, NotLeader) as error:
             raise unreadable(numbers, node, error) from error
 

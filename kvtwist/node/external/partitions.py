@@ -197,7 +197,7 @@ class ExternalPartitions:
     def catch_up(self, number: int) -> Deferred[None]:
         return succeed(None)
 
-    def open_reader(self, number: int) -> Deferred[PartitionReader]:
+    def open_reader(self, number: int, is_confirmed: bool) -> Deferred[PartitionReader]:
         self._refuse("kvtwist makes no backup of it: use the engine's own tools")
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:

@@ -64,9 +64,11 @@ class Partitions(Protocol):
             callback.
         """
 
-    def open_reader(self, number: int) -> Deferred[PartitionReader]:
-        """A reader of partition *number* as it is now, with all changes that were answered
-        before."""
+    def open_reader(self, number: int, is_confirmed: bool) -> Deferred[PartitionReader]:
+        """A reader of partition *number* for a backup, with all changes that were answered before.
+
+        :param is_confirmed: whether a quorum must confirm that this node still leads.
+        """
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         """A page of partition *number*, with all changes that were answered before.

@@ -208,7 +208,7 @@ class MemoryPartitions:
             self._ticking.stop()
         return succeed(None)
 
-    def open_reader(self, number: int) -> Deferred[PartitionReader]:
+    def open_reader(self, number: int, is_confirmed: bool) -> Deferred[PartitionReader]:
         """Not possible: without a log a copy has no position to go on from."""
         raise Refused("a cluster in memory cannot be backed up: only clusters on disk can")
 

@@ -222,12 +222,13 @@ class RaftPartitions:
         stopped = self._multiraft.stopped().get(group)
         return str(stopped.stop_reason) if stopped is not None else self._store.trouble
 
-    def open_reader(self, number: int) -> Deferred[PartitionReader]:
+    def open_reader(self, number: int, is_confirmed: bool) -> Deferred[PartitionReader]:
         """A reader for a backup of the partition, with all changes that were answered before."""
         replica = self.leading_replica(number)
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
-        return replica.when_saved().addCallback(
+        saved = replica.when_saved() if is_confirmed else replica.applied_is_saved()
+        return saved.addCallback(
             lambda _: open_partition(self._store, replica.group, for_backup=True)
         )
 

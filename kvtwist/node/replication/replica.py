@@ -198,9 +198,9 @@ class Replica:
 
     def when_saved(self) -> Deferred[None]:
         """Fires when the store has all changes that were answered before this call."""
-        return self.catch_up().addCallback(lambda _: self._applied_is_saved())
+        return self.catch_up().addCallback(lambda _: self.applied_is_saved())
 
-    def _applied_is_saved(self) -> Deferred[None]:
+    def applied_is_saved(self) -> Deferred[None]:
         saved = self._persistence.when_saved(self.applied_index)
         if not saved.called:
             self._on_change(self)

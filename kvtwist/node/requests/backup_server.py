@@ -135,7 +135,8 @@ class BackupServer:
             self._pins[pin.id] = pin
             return {"pin": pin.id}
 
-        return self._open_readers(connection, arguments["numbers"]).addCallback(pinned)
+        opened = self._open_readers(connection, arguments["numbers"], is_confirmed=False)
+        return opened.addCallback(pinned)
 
     def _keep(self, connection: Connection, arguments: Arguments) -> Arguments:
         self._find_pin(connection, arguments["pin"]).idle_timer.reset(PIN_IDLE_SECONDS_MAX)
@@ -146,7 +147,7 @@ class BackupServer:
     ) -> Arguments | Deferred[Arguments]:
         number = arguments["partition"]
         if arguments["pin"] is None:
-            opened = self._open_readers(connection, [number])
+            opened = self._open_readers(connection, [number], is_confirmed=True)
             return opened.addCallback(lambda found: self._alone(connection, number, found[number]))
         pin = self._find_pin(connection, arguments["pin"])
         if number not in pin.readers:
@@ -169,7 +170,7 @@ class BackupServer:
         return self._opened(connection, reader)
 
     def _open_readers(
-        self, connection: Connection, numbers: Sequence[int]
+        self, connection: Connection, numbers: Sequence[int], is_confirmed: bool
     ) -> Deferred[dict[int, PartitionReader]]:
         """All of them, or none."""
         check_partitions(self._router, connection, numbers)
@@ -202,7 +203,9 @@ class BackupServer:
                 raise
             return dict(zip(numbers, readers, strict=True))
 
-        opening = [maybeDeferred(self._partitions.open_reader, number) for number in numbers]
+        opening = [
+            maybeDeferred(self._partitions.open_reader, number, is_confirmed) for number in numbers
+        ]
         return DeferredList(opening, consumeErrors=True).addCallback(opened)
 
     def _opened(self, connection: Connection, reader: PartitionReader, pin: int = 0) -> Arguments:

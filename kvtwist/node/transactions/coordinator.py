@@ -19,11 +19,11 @@ from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Writ
 from kvtwist.core.state.plan import join
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import Begin, Decide, Prepare
-from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.lock_waits import Resume
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.node.transactions.participant import Participants
@@ -81,10 +81,8 @@ class Coordinator:
     def read(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         return self._partitions.leading_replica(number).read(key)
 
-    def transactions_of(self, number: int) -> Deferred[Transactions]:
-        """Of a partition that this node leads, with all changes that were answered before."""
-        replica = self._partitions.leading_replica(number)
-        return replica.catch_up().addCallback(lambda _: replica.transactions)
+    def leading_replica(self, number: int) -> Replica:
+        return self._partitions.leading_replica(number)
 
     def coordinate(self, request: TransactionRequest, voted: Voted) -> None:
         replica = self._partitions.replicas.replica(group_of(request.partition))

@@ -10,10 +10,9 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakSet
 
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.protocols import amp
 
-from kvtwist.core.state.transactions import Transactions
 from kvtwist.node.requests.backup_server import check_partitions
 from kvtwist.node.requests.router import Router
 from kvtwist.node.transactions.coordinator import Coordinator
@@ -62,13 +61,13 @@ class Pauses:
         numbers = arguments["numbers"]
         check_partitions(self._router, connection, numbers)
 
-        def answer(found: list[Transactions]) -> Arguments:
-            return {
-                "indexes": [each.latest for each in found],
-                "counts": [len(each.coordinated) for each in found],
-            }
-
-        reads = [maybeDeferred(self._coordinator.transactions_of, number) for number in numbers]
-        return gatherResults(reads, consumeErrors=True).addCallbacks(
-            answer, lambda failure: failure.value.subFailure
+        replicas = [self._coordinator.leading_replica(number) for number in numbers]
+        answer = {
+            "terms": [each.raft.term for each in replicas],
+            "indexes": [each.transactions.latest for each in replicas],
+            "counts": [len(each.transactions.coordinated) for each in replicas],
+        }
+        rounds = [each.catch_up() for each in replicas if arguments["confirmed"]]
+        return gatherResults(rounds, consumeErrors=True).addCallbacks(
+            lambda _: answer, lambda failure: failure.value.subFailure
         )

@@ -188,6 +188,23 @@ class AtomicityTests(TransferCase):
         self.result(done)
         self.assertEqual(self.total(), 2400)
 
+    def test_an_election_meanwhile(self):
+        """Another leader may have begun transactions that the surveys did not show."""
+        attempts = []
+        pin = Cut._pin
+
+        async def pin_and_restart(cut, led):
+            await pin(cut, led)
+            attempts.append(led)
+            if len(attempts) == 1:
+                self.cluster.crash(3)
+                self.cluster.start_node(3)
+                await self.sleep(15.0)  # it leads its partitions again, in later terms
+
+        self.patch(Cut, "_pin", pin_and_restart)
+        self.result(self.begin_backup())
+        self.assertEqual((len(attempts), self.total()), (2, 2400))
+
     def test_the_format_is_that_of_0_1_0(self):
         """Its snapshots have version 2, and no answer with more than 255 results."""
         self.result(self.client.transaction(*[Put(f"k{number}", "v") for number in range(300)]))
@@ -298,9 +315,11 @@ class NodeTests(TransferCase):
         self.assertIsInstance(self.refused(asked), Unavailable)
 
     def test_bad_lists(self):
-        for command in (commands.PinBackup, commands.SurveyTransactions):
+        survey = commands.SurveyTransactions, {"confirmed": True}
+        for command, more in ((commands.PinBackup, {}), survey):
             for numbers in ([], [1, 1], [0, 8]):
-                self.assertIsInstance(self.refused(self.ask(command, numbers=numbers)), Refused)
+                asked = self.ask(command, numbers=numbers, **more)
+                self.assertIsInstance(self.refused(asked), Refused)
 
 
 class WithoutTransactionsTests(BackupCase):

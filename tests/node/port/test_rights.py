@@ -104,7 +104,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.Watch: {"watched": [0], "prefix": b"a:"},
     commands.Wait: {"key": KEY, "version": 77, "timeout_ms": 1},
     commands.PauseTransactions: {"paused": False},
-    commands.SurveyTransactions: {"numbers": [0]},
+    commands.SurveyTransactions: {"numbers": [0], "confirmed": True},
     commands.PinBackup: {"numbers": [0]},
     commands.KeepBackup: {"pin": 1},
     commands.OpenBackup: {"partition": 0},
