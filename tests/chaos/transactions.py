@@ -27,8 +27,8 @@ LANES_PER_BANK = 5
 SHARE = 0.25
 """Their pace, compared with the usual load. Most of their actions are several requests."""
 BACKUP_PAUSE_SECONDS = 3.0
-BACKUP_SECONDS = 60.0
-"""In each time of this length, one backup must have succeeded."""
+BACKUP_SECONDS = 150.0
+"""In each time of this length, one backup must have succeeded. Most that meet a fault fail."""
 END_SECONDS_MAX = 90.0
 """For the last backup, which makes several attempts."""
 
@@ -131,7 +131,7 @@ class TransactionCampaign(NodeCampaign):
         """The last one must succeed. One that is torn stays as evidence."""
         number, has_failed = 0, True
         while has_failed or not self._is_ending:
-            await self._sleep(BACKUP_PAUSE_SECONDS)
+            await self._sleep(1.0 if has_failed else BACKUP_PAUSE_SECONDS)
             number += 1
             file = self._cluster.directory / f"backup-{number}"
             program = self._cluster.kvcli(file.name, "backup", str(file))

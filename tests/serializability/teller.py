@@ -85,8 +85,9 @@ class Teller:
     async def _write_skew(self, bank: Bank) -> None:
         """Two at once, each with a condition on the key that the other one writes."""
         if seen := await self._get_many(bank, self._some([*bank.registers, bank.lease], 2, 2)):
+            early = self._random.random() < 0.7  # then each begins at its condition
             both = [
-                self._send(bank, "transaction", [self._put(bank, key)], {other: seen[other]})
+                self._send(bank, "transaction", [self._put(bank, key)], {other: seen[other]}, early)
                 for key, other in permutations(seen)
             ]
             await gatherResults([*map(Deferred.fromCoroutine, both)], consumeErrors=True)
@@ -188,15 +189,22 @@ class Teller:
     # -- requests that take place at one moment -------------------------------------------------
 
     async def _send(
-        self, bank: Bank, kind: str, operations: Sequence[Any], when: Seen | None = None
+        self,
+        bank: Bank,
+        kind: str,
+        operations: Sequence[Any],
+        when: Seen | None = None,
+        fails_early: bool | None = None,
     ) -> None:
         """Call the method *kind*. Each key is written once at most, and not read afterwards.
 
         :param when: the records that must still be there.
+        :param fails_early: by chance, if it is ``None``.
         """
         history, when = bank.history, when or {}
         held = {key: record and record.value for key, record in when.items()}
-        fails_early = kind == "transaction" and self._random.random() < 0.3
+        if fails_early is None:
+            fails_early = kind == "transaction" and self._random.random() < 0.3
         writes = _writes(operations)
         ticket = history.begin(f"{self._name} {kind}", held, writes)
         if isinstance(value := writes.get(bank.lease), bytes):
@@ -225,7 +233,7 @@ class Teller:
         client, first = self._client, operations[0]
         if fails_early:  # also with any home, and the new versions there, as for ``held=``
             parts, conditions = checked_batch(operations, when, kind)
-            key = self._random.choice([*parts, *conditions]).key
+            key = self._random.choice([*conditions] or [*parts]).key
             asked = {"key": key, "conditions": conditions, "operations": parts, "fails_early": True}
             return client._transactions._send(asked, None)
         call: Deferred[Any]
