@@ -19,6 +19,7 @@ after it confirm that each node has led its partitions in one term.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
@@ -109,7 +110,12 @@ class Cut:
             self._tell(node, commands.CloseBackup, {"backup": pin})
 
     async def _find_leaders(self) -> _Led:
-        """This waits for elections before anything is paused."""
+        """If the map has other leaders than the nodes, ask for each, which waits for elections."""
+        self._leaders = [*filter(None, (await self._client.topology()).leaders)]
+        if len(self._leaders) == self._table.settings.partitions:
+            with suppress(Unavailable):
+                await self._survey(self._by_leader())
+                return self._by_leader()
         numbers, self._leaders = range(self._table.settings.partitions), []
         for at in numbers[::_QUESTIONS_MAX]:
             answers = await _all(
@@ -117,6 +123,9 @@ class Cut:
                 for number in numbers[at : at + _QUESTIONS_MAX]
             )
             self._leaders += [leader for leader, _ in answers]
+        return self._by_leader()
+
+    def _by_leader(self) -> _Led:
         led: _Led = {}
         for number, leader in enumerate(self._leaders):
             led.setdefault(leader, []).append(number)
