@@ -50,6 +50,7 @@ CompareAndSet     yes    -     -        -      -        no     yes     no     ye
 Increment         yes    -     -        -      -        no     yes     no     yes    yes
 Touch             yes    -     -        -      -        no     yes     no     yes    yes
 Batch             yes    -     -        -      -        no     yes     no     yes    yes
+Transaction       yes    -     -        -      -        no     yes     no     yes    yes
 OpenSession       yes    -     -        -      -        no     yes     no     yes    yes
 GetMany           yes    -     -        -      -        yes    yes     no     yes    yes
 PutMany           yes    -     -        -      -        no     yes     no     yes    yes
@@ -65,6 +66,8 @@ OpenBackup        yes    -     -        -      -        no     no      no     ye
 ReadBackup        yes    -     -        -      -        no     no      no     yes    yes
 CloseBackup       yes    -     -        -      -        no     no      no     yes    yes
 BackupDone        yes    -     -        -      -        no     no      no     yes    yes
+TransactionStep   yes    -     -        -      -        no     no      no     no     yes
+ReadTransactions  yes    -     -        -      -        yes    yes     yes    yes    yes
 RaftMessages      yes    -     -        -      -        no     no      no     no     yes
 OfferSnapshot     yes    -     -        -      -        no     no      no     no     yes
 SnapshotPiece     yes    -     -        -      -        no     no      no     no     yes
@@ -96,6 +99,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.Increment: {"key": KEY, "delta": 1},
     commands.Touch: {"key": KEY},
     commands.Batch: {"key": KEY, "conditions": [], "operations": [operations.Get(KEY)]},
+    commands.Transaction: {"key": KEY, "conditions": [], "operations": [operations.Get(KEY)]},
     commands.OpenSession: {"key": KEY, "idle_ms": 1000},
     commands.GetMany: {"keys": [KEY]},
     commands.PutMany: {"keys": [KEY], "values": [b"1"]},
@@ -111,6 +115,8 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.ReadBackup: {"backup": 1, "number": 0},
     commands.CloseBackup: {"backup": 1},
     commands.BackupDone: {"key_count": 1},
+    commands.TransactionStep: {"partition": 0, "entry": b""},
+    commands.ReadTransactions: {"partition": 0},
     commands.RaftMessages: {"cluster": b"", "messages": b""},
     commands.OfferSnapshot: {
         "group": 1,
