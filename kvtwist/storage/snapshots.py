@@ -26,6 +26,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvtwist.core.raft import Ready
+from kvtwist.core.state.answers import RESULTS_MAX, Written
 from kvtwist.core.state.fields import MalformedBytes
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.partition_state import StateView as StateView
@@ -80,7 +81,12 @@ def backup_of(state: StateView) -> StateView:
 
     The sessions can have their answers. A restore leaves out all sessions anyway.
     """
-    return state._replace(sessions=[], transactions=()) if state.transactions else state
+    answers = (each for session in state.sessions for each in session.answers.values())
+    if state.transactions or any(
+        isinstance(each, Written) and len(each.results) > RESULTS_MAX for each in answers
+    ):
+        return state._replace(sessions=[], transactions=())
+    return state
 
 
 def read_snapshot(view: EngineView, group: int, *, for_backup: bool = False) -> Snapshot | None:

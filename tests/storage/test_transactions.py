@@ -7,6 +7,7 @@ from io import BytesIO
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.state.answers import RESULTS_MAX
 from kvtwist.core.state.operations import Get, Put
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.snapshot import Snapshot
@@ -19,13 +20,25 @@ from kvtwist.storage.decisions import Decisions, settle
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import TRANSACTION, data_prefix, groups_range
 from kvtwist.storage.restore import read_partitions
-from kvtwist.storage.snapshots import remove_orphans
+from kvtwist.storage.snapshots import backup_of, remove_orphans
 from kvtwist.storage.states import load_header, load_state, save_header, save_item
 from kvtwist.testing.memory_engine import MemoryEngine
+from tests.core.state.machines import GENERATION, CountingMachine
 from tests.storage.test_check import LAST, fill
 
 PART = Part((), (Put(b"written", b"v", 0), Get(b"read")), (0, 1))
 HOME = next(number for number in range(8) if group_of(number) == 5)
+
+
+class BackupTests(SynchronousTestCase):
+    def test_a_long_answer_in_one_partition(self):
+        """It makes no intent, but release 0.1.0 could not read its session."""
+        for count, sessions in ((RESULTS_MAX, 1), (RESULTS_MAX + 1, 0)):
+            state = PartitionState(GENERATION)
+            machine = CountingMachine(state)
+            part = Part((), (Get(b"key"),) * count, tuple(range(count)))
+            machine.apply_next(Begin(0, GENERATION, machine.open(), 0, 0, 0, (), part))
+            self.assertEqual(len(backup_of(state.freeze()).sessions), sessions)
 
 
 class CheckTests(SynchronousTestCase):

@@ -130,7 +130,7 @@ class ReplicationCase(DurableCase):
 
         :raises NotLeader: when it is not.
         """
-        return self.partitions_of(number)._leading_replica(self.partition_of(key))
+        return self.partitions_of(number).leading_replica(self.partition_of(key))
 
     @contextmanager
     def cuts(self, *pairs: tuple[int, int]) -> Iterator[None]:

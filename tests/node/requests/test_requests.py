@@ -74,7 +74,7 @@ class RequestClient:
     def replica_of(self, key: bytes) -> Replica:
         """The first node's replica of the key's group."""
         number = self.router.partition_for(ANY_CALLER.reading, key, None)
-        return self.partitions._leading_replica(number)
+        return self.partitions.leading_replica(number)
 
     def send(self, *requests: bytes) -> None:
         """Send requests in one chunk. None of them is answered within this call."""
