@@ -25,6 +25,8 @@ TARGETS = (
 )
 """An entry is applied first by its leader, which has not told anybody yet."""
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
+REPEATED_TRANSACTIONS = 4
+"""At each fault, because the copies of most can change nothing."""
 
 
 class Saboteur(Nemesis):
@@ -40,6 +42,8 @@ class Saboteur(Nemesis):
     def begin(self) -> None:
         super().begin()
         self._in(0.7 * self._plan.chaos_seconds * self._random.random(), self._aimed_fault)
+        if "repeated_steps" in self._plan.faults:
+            self._repeated_steps()
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -94,7 +98,7 @@ class Saboteur(Nemesis):
     def _repeated_steps(self) -> None:
         """Copies of a `Prepare`, and mostly of its `Resolve`, arrive when all is over. A node that
         was frozen would find them in the connections that the sender has given up."""
-        self._repeating += 1
+        self._repeating += REPEATED_TRANSACTIONS
 
     def _sent(self, participants: Participants, send: Any, number: int, step: Any) -> None:
         if isinstance(step, Prepare):
@@ -108,8 +112,8 @@ class Saboteur(Nemesis):
         host = self._machine(participants._name).host
 
         async def repeat() -> None:
-            for each in (prepare, step) if self._random.random() < 0.7 else (prepare,):
-                await deferLater(host, self._seconds(0.2))
+            for each in (prepare, step) if self._random.random() < 0.93 else (prepare,):
+                await deferLater(host, 0.2 * self._random.random() ** 3)
                 with suppress(KvtwistError):
                     await send(participants, number, each, participants._router.seconds() + 0.5)
 
