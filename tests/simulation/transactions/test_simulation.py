@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
+from tests.simulation.nodes.simulation import run_alone
 from tests.simulation.nodes.test_simulation import RunCase
 from tests.simulation.results import Failure
 from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import draw
-from tests.simulation.transactions.simulation import run
+from tests.simulation.transactions.simulation import TransactionSimulation, run
 from tests.simulation.transactions.simulator import MINIMUM_PER_RUN, SIMULATOR
 
 SEEDS = range(20)
@@ -28,6 +30,14 @@ FOUND_BY = {
 }
 """How the name of the invariant begins that must find each mutant. Any other failure could come
 from a mistake in the planted code."""
+RACES = {
+    "get_ignores_locks": (),
+    "put_ignores_locks": (),
+    "conditions_unlocked": (),
+    "no_index_check": ("repeated_steps",),
+    "backup_of_any_moment": (),
+}
+"""The only faults of the runs with these mutants, which many requests find sooner than outages."""
 
 
 class SimulationTests(RunCase):
@@ -48,16 +58,20 @@ class SimulationTests(RunCase):
     def test_mutants(self) -> None:
         self.assertEqual({*FOUND_BY}, {*MUTANTS})
         for name, invariant in FOUND_BY.items():
-            seeds = [seed for seed in HUNTED_SEEDS if draw(seed).backups == ("backup" in name)]
             with MUTANTS.planted(name):
-                is_found = any(broken_by(seed).startswith(invariant) for seed in seeds)
+                is_found = any(broken_by(name, seed).startswith(invariant) for seed in HUNTED_SEEDS)
             self.flushLoggedErrors()
             self.assertTrue(is_found, name)
 
 
-def broken_by(seed: int) -> str:
+def broken_by(mutant: str, seed: int) -> str:
+    plan = replace(draw(seed), backups="backup" in mutant)
+    if mutant in RACES:
+        busy = {"think_seconds": 0.02, "lanes": 3, "chaos_seconds": 1.0, "partitions": 4}
+        links = replace(plan.links, late=0.0)
+        plan = replace(plan, faults=RACES[mutant], changes=(), heals=True, links=links, **busy)
     try:
-        run(seed)
+        run_alone(lambda: TransactionSimulation(plan))
     except Failure as failure:
         return failure.invariant
     return ""
