@@ -42,10 +42,13 @@ from kvtwist.core.state.outcomes import (
     Unchanged,
 )
 from kvtwist.core.state.records import StateRecord, decode_record, encode_record
+from kvtwist.core.state.steps import Begin, Decide, Forget, Part, Prepare, Resolve
 from tests.core.state import strategies
 from tests.wire.properties import examples
 
 # All later releases must read these bytes. So you can add examples, but never change them.
+PART = Part((VersionCondition(b"c", 5),), (Get(b"k"),), (0, 3))
+PART_TEXT = "0001 0001 0001 0000000000000005 63 06 0001 6b 0000 0003"
 COMMANDS = {
     Write(
         1, 2, 3, 5, 4, (Put(b"k", b"v", 6), Put(b"k", b"", 0, 7)), (VersionCondition(b"c", 8),)
@@ -68,6 +71,15 @@ COMMANDS = {
     Expire(1, 2, 3): "0401 0000000000000001 0000000000000002 00000003",
     Advance(1): "0501 0000000000000001",
     SetGeneration(1, 2, 3): "0601 0000000000000001 0000000000000002 0000000000000003",
+    Begin(1, 2, 3, 5, 4, 6, (7,), PART, True): "0701 0000000000000001 0000000000000002"
+    "0000000000000003 0000000000000005 0000000000000004 00000006 01 0001 0000000000000007"
+    + PART_TEXT,
+    Prepare(1, 6, 2, PART): "0801 0000000000000001 00000006 0000000000000002" + PART_TEXT,
+    Decide(1, 2): "0901 0000000000000001 0000000000000002 0000 00000000 0000",
+    Decide(1, 2, Written(()), (3,), 7): "0901 0000000000000001 0000000000000002 0007"
+    "00000003 010100 0001 0000000000000003",
+    Resolve(1, 6, 2, 3): "0a01 0000000000000001 00000006 0000000000000002 0000000000000003",
+    Forget(1, (2, 3)): "0b01 0000000000000001 0002 0000000000000002 0000000000000003",
 }
 ANSWERS: dict[WriteAnswer, str] = {
     Written(
@@ -172,7 +184,7 @@ class EncodingTests(SynchronousTestCase):
 
     def test_unknown_kind(self) -> None:
         """An entry of another release stops the replica. The error names its kind and version."""
-        others = [b"\x07\x01", b"\x00\x01", b"\xff\xff", b"\x01\x01", b"\x01\x03", b"\x05\xff"]
+        others = [b"\x0c\x01", b"\x00\x01", b"\xff\xff", b"\x01\x01", b"\x01\x03", b"\x05\xff"]
         for data in others:
             with self.assertRaises(UnknownKind) as raised:
                 decode(data + b"whatever follows")

@@ -21,8 +21,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.state import machine as machine_module
-from kvtwist.core.state import outcomes, sessions, sorted_map
+from kvtwist.core.state import execution, outcomes, sessions, sorted_map
 from kvtwist.core.state.answers import (
     Answer,
     BelowWindow,
@@ -348,7 +347,7 @@ class ModelTests(SynchronousTestCase):
         self.patch(sessions, "ANSWERS_MAX", ANSWERS_MAX)
         self.patch(sessions, "SESSIONS_MAX", SESSIONS_MAX)
         self.patch(sessions, "ANSWERS_TOTAL_MAX", ANSWERS_TOTAL_MAX)
-        self.patch(machine_module, "FOUND_BYTES_MAX", FOUND_BYTES_MAX)
+        self.patch(execution, "FOUND_BYTES_MAX", FOUND_BYTES_MAX)
         self.patch(outcomes, "FOUND_BYTES_MAX", FOUND_BYTES_MAX)
         self.patch(sorted_map, "LEAF_KEYS_MAX", 2)
         self.patch(sorted_map, "LEAF_KEYS_MIN", 1)

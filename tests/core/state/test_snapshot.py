@@ -115,7 +115,7 @@ class SnapshotTests(SynchronousTestCase):
         stream = stream_of(new())
         at = len(b"kvtwist state")
         self.assertEqual(stream[at : at + 2], b"\1\2")
-        for version in (1, 3):
+        for version in (1, 4):
             with self.assertRaises(UnknownKind) as raised:
                 restore([stream[:at] + bytes((1, version)) + stream[at + 2 :]])
             self.assertEqual(raised.exception.version, version)

@@ -233,28 +233,6 @@ class HomeTests(SynchronousTestCase):
 
 
 class BytesTests(SynchronousTestCase):
-    def test_entries(self):
-        own = Part((VersionCondition(b"c", 5),), (Get(b"k"),), (0, 3))
-        encoded_part = "0001 0001 0001 0000000000000005 63 06 0001 6b 0000 0003"
-        one, two, three, four = (f"{number:016x}" for number in range(1, 5))
-        examples = {
-            Begin(1, 2, 3, 4, 4, 6, (2,), own, True): (
-                f"0701 {one} {two} {three} {four} {four} 00000006 01 0001 {two} {encoded_part}"
-            ),
-            Prepare(1, 6, 2, own): f"0801 {one} 00000006 {two} {encoded_part}",
-            Decide(1, 2): f"0901 {one} {two} 0000 00000000 0000",
-            Decide(
-                1, 2, Written(()), (3,), 7
-            ): f"0901 {one} {two} 0007 00000003 010100 0001 {three}",
-            Resolve(1, 6, 2, 3): f"0a01 {one} 00000006 {two} {three}",
-            Forget(1, (2, 3)): f"0b01 {one} 0002 {two} {three}",
-        }
-        for step, text in examples.items():
-            data = bytes.fromhex(text)
-            self.assertEqual((encode(step), decode(data)), (data, step))
-            for damaged in (data + b"\0", *(data[:length] for length in range(len(data)))):
-                self.assertRaises(MalformedBytes, decode, damaged)
-
     def test_only_a_commit_has_votes(self):
         for decide in (Decide(0, 1, DONE), Decide(0, 1, None, (2,))):
             self.assertRaises(MalformedBytes, decode, encode(decide))

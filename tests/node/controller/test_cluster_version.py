@@ -54,6 +54,22 @@ class VersionCase(DurableCase):
 
 
 class RaiseTests(VersionCase):
+    def test_a_new_cluster(self) -> None:
+        """It has no release to go back to, so it does not wait."""
+        self.cluster.found()
+        self.cluster.run(2.0)
+        self.assertEqual(self.versions(), {CLUSTER_VERSION})
+
+    def test_an_upgraded_cluster_waits(self) -> None:
+        self.cluster.start(1, 2)
+        self.start_old(3)
+        self.cluster.run(RISE_SECONDS)
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        self.cluster.start()
+        self.cluster.run(8.0)
+        self.assertEqual(self.versions(), {1})
+
     def test_an_old_member(self) -> None:
         self.cluster.start(1, 2)
         self.start_old(3)
@@ -74,7 +90,9 @@ class RaiseTests(VersionCase):
 
     def test_a_member_that_is_away(self) -> None:
         """It may come back with any release."""
-        self.cluster.found()
+        self.cluster.start(1, 2)
+        self.start_old(3)
+        self.cluster.run(3.0)
         self.cluster.crash(3)
         self.assert_stays("node-3 does not answer")
         self.assert_rises_after_restart(3)

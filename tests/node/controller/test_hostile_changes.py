@@ -80,7 +80,7 @@ class OtherClusterTests(MembershipCase):
         faulty.saved = replace(self.map, founding=founding, epoch=9, members=members)
         self.cluster.run(3.0)
         self.assertEqual(self.cluster.fatal_errors, {})
-        self.assertEqual(self.cluster.nodes[2].cluster.founded().epoch, 1)
+        self.assertEqual(self.cluster.nodes[2].cluster.founded(), self.map)
 
 
 class WrongReportTests(MembershipCase):
@@ -134,11 +134,11 @@ class ReadTests(MembershipCase):
 
         self.patch(gossip, "encode", encode)
         address = self.cluster.nodes[1].cluster.me.address
-        for _ in range(20):
-            answer = self.result(self.client.ask(address, ReadTopology, {}))
-        self.assertEqual(meta.decode(answer["topology"], answer["epoch"]), self.map)
-        self.assertEqual(len(encoded), 1)
+        self.result(self.client.ask(address, ReadTopology, {}))
         self.ask("pause")
         self.cluster.run(1.0)
-        answer = self.result(self.client.ask(address, ReadTopology, {}))
-        self.assertTrue(meta.decode(answer["topology"], answer["epoch"]).is_paused)
+        for _ in range(20):
+            answer = self.result(self.client.ask(address, ReadTopology, {}))
+        saved = self.cluster.nodes[1].cluster.saved
+        self.assertEqual(meta.decode(answer["topology"], answer["epoch"]), saved)
+        self.assertEqual([each.is_paused for each in encoded if each is saved], [True])

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster import meta
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.raft import Configuration, SnapshotMetadata
 from kvtwist.core.state.commands import NO_SESSION, Write
@@ -96,20 +97,21 @@ class LearnerTests(MetaCase):
 
 class TopologyRecordTests(MetaCase):
     def test_the_record_is_written_once(self) -> None:
-        """All voters know the record. Later leaders do not write it again."""
+        """All voters know the record. Later leaders do not write it again. The second map has the
+        cluster version."""
         for size in (1, 3, 5):
             cluster = self.cluster(size)
             cluster.run(2.0)
-            self.assertEqual(self.epochs(cluster), {1}, size)
+            self.assertEqual(self.epochs(cluster), {2}, size)
             record = self.result(cluster, self.leader(cluster).read(meta.TOPOLOGY_KEY))
             topology = next(iter(cluster.nodes.values())).cluster.founded()
-            self.assertEqual(meta.decode(record[0], 1), topology)
+            self.assertEqual(meta.decode(record[0], 2), topology)
             for number in list(cluster.nodes):
                 cluster.crash(number)
             cluster.start()
             cluster.run(4.0)
-            self.assertEqual(self.epochs(cluster), {1}, size)
-            self.assertEqual(self.leader(cluster).revision, 1)
+            self.assertEqual(self.epochs(cluster), {2}, size)
+            self.assertEqual(self.leader(cluster).revision, 2)
 
     def test_two_leaders_write(self) -> None:
         """M1: if a deposed leader and the next one both change the same map, only the first change
@@ -123,7 +125,7 @@ class TopologyRecordTests(MetaCase):
             replica.propose(controller._meta_group._write_command(replica, changed, first.epoch))
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        self.assertEqual((topology.epoch, topology.next_group), (2, 77))
+        self.assertEqual((topology.epoch, topology.next_group), (3, 77))
 
     def test_a_full_disk(self) -> None:
         """The leader proposes no map while its disk is full. The log in its memory would grow until
@@ -134,7 +136,7 @@ class TopologyRecordTests(MetaCase):
         cluster.start_node(1, listen=Address(ip_of(1), 9001))
         cluster.run(0.05)
         replica = self.replica(cluster, 1)
-        self.assertEqual((replica.leads, replica.revision), (True, 1), "it must write a new map")
+        self.assertEqual((replica.leads, replica.revision), (True, 2), "it must write a new map")
         cluster.disks[1].trouble = DiskFull("the disk is full")
         cluster.run(2.0)
         last_index = replica.raft.last_index
@@ -142,7 +144,7 @@ class TopologyRecordTests(MetaCase):
         self.assertEqual(replica.raft.last_index, last_index)
         cluster.disks[1].trouble = None
         cluster.run(10.0)
-        self.assertEqual(self.epochs(cluster), {2})
+        self.assertEqual(self.epochs(cluster), {3})
 
     def test_partitions_do_not_wait_for_it(self) -> None:
         """A partition with a majority elects a leader and serves, also while the meta group has no
@@ -180,7 +182,7 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=3)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=4)))
         leader = self.leader(cluster)
         self.result(
             cluster,
@@ -189,7 +191,7 @@ class LaterReleaseTests(MetaCase):
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 3, and this release knows 2: use a later kvtwist", str(error))
+            self.assertIn("version 4, and this release knows 3: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):
@@ -206,6 +208,7 @@ class IdentityTests(MetaCase):
                 name="node-2",
                 identity="f" * 32,
                 address=f"{ip_of(2)}:8001",
+                features=Support(CLUSTER_VERSION).features(),
             )
             refusal = here.incompatibility(theirs)
             assert refusal is not None

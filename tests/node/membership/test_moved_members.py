@@ -66,7 +66,7 @@ class MovedMemberTests(MovedCase):
         self.cluster.run(5.0)
         self.assert_found()
         self.assert_served(self.new_client())
-        self.assertEqual(self.cluster.nodes[1].cluster.founded().epoch, 2)
+        self.assertEqual(self.cluster.nodes[1].cluster.founded().epoch, 3)
 
     def test_the_address_is_on_the_disks(self) -> None:
         """A node that starts later knows the address before it hears the member."""
@@ -87,7 +87,7 @@ class MovedMemberTests(MovedCase):
         self.cluster.crash(1)
         disk.synced._content.put(MAP, before)
         error = self.assertRaises(StoreDamaged, self.cluster.start_node, 1)
-        self.assertIn("version 1 of the cluster's map", str(error))
+        self.assertIn("version 2 of the cluster's map", str(error))
 
     def test_all_members_at_once(self) -> None:
         """They find each other by ``--peers``, and go on with their data."""
@@ -124,7 +124,7 @@ class MovedMemberTests(MovedCase):
         saved = cluster.nodes[4].cluster.saved
         assert saved is not None
         self.assertIsNone(saved.groups[META].replica_of("node-4"))
-        self.assertEqual((saved.epoch, saved.members[0].address.port), (2, OTHER_PORT))
+        self.assertEqual((saved.epoch, saved.members[0].address.port), (3, OTHER_PORT))
 
     def test_a_copy_of_a_running_node(self) -> None:
         """If a copy of a data directory is started at another address while the node still runs,

@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.state import operations
 from kvtwist.core.state.commands import VersionCondition
 from kvtwist.core.state.outcomes import Changed, Mismatch
+from kvtwist.wire import batches
 from kvtwist.wire.amp.arguments import (
     INT64_MIN,
     NATURAL_MAX,
@@ -48,6 +49,10 @@ PARTS: dict[Parts, Any] = {
     OPERATIONS: operations.Put(b"k", b"v"),
     OUTCOMES: Changed(4),
     FAILURES: Mismatch(0, 5, None),
+    batches.TRANSACTION_CONDITIONS: VersionCondition(b"k", 3),
+    batches.TRANSACTION_OPERATIONS: operations.Put(b"k", b"v"),
+    batches.TRANSACTION_OUTCOMES: Changed(4),
+    batches.TRANSACTION_FAILURES: Mismatch(0, 5, None),
 }
 """A part of each list of parts."""
 OF_TYPE: dict[type, Callable[[Any], st.SearchStrategy[Any]]] = {
