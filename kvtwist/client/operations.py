@@ -199,9 +199,9 @@ def checked_list(name: str, items: Iterable[_Item]) -> list[_Item]:
 
 def checked_function(name: str, function: object) -> None:
     if not callable(function):
-        raise TypeError(f"{name} is a function, not {type(function).__name__}")
+        raise TypeError(f"{name} must be callable, not {type(function).__name__}")
     if iscoroutinefunction(function):
-        raise TypeError(f"{name} is a plain function: nothing would await a coroutine")
+        raise TypeError(f"{name} must not be async: nothing would await its coroutine")
 
 
 def checked_seconds(name: str, duration: object) -> float:

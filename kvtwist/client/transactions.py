@@ -26,7 +26,7 @@ from kvtwist.core.ring import tag
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.steps import Begin, size_bytes
-from kvtwist.errors import Refused, Unavailable, UnknownCommand
+from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.batches import check_tags
@@ -90,7 +90,10 @@ class Transactions:
         arguments: Values = {"key": home, "conditions": conditions, "operations": parts}
         if fails_early:
             arguments["fails_early"] = True
-        return self._send(arguments, deadline).addCallback(_without_new_versions, parts)
+        sent = self._send(arguments, deadline)
+        if all(isinstance(each, log.Get) for each in parts):
+            sent.addErrback(_nothing_changed)
+        return sent.addCallback(_without_new_versions, parts)
 
     def _batch(
         self,
@@ -143,6 +146,15 @@ class Transactions:
 def check_held(held: object) -> None:
     if held is not None and not isinstance(held, HeldLock):
         raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
+
+
+def _nothing_changed(failure: Failure) -> NoReturn:
+    """A transaction that only reads is not done, whatever became of it."""
+    failure.trap(OutcomeUnknown)
+    raise Unavailable(
+        "the transaction, which only reads, got no answer in time: a partition of its keys may "
+        "have no quorum"
+    ) from failure.value
 
 
 def _support(status: Values) -> Support:

@@ -34,10 +34,8 @@ from kvtwist.errors import (
     ConditionsFailed,
     KvtwistError,
     ManyFailed,
-    OutcomeUnknown,
     Refused,
     TooLarge,
-    Unavailable,
     VersionMismatch,
 )
 from kvtwist.wire import commands
@@ -170,16 +168,9 @@ class Update:
         if not when and self.held is None:
             return
         operations = [self._operation(key, value) for key, value in changes.items()]
-        try:
-            await self.transactions.transaction(
-                operations, when, self.held, self.deadline, fails_early=True
-            )
-        except OutcomeUnknown as error:
-            if changes:
-                raise
-            raise Unavailable(
-                "nothing was changed: the versions read could not be confirmed"
-            ) from error
+        await self.transactions.transaction(
+            operations, when, self.held, self.deadline, fails_early=True
+        )
 
     def _write(self, key: bytes, value: bytes | None, version: int) -> Deferred[Any]:
         if self.held is not None:
@@ -216,6 +207,8 @@ def _checked_changes(result: object, keys: set[bytes]) -> _Changes:
         checked_bytes("key", key): None if value is None else checked_bytes("value", value)
         for key, value in result.items()
     }
+    if len(changes) < len(result):
+        raise ValueError("function changes a key twice: as str, and as bytes")
     for key in changes:
         if key not in keys:
             raise ValueError(f"function changes {quoted(key)}: add it to the keys of update_many")

@@ -9,12 +9,15 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Condition, Delete, Get, Increment, Put
 from kvtwist.client.request import Request
 from kvtwist.core.ring import partition_of
+from kvtwist.core.state.answers import Voted, Written
+from kvtwist.core.state.outcomes import Found
 from kvtwist.errors import (
     ConditionsFailed,
     DifferentTags,
     KeyLocked,
     LockLost,
     ManyFailed,
+    OutcomeUnknown,
     TooLarge,
     Unavailable,
 )
@@ -27,6 +30,10 @@ from tests.durable import DurableCase
 def transfer(records):
     alice, bob = (int(records[key].value) for key in ("alice", "bob"))
     return {"alice": f"{alice - 1}", "bob": f"{bob + 1}"}
+
+
+async def vote_for_anything(*_):
+    return Voted(1, Written((Found(0, None),)))
 
 
 class Case(DurableCase):
@@ -59,6 +66,12 @@ class TransactionTests(Case):
             self.result(self.client.transaction(*map(Increment, keys[1:]))), (1,) * 1024
         )
         self.assertIsNone(self.get("n0"))
+
+    def test_reading_has_no_unknown_outcome(self):
+        self.patch(Participants, "propose", lambda *_: Deferred())
+        self.patch(Participants, "prepare", vote_for_anything)
+        self.failure(OutcomeUnknown, self.client.transaction(Put("{alice}", ""), Get("{bob}")))
+        self.failure(Unavailable, self.client.transaction(Get("alice"), Get("bob")))
 
     def test_batch_points_to_it(self):
         error = self.failure(DifferentTags, self.client.batch(Get("alice"), Get("bob")))
@@ -114,6 +127,7 @@ class UpdateManyTests(Case):
             (None, TypeError, "must return a dict"),
             ({"alice": "1", "bob": 2}, TypeError, "bytes or str, not int"),
             ({"alice": "1", "eve": "2"}, ValueError, "'eve': add it to the keys"),
+            ({"alice": "1", b"alice": "2"}, ValueError, "twice"),
         ):
             updating = self.client.update_many(["alice", "bob"], lambda _, result=result: result)
             self.assertIn(why, str(self.failure(kind, updating)))

@@ -92,6 +92,8 @@ class ShellTests(SynchronousTestCase):
             self.processes.kvcli("put", "user:42", "Bob")
         terminal.wait_for("Bob")
         terminal.type(CTRL_C)
+        terminal.type("transaction\n", "Ctrl-D")
+        self.assertIn("line 1", terminal.type(f"oops\nput user:42 Half\n{CTRL_D}"))
         self.assertIn("Everything works", terminal.type("status\n"))
         self.assertIn("Bob", terminal.type("get user:42\n"))
         terminal.type(CTRL_D, "\n")

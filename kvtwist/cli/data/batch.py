@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -93,7 +94,11 @@ def _read(
     invocation: Invocation, line_bytes_max: int, kind: str
 ) -> tuple[list[Operation], list[Condition]]:
     try:
-        return parse(Source(binary_stdin(), line_bytes_max), invocation.printer.error, kind)
+        stream = binary_stdin()
+        if stream.isatty():  # after a bad line, a shell would run the others one by one
+            invocation.printer.error(f"type the {kind}, and end it with Ctrl-D")
+            stream = BytesIO(stream.read())
+        return parse(Source(stream, line_bytes_max), invocation.printer.error, kind)
     except OSError as error:
         raise click.ClickException(f"cannot read the input: {error.strerror}") from error
     except ConfigurationError as error:

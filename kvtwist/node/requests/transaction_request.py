@@ -68,7 +68,8 @@ class TransactionRequest(DataRequest):
         elif len(parts) > 1:
             raise DifferentTags(
                 "a cluster in memory has no transactions across partitions, because a restart "
-                "would leave half of one: give the keys one hash tag, or keep the data on disk"
+                "would leave half of one: give all keys one hash tag, also a lock in held=, or "
+                "keep the data on disk"
             )
 
     def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
