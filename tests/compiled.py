@@ -16,7 +16,7 @@ from kvtwist import is_compiled
 MODULES = {
     "cli": "commands show",
     "cli.cluster": "replicated_status status",
-    "client": "bulk_requests exactly_once operations results sessions",
+    "client": "bulk_requests exactly_once operations results sessions transactions",
     "core": "address ring",
     "core.cluster": "bootstrap groups meta placement topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
@@ -33,6 +33,7 @@ MODULES = {
     "node.port": "limits memory_limit",
     "node.replication": "heartbeats status transport",
     "node.requests": "backup_server bulk_requests leader_cache operations router",
+    "node.transactions": "in_doubt",
     "processes": "attacks chaos quick_start",
     "simulation.raft": "simulation",
     "storage": "backup bitflips check crashes frames logs record_cache rocks snapshots states "

@@ -52,7 +52,7 @@ class Case(DurableCase):
     def answered_requests(self):
         """A list that gets each request of a client when it is answered."""
         requests, answered = [], Request.answered
-        self.patch(Request, "answered", lambda *each: (requests.append(each[0]), answered(*each)))
+        self.patch(Request, "answered", lambda *each: requests.append(each[0]) or answered(*each))
         return requests
 
 
