@@ -314,10 +314,15 @@ class RaftPartitions:
                 yield self._groups[id], replica
 
     def balance_leaders(self, changing: Container[int]) -> None:
-        """Hand leaderships to their owners, except in groups whose replicas are *changing*."""
+        """Hand leaderships to their owners, except in groups whose replicas are *changing*.
+
+        With a full disk, hand them to anyone: at the first attempt nobody may have been able.
+        """
         if self._transport.is_willing:
             settled = (each for each in self.led_groups() if each[0].id not in changing)
             self._leader_balancer.balance(settled)
+        elif self._store.condition is StoreCondition.FULL:
+            self._leader_balancer.hand_over_all(self.led_groups(), "disk")
 
     def note_stalls(self, tick: int) -> None:
         self._stalls.look(tick, self.led_groups())

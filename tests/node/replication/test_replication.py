@@ -506,6 +506,20 @@ class OrderlyTests(ReplicationCase):
         self.assertEqual(self.get("k"), b"3")
         self.assertEqual(self.cluster.fatal_errors, {})
 
+    def test_a_full_disk_hands_over_later(self) -> None:
+        """At first no follower is ready to take over. The leader has no write that waits for its
+        disk, so Raft does not make it step down."""
+        self.put("k", "1")
+        full = self.leader_of("k")
+        not_ready = self.patch(Replica, "hand_over", lambda *_: False)
+        self.cluster.disks[full].trouble = DiskFull("the disk is full")
+        self.put(next(key for key in "abcdefghij" if self.leader_of(key) != full), "2")
+        self.cluster.run(6.0)
+        not_ready.restore()
+        self.cluster.run(2.0)
+        self.assertNotEqual(self.leader_of("k"), full)
+        self.put("k", "3")
+
     def test_the_owner_leads_again(self) -> None:
         """An owner that returns leads its partitions again. Each partition has one leader."""
         self.cluster.crash(2)
