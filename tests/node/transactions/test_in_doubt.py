@@ -10,6 +10,8 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.steps import Decide, Forget, Prepare, Resolve
 from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.node.partitions.deferreds import DeferredReader
+from kvtwist.node.replication.reads import _must_wait
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 
@@ -165,27 +167,26 @@ class RecoveryTests(TransactionCase):
 
 class ContentionTests(TransactionCase):
     def test_opposite_orders(self):
-        """Each one begins with a key that the other needs."""
-        pairs = ("{a}1", "{b}9"), ("0{b}", "{b}9", "{a}1")
-        clients = [self.cluster.client() for _ in range(20)]
-        self.finish(
-            gatherResults(
-                [each.transaction(*map(Increment, keys)) for each in clients for keys in pairs]
-            )
-        )
-        self.assertEqual(
-            self.finish(self.client.transaction(*map(Increment, pairs[1]))), (21, 41, 41)
-        )
+        """Each has a key that the other needs. One gives way at once, not when a wait is over."""
+        self.kinds, pairs = Prepare, (("{a}1", "{b}9"), ("0{b}", "{b}9", "{a}1"))
+        both = gatherResults([self.client.transaction(*map(Increment, keys)) for keys in pairs])
+        self.cluster.advance(0.05)
+        self.assertEqual(len(self.held), 2)
+        self.release()
+        self.finish(both, seconds_max=0.2)
+        after = self.client.transaction(*map(Increment, pairs[1]))
+        self.assertEqual(self.finish(after), (2, 3, 3))
 
-    def test_a_busy_key_starves_no_reader(self):
-        async def write(client):
-            while not reading.called:
-                await self.transfer(client)
-
-        reading = Deferred()
-        writers = [Deferred.fromCoroutine(write(self.cluster.client())) for _ in range(5)]
-        self.cluster.advance(0.2)
-        for key in "ab" * 5:
-            self.finish(self.client.get(key), seconds_max=0.1)
-        reading.callback(None)
-        self.finish(gatherResults(writers))
+    def test_a_read_ignores_a_younger_lock(self):
+        """So a busy key starves no reader."""
+        self.kinds = Resolve
+        self.finish(self.transfer())
+        node = self.cluster._machines[self.cluster.leader("b").name].node
+        replica = node._partitions.replicas.replica(group_of(OTHER))
+        (intent,) = replica.transactions.intents.values()
+        self.assertEqual(replica._state.records.missing([b"b"]), [])
+        waits = [
+            _must_wait(DeferredReader(b"b"), index, replica._state)
+            for index in (intent.vote - 1, intent.vote)
+        ]
+        self.assertEqual(waits, [False, True])
