@@ -21,8 +21,8 @@ CAMPAIGN_TESTS := tests/storage/test_bitflips.py tests/storage/test_crashes.py \
 FAST_TESTS := $(filter-out $(PROCESS_TESTS) $(CAMPAIGN_TESTS), \
 	$(wildcard tests/test_*.py tests/*/test_*.py tests/*/*/test_*.py tests/*/*/*/test_*.py))
 
-# What docs/platforms.md says does not run on Windows: data directories, and jobs of `kvcli lock`.
-UNIX_ONLY := storage/(lock|migrate|new_file|restore|rocks)|cli/data/(job|job_guard)
+# What docs/platforms.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
+UNIX_ONLY := storage/(lock|migrate|new_file|restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
 .PHONY: help run test test-all test-processes test-campaigns check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
 

@@ -226,18 +226,19 @@ class PackageTests(SynchronousTestCase):
         uninstalling kvtwist would break every ``twistd`` command in that environment."""
         self.assertEqual(list((CHECKOUT / "twisted").rglob("__init__.py*")), [])
 
-    def test_plugin_file_is_one_literal(self) -> None:
+    def test_plugin_file_has_only_literals(self) -> None:
         """T3: Twisted swallows what a plugin file raises, so that ``twistd`` would have no
-        ``kvnode`` and nobody would learn why. One import and a literal cannot raise."""
+        ``kvnode`` and nobody would learn why. One import and literals cannot raise."""
         plugin = CHECKOUT / "twisted" / "plugins" / "kvtwist_plugin.py"
         tree = ast.parse(plugin.read_bytes())
-        docstring, import_, assignment = tree.body
+        docstring, import_, *assignments = tree.body
         self.assertEqual(imported(import_)[0], "twisted.application.service")
         assert isinstance(docstring, ast.Expr)
-        assert isinstance(assignment, ast.Assign)
-        assert isinstance(assignment.value, ast.Call)
-        for argument in assignment.value.args:
-            ast.literal_eval(argument)
+        for assignment in assignments:
+            assert isinstance(assignment, ast.Assign)
+            assert isinstance(assignment.value, ast.Call)
+            for argument in assignment.value.args:
+                ast.literal_eval(argument)
 
     def test_reactor_is_given(self) -> None:
         """A module that imports the reactor installs one: the host program of an embedded node, or
@@ -270,7 +271,11 @@ class PackageTests(SynchronousTestCase):
         """A node inside another program must leave that program's output alone; what a node has to
         say goes to its log. ``tap`` says why a node cannot start, before there is a log."""
         self.assert_holds(
-            console_uses, "kvtwist/cli/", "kvtwist/tap.py", "kvtwist/node/monitoring/log.py"
+            console_uses,
+            "kvtwist/cli/",
+            "kvtwist/tap.py",
+            "kvtwist/twistd.py",
+            "kvtwist/node/monitoring/log.py",
         )
 
     def test_nothing_makes_code_out_of_data(self) -> None:

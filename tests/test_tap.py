@@ -25,7 +25,7 @@ from twisted.logger import capturedLogs
 from twisted.scripts._twistd_unix import ServerOptions
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from kvtwist import software, tap
+from kvtwist import software, twistd
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.limits import Limits
@@ -304,7 +304,7 @@ class OptionsTests(TapTestCase):
     def test_control_characters(self) -> None:
         """Control characters in an error do not reach the terminal."""
         self.assertNotIn("\x1b", self.mistake("--advertise=\x1b[2J"))
-        tap._complain("the name \x1b[2J is taken")
+        twistd.complain("kvnode", "the name \x1b[2J is taken")
         self.assertNotIn("\x1b", self.stderr.getvalue())
 
     def test_line_ends(self) -> None:

@@ -21,13 +21,14 @@ _CHECKOUT = Path(__file__).resolve().parents[2]
 _PROGRAMS = {
     "go": (r"go([\d.]+)", "go", "version"),
     "etcd": (r"etcd Version: ([\d.]+)", "etcd", "--version"),
+    "redis": (r"v=([\d.]+)", "redis-server", "--version"),
 }
 
 
 def facts(*programs: str) -> str:
     """Return the lines that end a report. Call it before the measurement, because of the load.
 
-    :param programs: other programs whose versions to add: ``go``, ``etcd``.
+    :param programs: other programs whose versions to add: ``go``, ``etcd``, ``redis``.
     """
     found = {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),

@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 from kvtwist.core.encoding import decode_text
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
-from kvtwist.node.options import FLAGS, PARAMETERS, read_path, read_value
+from kvtwist.node.option_values import read_path
+from kvtwist.node.options import FLAGS, PARAMETERS, read_value
 
 PREFIX: Final = "KVNODE_"
 FILE_BYTES_MAX: Final = 1 << 20

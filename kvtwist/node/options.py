@@ -3,11 +3,9 @@ that they make. The tables have the form of `twisted.python.usage`."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping
-from dataclasses import fields
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
 from kvtwist.core.cluster.topology import (
@@ -16,83 +14,29 @@ from kvtwist.core.cluster.topology import (
     check_name,
     check_zone,
 )
-from kvtwist.core.units import parse_duration, parse_size
+from kvtwist.core.units import parse_duration
 from kvtwist.errors import ConfigurationError
 from kvtwist.node.config import NodeConfig
 from kvtwist.node.limits import Limits
-from kvtwist.node.monitoring import log
+from kvtwist.node.option_values import (
+    LOG_PARAMETER,
+    limit_parameters,
+    limit_values,
+    read_path,
+    whole_number,
+    with_unit,
+)
 from kvtwist.wire.tls import Tls
 
 BOOTSTRAP_WAIT_SECONDS: Final = 5
 """A running member has dialled each address in its ``--peers`` again by then."""
 _LONE_NAME: Final = "node-1"
-_NUMBER_MAX: Final = 10**18
-
-_Number = TypeVar("_Number", int, float)
-
-
-def _whole_number(option: str, least: int) -> Callable[[str], int]:
-    """Return a function that parses the value of *option*."""
-
-    def read(text: str) -> int:
-        digits = text.isascii() and text.isdigit() and len(text) <= 18
-        if not digits or int(text) < least:
-            raise ValueError(f"--{option}={text[:40]} is not a whole number from {least} on")
-        return int(text)
-
-    return read
-
-
-def _reader(option: str, parse: Callable[[str], _Number], least: int) -> Callable[[str], _Number]:
-    """Return a function that parses a value with a unit."""
-
-    def read(text: str) -> _Number:
-        try:
-            number = parse(text)
-        except ValueError as error:
-            raise ValueError(f"--{option}={text[:40]}: {error}") from None
-        if not least <= number < _NUMBER_MAX:
-            raise ValueError(f"--{option}={text[:40]} is not from {least} to below 10^18")
-        return number
-
-    return read
-
-
-def _whole_seconds(text: str) -> int:
-    seconds = parse_duration(text)
-    if not seconds.is_integer():
-        raise ValueError("give whole seconds")
-    return int(seconds)
-
-
-def _limit(option: str, least: int) -> Callable[[str], int]:
-    """The name of a limit has its unit."""
-    if "bytes" in option:
-        return _reader(option, parse_size, least)
-    if "seconds" in option:
-        return _reader(option, _whole_seconds, least)
-    return _whole_number(option, least)
-
-
-def read_path(text: str) -> Path:
-    """No shell expands the ``~`` in ``--data-dir=~/d``. A path that exists as written stays."""
-    return Path(text if os.path.exists(text) else os.path.expanduser(text))
 
 
 def _directory(text: str) -> Path:
     if not text:
         raise ValueError("--data-dir is empty: give a directory")
     return read_path(text)
-
-
-def _form(text: str) -> str:
-    if text not in log.FORMS:
-        raise ValueError(f"--log={text[:40]} is not possible: use {', '.join(log.FORMS)}")
-    return text
-
-
-def _option(setting: str) -> str:
-    return setting.replace("_", "-")
 
 
 def _dialable(text: str) -> Address:
@@ -182,7 +126,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         "How long an initial member listens for members of an existing cluster before it "
         f"bootstraps. [default: {BOOTSTRAP_WAIT_SECONDS}s if --peers is not on loopback, else 0]",
-        _reader("bootstrap-wait", parse_duration, 0),
+        with_unit("bootstrap-wait", parse_duration, 0),
     ],
     [
         "zone",
@@ -227,7 +171,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         PARTITIONS_DEFAULT,
         "The number of partitions: a power of two, the same for every node.",
-        _whole_number("partitions", 1),
+        whole_number("partitions", 1),
     ],
     [
         "replicas",
@@ -235,7 +179,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         REPLICAS_DEFAULT,
         "The replication factor, the same for every node. A write waits for a majority: 3 "
         "replicas survive the loss of 1 node, 5 of 2.",
-        _whole_number("replicas", 1),
+        whole_number("replicas", 1),
     ],
     [
         "cluster-version-max",
@@ -243,26 +187,10 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         "Keep the cluster version from rising above this, so that an upgrade can be rolled "
         "back. See docs/upgrades.md.",
-        _whole_number("cluster-version-max", 1),
+        whole_number("cluster-version-max", 1),
     ],
-    [
-        "log",
-        None,
-        None,
-        "The log format: text, json, or journal, with levels for systemd's journal. "
-        "[default: text, or journal if systemd has started the node]",
-        _form,
-    ],
-    *(
-        [
-            _option(setting.name),
-            None,
-            setting.default,
-            setting.metadata["meaning"],
-            _limit(_option(setting.name), 1 if setting.default else 0),
-        ]
-        for setting in fields(Limits)
-    ),
+    LOG_PARAMETER,
+    *limit_parameters(Limits),
 ]
 
 FLAGS: Final[list[list[Any]]] = [
@@ -324,7 +252,7 @@ def node_config(values: Mapping[str, Any]) -> NodeConfig:
         cert=values["cert"],
         insecure=bool(values["insecure"]),
         http=None if values["http"] is None else parse_address(values["http"]),
-        limits=Limits(**{each.name: values[_option(each.name)] for each in fields(Limits)}),
+        limits=Limits(**limit_values(Limits, values)),
         cluster_version_max=values["cluster-version-max"] or 0,
         bootstrap_wait_seconds=_wait_seconds(values["bootstrap-wait"], founders),
     )

@@ -1,8 +1,8 @@
 """The certificate of this process, and what those of others say.
 
 A file has a private key, its certificate, and the certificates of the authorities that this process
-trusts. `Tls` reads it again when it has changed, so a new file needs no restart. Only this module
-and `kvtwist.wire.connection.secure_transport` know TLS.
+trusts. `Tls` reads it again when it has changed, so a new file needs no restart. In a node or
+client, only this module and `kvtwist.wire.connection.secure_transport` know TLS.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Tls:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.revoked: frozenset[int] = frozenset()
-        self._seen = _signature(path)
+        self._seen = signature(path)
         self._credentials = read_credentials(path)
 
     def credentials(self) -> Credentials:
@@ -67,7 +67,7 @@ class Tls:
 
         If a new file cannot be used, the credentials stay as they were.
         """
-        seen = _signature(self.path)
+        seen = signature(self.path)
         if seen != self._seen:
             self._seen = seen
             try:
@@ -102,7 +102,7 @@ class Tls:
             )
 
 
-def _signature(path: Path) -> tuple[int, ...]:
+def signature(path: Path) -> tuple[int, ...]:
     """Changes when the file does; empty if there is none. It may be a link, as Kubernetes makes
     them."""
     try:
@@ -150,7 +150,7 @@ def plain_pem(data: bytes) -> bytes:
     return b"".join(line + (b"\n\n" if line.startswith(b"DEK-Info:") else b"\n") for line in lines)
 
 
-def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
+def load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
     """Load the key and the certificate from *path*, which has *data*.
 
     OpenSSL reads them only from a file. It gets a converted text through pipes, so that the key
@@ -215,7 +215,7 @@ def _context(kind: int, path: Path, data: bytes, trusted: str) -> ssl.SSLContext
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if kind == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the checks of the certificate
-    _load_own(context, path, data)
+    load_own(context, path, data)
     # Only the authorities: a file would also make its own certificate a trusted one.
     context.load_verify_locations(cadata=trusted)
     return context
@@ -229,7 +229,7 @@ def _own_certificate(path: Path, data: bytes, listening: ssl.SSLContext) -> Cert
     """
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
-    _load_own(trusting, path, data)
+    load_own(trusting, path, data)
     return certificate_of(_shake_hands(trusting, listening).getpeercert())
 
 

@@ -1,7 +1,7 @@
-"""Tells ``twistd`` that there is a ``kvnode``.
+"""Tells ``twistd`` that there are ``kvnode`` and ``kvredis``.
 
-One literal, because whatever is raised here is swallowed by Twisted's search for plugins: the
-command would be missing without a word.
+Only literals, because whatever is raised here is swallowed by Twisted's search for plugins: the
+commands would be missing without a word.
 """
 
 from twisted.application.service import ServiceMaker
@@ -11,4 +11,11 @@ kvnode = ServiceMaker(
     "kvtwist.tap",
     "A node of a kvtwist cluster: a sharded key-value store.",
     "kvnode",
+)
+
+kvredis = ServiceMaker(
+    "kvtwist Redis proxy",
+    "kvtwist.redis.tap",
+    "A proxy through which Redis clients use a kvtwist cluster.",
+    "kvredis",
 )

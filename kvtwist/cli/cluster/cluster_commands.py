@@ -145,6 +145,12 @@ def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, .
     type=click.IntRange(0, 65535),
     help="The port of the dashboard; 0: none.  [default: --port + 100]",
 )
+@click.option("--redis", is_flag=True, help="Also start a proxy for Redis clients.")
+@click.option(
+    "--redis-port",
+    type=click.IntRange(1, 65535),
+    help="The port of that proxy; implies --redis.  [default: 6379]",
+)
 @click.option("--memory", is_flag=True, help="Keep data in memory only.")
 @click.option("--fresh", is_flag=True, help="DELETE the old data in this directory first.")
 @click.option(
@@ -162,6 +168,8 @@ def local(
     nodes: int | None,
     port: int,
     http: int | None,
+    redis: bool,
+    redis_port: int | None,
     memory: bool,
     fresh: bool,
     replicas: int | None,
@@ -180,6 +188,7 @@ def local(
     from kvtwist.cli.local.local import run_local
     from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, ClusterSettings
     from kvtwist.errors import ConfigurationError
+    from kvtwist.redis.config import DEFAULT_PORT as REDIS_PORT
 
     if nodes is not None and port + nodes - 1 > 65535:
         raise click.UsageError(f"{nodes} ports from {port} on exceed 65535: choose another --port")
@@ -194,6 +203,7 @@ def local(
             settings,
             invocation.printer,
             page_port=min(port + 100, 65535) if http is None else http,
+            redis_port=redis_port or (REDIS_PORT if redis else 0),
             in_memory=memory,
             is_fresh=fresh,
             verbose=verbose,

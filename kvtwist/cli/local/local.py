@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import os
-import signal
 import socket
-import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from twisted.internet import task
 from twisted.internet.defer import Deferred
-from twisted.internet.protocol import ProcessProtocol
-from twisted.python.failure import Failure
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
+from kvtwist.cli.local.child import Child
 from kvtwist.cli.local.dashboard import LocalPage, open_browser
 from kvtwist.cli.local.old_data import delete_old_data, free_name, new_nodes, nodes_to_start
 from kvtwist.cli.run import run
@@ -25,6 +23,7 @@ from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.status.health import by_trouble
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
+from kvtwist.redis.config import check_lua
 from kvtwist.wire.survey import Survey
 
 READY_SECONDS_MAX = 30.0
@@ -37,77 +36,6 @@ NODES_MAX = 16
 PORT_MAX = 65535
 POSSIBLE = {"down": ("start",), "frozen": ("kill", "wake"), "starting": ("kill", "freeze")}
 """What the page can do to a node, by its state in `LocalCluster.states`."""
-_TWISTD = """
-import ctypes, os, signal, sys, threading
-os.setsid()
-if sys.platform == "linux":
-    PR_SET_PDEATHSIG = 1
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGCONT)
-def watch():
-    while os.read(0, 4096):
-        pass
-    os.kill(os.getpid(), signal.SIGTERM)
-threading.Thread(target=watch, daemon=True).start()
-from twisted.scripts.twistd import run
-run()
-"""
-"""The program of a node. It is not in the terminal's process group, so Ctrl-C reaches only
-``kvcli``, which then stops the nodes. The node also stops when its pipe from ``kvcli`` closes, for
-example because ``kvcli`` was killed. Linux then wakes the node, if it was frozen."""
-
-
-class NodeOutput(ProcessProtocol):
-    """The process of one node. Prints its output with the node's name before each line.
-
-    :ivar ended: fires when the process has ended, with its status or signal as text.
-    :ivar is_stopping: whether `stop` was called.
-    :ivar is_frozen: whether the process is stopped by SIGSTOP.
-    """
-
-    def __init__(self, name: str, printer: Printer, verbose: bool) -> None:
-        self.name = name
-        self.ended: Deferred[str] = Deferred()
-        self.is_stopping = False
-        self.is_frozen = False
-        self._printer = printer
-        self._verbose = verbose
-
-    def outReceived(self, data: bytes) -> None:
-        """Standard output is the node's log."""
-        if self._verbose:
-            self._show(data)
-
-    def errReceived(self, data: bytes) -> None:
-        """Standard error has the errors that prevent a start."""
-        if not self.is_stopping:
-            self._show(data)
-
-    def processEnded(self, reason: Failure) -> None:
-        """Called by Twisted."""
-        number = getattr(reason.value, "signal", None)
-        status = getattr(reason.value, "exitCode", None)
-        self.ended.callback(f"with status {status}" if number is None else f"by signal {number}")
-
-    def stop(self, signal_name: str = "TERM") -> None:
-        """End the process. A frozen process takes the signal only when it runs again."""
-        self.is_stopping = True
-        self._signal(signal_name)
-        self.freeze(False)
-
-    def freeze(self, is_frozen: bool) -> None:
-        """Stop the process for a while, or let it go on."""
-        if is_frozen != self.is_frozen:
-            self.is_frozen = is_frozen
-            self._signal("STOP" if is_frozen else "CONT")
-
-    def _signal(self, name: str) -> None:
-        if self.transport is not None and self.transport.pid:
-            # Twisted does not know the name CONT.
-            self.transport.signalProcess(signal.Signals[f"SIG{name}"])
-
-    def _show(self, data: bytes) -> None:
-        for line in filter(None, data.decode(errors="replace").splitlines()):
-            self._printer.error(line, self.name)
 
 
 class LocalCluster:
@@ -138,8 +66,8 @@ class LocalCluster:
         self._options = options
         self.peers = ",".join(f":{address.port}" for address in members.values())
         self._verbose = verbose
-        self._nodes: dict[str, NodeOutput] = {}
-        self._running: set[NodeOutput] = set()
+        self._nodes: dict[str, Child] = {}
+        self._running: set[Child] = set()
         self.all_ended: Deferred[None] = Deferred()
         self.is_stopping = False
 
@@ -148,16 +76,29 @@ class LocalCluster:
             self._start(name)
 
     def _start(self, name: str) -> None:
-        node = self._nodes[name] = NodeOutput(name, self._printer, self._verbose)
-        self._running.add(node)
         how = "join" if name in self._joining else "peers"
         own = [f"--id={name}", f"--addr=:{self._members[name].port}"]
-        # -P: a file in the current directory must not replace a module.
-        twistd = [sys.executable, "-P", "-c", _TWISTD, "--nodaemon", "--pidfile=", "kvnode"]
-        command = [*twistd, *own, f"--{how}={self.peers}", *self._options]
-        plain = {name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")}
-        self._reactor.spawnProcess(node, sys.executable, command, env=plain)
-        node.ended.addCallback(self._ended, node)
+        self._nodes[name] = self._spawn(
+            name, "kvnode", *own, f"--{how}={self.peers}", *self._options
+        )
+
+    def _spawn(self, name: str, *arguments: str) -> Child:
+        child = Child(name, self._printer, self._verbose)
+        self._running.add(child)
+        child.start(self._reactor, *arguments)
+        child.ended.addCallback(self._ended, child)
+        return child
+
+    async def start_proxy(self, port: int) -> bool:
+        """Start the Redis proxy, and return whether it has opened its port."""
+        if self.is_stopping:
+            return False
+        proxy = self._spawn("redis", "kvredis", f"--addr=:{port}", f"--peers={self.peers}")
+        while proxy in self._running:
+            with suppress(OSError), socket.create_connection((LOOPBACK, port), timeout=1):
+                return True
+            await task.deferLater(self._reactor, 0.05, lambda: None)
+        return False
 
     # -- the buttons of the page ------------------------------------------------------------------
 
@@ -260,13 +201,16 @@ class LocalCluster:
         troubles = by_trouble(verdicts)
         return next((f"{partitions(numbers)}: {why}" for why, numbers in troubles.items()), "")
 
-    def _ended(self, how: str, node: NodeOutput) -> None:
+    def _ended(self, how: str, node: Child) -> None:
         self._running.discard(node)
         if not node.is_stopping:
             self._printer.error(f"{node.name} ended {how}")
-        is_killed = node.is_stopping and not self.is_stopping
+        is_killed = node.is_stopping and not self.is_stopping and node.name in self._nodes
         if not self._running and not is_killed:
             self.all_ended.callback(None)
+        elif not node.is_stopping and self._running.isdisjoint(self._nodes.values()):
+            for proxy in self._running:
+                proxy.stop("KILL")
 
     def _kill(self) -> None:
         for node in self._running:
@@ -280,6 +224,7 @@ def run_local(
     printer: Printer,
     *,
     page_port: int,
+    redis_port: int = 0,
     in_memory: bool = False,
     is_fresh: bool = False,
     verbose: bool = False,
@@ -289,6 +234,7 @@ def run_local(
     :param nodes: ``None`` for as many as the cluster in this directory has, or 3.
     :param settings: the cluster settings that the user gave.
     :param page_port: the port of the page; 0 for no page.
+    :param redis_port: the port of the Redis proxy; 0 for none.
     :param is_fresh: delete the data of an earlier cluster first.
     :raises ConfigurationError: the old data belongs to another cluster, or a port is in use.
     """
@@ -296,6 +242,13 @@ def run_local(
     names, joining = new_nodes(nodes) if is_new else nodes_to_start(nodes, settings)
     members = {name: Address(LOOPBACK, port + at) for at, name in enumerate(names)}
     _check_ports(members.values())
+    if redis_port:
+        if redis_port in (page_port, *(each.port for each in members.values())):
+            raise ConfigurationError(
+                f"port {redis_port} is used twice: choose another --redis-port"
+            )
+        _check_ports([Address(LOOPBACK, redis_port)], "--redis-port", "Redis")
+        check_lua()
     if is_fresh:
         delete_old_data()
     options = [f"--{name}={number}" for name, number in settings.items()]
@@ -304,12 +257,14 @@ def run_local(
     async def work(reactor: Any) -> int:
         cluster = LocalCluster(reactor, members, options, printer, verbose, joining)
         acts = ACTS if in_memory else (*ACTS, ADD)
-        return await _run(reactor, cluster, printer, len(names), page_port, acts)
+        return await _run(reactor, cluster, printer, len(names), page_port, redis_port, acts)
 
     run(work)
 
 
-def _check_ports(addresses: Iterable[Address]) -> None:
+def _check_ports(
+    addresses: Iterable[Address], option: str = "--port", likely: str = "another cluster"
+) -> None:
     """Otherwise the nodes of another cluster could answer here, as if this one were ready."""
     for address in addresses:
         if address.port > PORT_MAX:
@@ -319,7 +274,7 @@ def _check_ports(addresses: Iterable[Address]) -> None:
         except OSError as error:
             raise ConfigurationError(
                 f"cannot listen on {address}: {os.strerror(error.errno or 0)}: stop the program "
-                "that uses this port (another cluster?), or choose another --port"
+                f"that uses this port ({likely}?), or choose another {option}"
             ) from error
 
 
@@ -329,6 +284,7 @@ async def _run(
     printer: Printer,
     nodes: int,
     page_port: int,
+    redis_port: int,
     acts: Sequence[str],
 ) -> int:
     def stop() -> None:
@@ -337,11 +293,13 @@ async def _run(
     Interruption(lambda: reactor.callFromThread(stop))
     cluster.start()
     page = None
-    if await cluster.is_ready():
+    if await cluster.is_ready() and (not redis_port or await cluster.start_proxy(redis_port)):
         printer.line(
             f"{'1 node is' if nodes == 1 else f'{nodes} nodes are'} ready; Ctrl-C stops them. "
             f"In another terminal: kvcli --peers={cluster.peers} put user:42 alice"
         )
+        if redis_port:
+            printer.line(f"Redis clients: redis://{LOOPBACK}:{redis_port}")
         page = _open_page(reactor, cluster, printer, page_port, acts) if page_port else None
     elif not cluster.is_stopping:
         await cluster.stop()

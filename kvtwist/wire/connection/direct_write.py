@@ -16,7 +16,7 @@ from typing import Any
 
 from twisted.internet import tcp
 
-from kvtwist.wire.connection.secure_transport import SecureTransport
+from kvtwist.wire.connection.secure_transport import TlsTransport
 
 DIRECT_BYTES_MAX = 1 << 16
 """What the socket does not accept is copied. For longer data, this copy would cost too much."""
@@ -27,7 +27,7 @@ def write_directly(transport: Any, data: bytes) -> bytes:
 
     :returns: the rest that the socket did not accept. Pass it to ``transport.write``.
     """
-    if isinstance(transport, SecureTransport):
+    if isinstance(transport, TlsTransport):
         records = transport.encrypt(data)
         if rest := write_directly(transport.transport, records):
             transport.transport.write(rest)

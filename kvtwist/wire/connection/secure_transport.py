@@ -27,10 +27,10 @@ from kvtwist.wire.tls import Tls, certificate_of, explain
 _RECORD_BYTES_MAX = 1 << 14
 
 
-class SecureTransport(Protocol):
+class TlsTransport(Protocol):
     """One end of a TLS connection.
 
-    :param tls: has the certificate of this end, and says which others are trusted.
+    :param context: has the certificate of this end, and says which others are trusted.
     :param server_name: the host name that the certificate of the other end must have; ``None`` if
         the other end has connected.
     :param make_protocol: called after the TLS handshake. It returns the protocol, or ``None`` to
@@ -38,25 +38,19 @@ class SecureTransport(Protocol):
     :param on_made: called with that protocol after its ``connectionMade``.
     :param on_failed: called if the connection ends without a protocol. It gets the reason, or
         ``None`` if the other end has closed the connection.
-
-    :ivar certificate: the certificate of the other end, after the TLS handshake.
     """
 
     transport: Any
-    certificate: Certificate
 
     def __init__(
         self,
-        tls: Tls,
+        context: ssl.SSLContext,
         server_name: str | None,
-        make_protocol: Callable[[SecureTransport], Any],
+        make_protocol: Callable[[Any], Any],
         on_made: Callable[[Any], None],
         on_failed: Callable[[HelloRefused | None], None],
     ) -> None:
         self._arrived, self._records = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._check = tls.check
-        credentials = tls.credentials()
-        context = credentials.listening if server_name is None else credentials.dialling
         self._tls = context.wrap_bio(
             self._arrived,
             self._records,
@@ -111,8 +105,7 @@ class SecureTransport(Protocol):
             return
         self._flush()
         try:
-            self.certificate = certificate_of(self._tls.getpeercert())
-            self._check(self.certificate)
+            self.check_peer(self._tls.getpeercert())
         except HelloRefused as error:
             self.refuse(error)
             return
@@ -123,6 +116,10 @@ class SecureTransport(Protocol):
         self._protocol = protocol
         protocol.makeConnection(self)
         self._on_made(protocol)
+
+    def check_peer(self, found: dict[str, Any] | None) -> None:
+        """:param found: the certificate that OpenSSL has verified, if the context asks for one.
+        :raises HelloRefused: to refuse it."""
 
     def _read(self) -> bytes:
         """Everything that has arrived, in one piece: one for each record would cost more."""
@@ -212,3 +209,29 @@ class SecureTransport(Protocol):
 
     def getHandle(self) -> Any:
         return self.transport.getHandle()
+
+
+class SecureTransport(TlsTransport):
+    """TLS between holders of kvtwist's certificates.
+
+    :ivar certificate: the certificate of the other end, after the TLS handshake.
+    """
+
+    certificate: Certificate
+
+    def __init__(
+        self,
+        tls: Tls,
+        server_name: str | None,
+        make_protocol: Callable[[SecureTransport], Any],
+        on_made: Callable[[Any], None],
+        on_failed: Callable[[HelloRefused | None], None],
+    ) -> None:
+        self._check = tls.check
+        credentials = tls.credentials()
+        context = credentials.listening if server_name is None else credentials.dialling
+        super().__init__(context, server_name, make_protocol, on_made, on_failed)
+
+    def check_peer(self, found: dict[str, Any] | None) -> None:
+        self.certificate = certificate_of(found)
+        self._check(self.certificate)

@@ -1,0 +1,13 @@
+"""``twistd kvredis``: a stateless proxy that serves Redis clients with `kvtwist.client.Client`.
+
+A request passes through these modules::
+
+    server       the port, and the limits of all connections together
+    connection   bytes to requests (resp), one after the other; flow control
+    session      what a connection has selected, watched and queued; requests to jobs
+    store        reads the keys of a job, runs it on a view, commits what has changed
+    commands/    what each command does to a view
+
+`scripts` runs Lua in another process, and `keyspace` has the commands that walk over a database.
+`resp`, `view`, `patterns` and `commands` are pure. Nothing in this package is public API.
+"""

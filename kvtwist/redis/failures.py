@@ -1,0 +1,31 @@
+"""The error reply for each way in which a job can fail.
+
+A client must be able to tell "not done" from "unknown". Redis libraries retry neither code.
+"""
+
+from __future__ import annotations
+
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvtwist.errors import Forbidden, NotDone, OutcomeUnknown, Refused
+from kvtwist.redis.resp import Error
+
+_log = Logger(namespace="kvtwist.redis")
+
+
+def error_of(failure: Failure) -> Error:
+    error = failure.value
+    match error:
+        case Error():
+            return error.with_traceback(None)
+        case Forbidden():
+            return Error(f"NOPERM the proxy's certificate does not allow this: {error}")
+        case Refused():
+            return Error(f"ERR nothing was changed: {error}")
+        case NotDone():
+            return Error(f"NOTDONE nothing was changed: {error}")
+        case OutcomeUnknown():
+            return Error(f"UNKNOWN the command may have taken effect: {error}")
+    _log.failure("a command has failed", failure)
+    return Error("UNKNOWN the command may have taken effect: see the traceback in the proxy's log")

@@ -1,0 +1,58 @@
+"""A job is what takes effect at once: a command, a ``MULTI``, a script, or a run of a pipeline."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kvtwist.redis.commands.table import Call
+from kvtwist.redis.view import View
+
+KEYS_MAX: Final = 1024
+"""Of a job, and so of a transaction of the cluster."""
+
+
+class Watched:
+    """The keys that a connection has given to ``WATCH``, with their versions.
+
+    A key that was created and deleted again has version 0 as before. So each later command of the
+    connection checks its keys, too: what it has seen or done in between aborts the ``EXEC``.
+    """
+
+    __slots__ = ("has_changed", "versions")
+
+    def __init__(self) -> None:
+        self.versions: dict[bytes, int] = {}
+        self.has_changed = False
+
+    def check(self, view: View, keys: Iterable[bytes]) -> None:
+        if not self.has_changed:
+            self.has_changed = not self.holds(view, keys)
+
+    def holds(self, view: View, keys: Iterable[bytes]) -> bool:
+        versions = self.versions
+        return all(view.version(key) == versions[key] for key in keys if key in versions)
+
+
+class Job:
+    """Calls that run on one view.
+
+    :ivar watched: of a connection that watches keys.
+    :ivar is_exec: whether the calls run only if no watched key has changed.
+    :ivar keys: all that it may use, sorted.
+    """
+
+    __slots__ = ("calls", "is_exec", "keys", "watched", "writes")
+
+    def __init__(
+        self, calls: Sequence[Call], watched: Watched | None = None, is_exec: bool = False
+    ) -> None:
+        self.calls = calls
+        self.watched = watched
+        self.is_exec = is_exec
+        self.writes = False
+        keys = set(watched.versions if watched is not None and is_exec else ())
+        for call in calls:
+            keys.update(call.keys)
+            self.writes |= call.writes
+        self.keys = tuple(sorted(keys))

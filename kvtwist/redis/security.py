@@ -1,0 +1,114 @@
+"""TLS and the password, between Redis clients and the proxy."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from kvtwist.core.encoding import decode_text
+from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused
+from kvtwist.wire.connection.secure_transport import TlsTransport
+from kvtwist.wire.tls import certificate_of, load_own, own_uris, plain_pem, signature
+
+PASSWORD_BYTES_MAX: Final = 1024
+_FILE_BYTES_MAX: Final = 1 << 20
+
+_log = Logger(namespace="kvtwist.redis")
+
+
+def read_password(path: Path) -> bytes:
+    """The only line of a file.
+
+    :raises ConfigurationError: when there is not exactly one.
+    """
+    try:
+        lines = decode_text(_read("--password-file", path)).strip().splitlines()
+    except ValueError:  # its text would show a part of the password
+        raise ConfigurationError(f"--password-file={path} is not text: save it as UTF-8") from None
+    if len(lines) != 1 or len(lines[0].encode()) > PASSWORD_BYTES_MAX:
+        raise ConfigurationError(
+            f"--password-file={path} must have one line, of 1 to {PASSWORD_BYTES_MAX:,} bytes"
+        )
+    return lines[0].encode()
+
+
+class ServerTls:
+    """The proxy's side of TLS. It reads its files again when they have changed.
+
+    :param path: has the private key and the certificate chain.
+    :param client_ca: if given, each client needs a certificate that one in this file has signed.
+    :param prefix: of all keys of the proxy.
+    :raises ConfigurationError: when a file cannot be used.
+    """
+
+    def __init__(self, path: Path, client_ca: Path | None, prefix: bytes) -> None:
+        self._path, self._client_ca, self._prefix = path, client_ca, prefix
+        self._seen = self._signatures()
+        self._context = self._read()
+
+    def wrap(self, protocol: Any, on_failed: Callable[[HelloRefused | None], None]) -> TlsTransport:
+        """What TCP is to talk to. It connects *protocol* after the handshake."""
+        if (seen := self._signatures()) != self._seen:
+            self._seen = seen
+            try:
+                self._context = self._read()
+            except ConfigurationError as error:
+                _log.error("{error}: the earlier certificate stays in use", error=error)
+        client = _Client(self._context, None, lambda _: protocol, lambda _: None, on_failed)
+        client.prefix = self._prefix
+        return client
+
+    def _signatures(self) -> list[tuple[int, ...]]:
+        return [signature(each) for each in (self._path, self._client_ca) if each is not None]
+
+    def _read(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.num_tickets = 0  # a resumed session would skip the checks of the certificate
+        context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+        try:
+            load_own(context, self._path, _read("--tls-cert", self._path))
+        except (ssl.SSLError, ValueError):
+            raise ConfigurationError(
+                f"--tls-cert={self._path} must have a certificate and its unencrypted private "
+                "key, both as PEM"
+            ) from None
+        if self._client_ca is not None:
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            try:
+                trusted = plain_pem(_read("--tls-client-ca", self._client_ca))
+                context.load_verify_locations(cadata=trusted.decode())
+            except (ssl.SSLError, ValueError):
+                raise ConfigurationError(
+                    f"--tls-client-ca={self._client_ca} must have a certificate as PEM"
+                ) from None
+        return context
+
+
+class _Client(TlsTransport):
+    prefix: bytes
+
+    def check_peer(self, found: dict[str, Any] | None) -> None:
+        """A certificate from ``kvcli cert`` must not gain rights through the proxy."""
+        names = (found or {}).get("subjectAltName", ())
+        if own_uris(name for kind, name in names if kind == "URI"):
+            try:
+                certificate_of(found).principal.writing.check(self.prefix)
+            except Forbidden as error:
+                raise HelloRefused(str(error), reason="certificate") from error
+
+    def refuse(self, error: HelloRefused) -> None:
+        self.write(f"-NOPERM {error}\r\n".encode())
+        super().refuse(error)
+
+
+def _read(option: str, path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return file.read(_FILE_BYTES_MAX)
+    except OSError as error:
+        raise ConfigurationError(f"cannot read {option}={path}: {error.strerror}") from None
