@@ -13,7 +13,8 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 COMPILED := .venv-compiled
 
 # Tests that start real processes, and campaigns of made-up schedules: only for `make test-all`.
-PROCESS_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py)
+PROCESS_TESTS := $(wildcard tests/packaging/test_*.py tests/processes/test_*.py \
+	tests/processes/*/test_*.py)
 CAMPAIGN_TESTS := tests/storage/test_bitflips.py tests/storage/test_crashes.py \
 	$(wildcard tests/core/raft/test_any_*.py) tests/simulation/raft/test_simulation.py \
 	tests/simulation/nodes/test_simulation.py tests/simulation/nodes/test_mutants.py \
@@ -81,7 +82,8 @@ test-compiled: ## run tests of what `make compiled` has made
 	cp -r tests examples docs README.md $(COMPILED)/
 	cd $(COMPILED) && PYTHONPATH=. bin/python -m tests.compiled
 
-fuzz: $(INSTALLED) ## feed the wire with damaged bytes for ten minutes
+fuzz: $(INSTALLED) ## feed the Redis proxy and the wire with damaged bytes for twelve minutes
+	$(BIN)/python -m tests.fuzz.resp
 	$(BIN)/python -m tests.fuzz.wire
 
 # How many runs; one goes on where it was stopped when RESUME names a file.

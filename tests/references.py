@@ -27,6 +27,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
 from kvtwist.core.controller.members import SETTINGS
 from kvtwist.node.limits import Limits
+from kvtwist.redis import tap as proxy_tap
 from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
@@ -34,7 +35,7 @@ from tests.web.test_contrib import ALERTS, dashboard
 from tests.web.test_node import HTTP_PORT, get
 
 CHECKOUT = Path(__file__).resolve().parents[1]
-PAGES = ("configuration", "cli", "api", "monitoring")
+PAGES = ("configuration", "cli", "api", "monitoring", "redis")
 UNDESCRIBED = "(describe this)"
 BLOCK = re.compile(r"(<!-- generated: (.*?) -->\n)(.*?)(<!-- end -->)", re.S)
 BY_HAND = object()
@@ -113,6 +114,15 @@ def node_options(which):
         flags = [(name, meaning) for name, _, meaning in tap.Options.optFlags]
         flags.append(("version", tap.Options.opt_version.__doc__))
         rows += [option_row(f"--{name}", None, meaning) for name, meaning in flags]
+    return ("option", "default", "meaning"), rows
+
+
+def proxy_options():
+    rows = [
+        option_row(f"--{name}=", default, meaning)
+        for name, _, default, meaning, *_ in proxy_tap.Options.optParameters
+    ]
+    rows += [option_row(f"--{name}", None, text) for name, _, text in proxy_tap.Options.optFlags]
     return ("option", "default", "meaning"), rows
 
 
@@ -346,7 +356,7 @@ def panels():
 BLOCKS = {
     function.__name__: function
     for function in (
-        *(node_options, cluster_settings, environment),
+        *(node_options, proxy_options, cluster_settings, environment),
         *(cli_options, cli_index, cli_commands, cli_exit_codes),
         *(exports, parameters, methods, constructors, differences, twisted_only, exceptions),
         *(http_paths, metrics, node_events, timeline_kinds, alerts, panels),

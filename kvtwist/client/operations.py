@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 from kvtwist.client.results import Record
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.commands import OPERATIONS_MAX, VersionCondition
+from kvtwist.core.state.fields import KEY_BYTES_MAX
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.core.state.records import EXISTS, KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
@@ -161,6 +162,14 @@ def checked_batch(
                 limit=limit,
                 actual=count,
             )
+    longest = max(len(each.key) for each in (*parts, *conditions))
+    if longest > KEY_BYTES_MAX:  # it cannot even be encoded
+        raise TooLarge(
+            f"a key has {longest:,} bytes, which is over every node's key_bytes_max",
+            setting="key_bytes_max",
+            limit=KEY_BYTES_MAX,
+            actual=longest,
+        )
     if not is_batch:
         check_size(conditions, parts)
     return parts, conditions

@@ -35,6 +35,9 @@ class Owner(Interface):
     limits: Limits
     commands: int
 
+    def flush_soon(self, connection: Connection) -> None:
+        """Call its `Connection.flush` at the end of this turn of the reactor."""
+
     def holds(self, more_bytes: int) -> None:
         """A connection holds more memory, or less."""
 
@@ -62,6 +65,7 @@ class Connection(Protocol):
         self._sizes: deque[int] = deque()  # of those, and of the ones that run
         self._request_bytes = 0
         self._broken: Error | None = None  # what follows `_requests` is no request
+        self._replies: list[bytes] = []
         self._unread_bytes = 0
         self._is_congested = False
         self._stall: Any = None
@@ -95,6 +99,7 @@ class Connection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_lost = self._has_all_input = self._is_closing = True
+        self._replies.clear()
         self.resumeProducing()
 
     def pauseProducing(self) -> None:
@@ -102,7 +107,7 @@ class Connection(Protocol):
 
     def resumeProducing(self) -> None:
         """The transport has sent all replies."""
-        self._is_congested, self._unread_bytes = False, 0
+        self._is_congested, self._unread_bytes = False, sum(map(len, self._replies))
         if self._stall is not None and self._stall.active():
             self._stall.cancel()
         self._stall = None
@@ -126,43 +131,42 @@ class Connection(Protocol):
         if self._is_advancing:
             return
         self._is_advancing = True
-        session, requests, ready = self._session, self._requests, self._read_ahead
+        session, requests = self._session, self._requests
         try:
-            while not session.is_over and ready() and not self._is_running:
-                if self._unread_bytes and self._is_stalled():
+            while not session.is_over:
+                if self._parser.has_input or self._is_stranger:
+                    self._read_ahead()
+                if self._is_running or not requests or (self._unread_bytes and self._is_stalled()):
                     break
                 result = session.take(requests)
                 if isinstance(result, list):
                     self._answer(result)
                 else:
                     self._is_running = True
-                    result.addCallback(self._answered)
+                    result.addBoth(self._answered)
         except Exception:  # a fault of the proxy: the client must not wait for ever
-            self._broken, session.is_over = error_of(Failure()), True
-            self._answer([self._broken])
+            self._answer([error_of(Failure())])
+            session.is_over = True
         finally:
             self._is_advancing = False
         self._settle()
 
-    def _read_ahead(self) -> bool:
-        """Returns whether there is a request. A stranger's next one may be ``AUTH``, which raises
-        the limits for those after it."""
-        parser, limits, requests = self._parser, self._limits, self._requests
+    def _read_ahead(self) -> None:
+        """A stranger's next request may be ``AUTH``, which raises the limits for those after it."""
+        parser = self._parser
         if self._is_stranger and self._session.login.is_authenticated:
-            self._is_stranger, parser.bytes_max = False, limits.request_bytes_max
+            self._is_stranger, parser.bytes_max = False, self._limits.request_bytes_max
             self._owner.authenticated(self)
-        while self._broken is None and not self._is_full():
+        while parser.has_input and self._broken is None and not self._is_full():
             try:
                 request = parser.next()
             except Error as error:
                 self._broken = error.with_traceback(None)
                 break
-            if request is None:
-                break
-            requests.append(request)
-            self._sizes.append(size := size_bytes(request))
-            self._request_bytes += size
-        return bool(requests)
+            if request is not None:
+                self._requests.append(request)
+                self._sizes.append(size := size_bytes(request))
+                self._request_bytes += size
 
     def _is_full(self) -> bool:
         depth_max = 1 if self._is_stranger else self._limits.pipeline_max
@@ -178,8 +182,10 @@ class Connection(Protocol):
         if self._stall is None:
             self._stall = self._owner.reactor.callLater(UNREAD_SECONDS_MAX, self.abort)
 
-    def _answered(self, replies: list[Reply]) -> None:
+    def _answered(self, replies: list[Reply] | Failure) -> None:
         self._is_running = False
+        if isinstance(replies, Failure):
+            replies = [error_of(replies)] * (len(self._sizes) - len(self._requests))
         self._answer(replies)
         self._advance()
 
@@ -190,33 +196,47 @@ class Connection(Protocol):
         if self._is_closing:
             return
         protocol = self._session.login.protocol
-        data = b"".join([encode(reply, protocol) for reply in replies])
-        if self._is_congested or self._requests:  # more follows: one system call for all
-            rest = data
-        else:
-            rest = write_directly(self.transport, data)
-        if rest:
-            self.transport.write(rest)
-        if self._is_congested:
+        if not self._replies:
+            self._owner.flush_soon(self)
+        for reply in replies:
+            self._replies.append(data := encode(reply, protocol))
             self._unread_bytes += len(data)
 
+    def flush(self) -> None:
+        """Write the replies, and go on if they have held up the next request."""
+        self._write()
+        if self._stall is None:
+            self._count_held()
+        elif not self._is_congested and not self._is_closing:
+            self.resumeProducing()
+
+    def _write(self) -> None:
+        data, self._replies = b"".join(self._replies), []
+        if data and not self._is_closing and (rest := write_directly(self.transport, data)):
+            self.transport.write(rest)
+        if not self._is_congested:
+            self._unread_bytes = 0
+
     def _settle(self) -> None:
-        """Close, or set what is read and what counts as held."""
-        session = self._session
+        """Close, or say whether to read on."""
         is_drained = not self._requests and (self._has_all_input or self._broken is not None)
-        if not self._is_running and (session.is_over or is_drained):
+        if not self._is_running and (self._session.is_over or is_drained):
             self._close()
         elif self._is_reading == self._is_full() and not self._has_all_input:
             self._is_reading = not self._is_reading
-            (
-                self.transport.resumeProducing
-                if self._is_reading
-                else self.transport.pauseProducing
-            )()
-        held_bytes = self._unread_bytes + self._request_bytes
-        held_bytes += self._parser.held_bytes + session.queued_bytes
+            if self._is_reading:
+                self.transport.resumeProducing()
+            else:
+                self.transport.pauseProducing()
+        if not self._replies:  # else `flush` follows
+            self._count_held()
+
+    def _count_held(self) -> None:
+        session, held_bytes = self._session, self._unread_bytes
         if session.is_over and self._is_closing:
-            held_bytes = min(self.held_bytes, self._unread_bytes)
+            held_bytes = min(self.held_bytes, held_bytes)
+        else:
+            held_bytes += self._request_bytes + self._parser.held_bytes + session.queued_bytes
         if held_bytes != self.held_bytes:
             more_bytes, self.held_bytes = held_bytes - self.held_bytes, held_bytes
             self._owner.holds(more_bytes)
@@ -228,6 +248,7 @@ class Connection(Protocol):
         if self._is_lost:
             self._owner.ended(self)
         elif not self._is_closing:
+            self._write()
             self._is_closing = True
             self._wait_for_reader()
             self.transport.unregisterProducer()  # otherwise the transport would wait for it

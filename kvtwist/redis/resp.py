@@ -90,6 +90,7 @@ class Parser:
     request that is over the limit, and goes on after it.
 
     :ivar bytes_max: of one request, as `size_bytes` counts them.
+    :ivar has_input: false if `next` would return ``None``.
     """
 
     __slots__ = (
@@ -102,10 +103,12 @@ class Parser:
         "_skip",
         "_words",
         "bytes_max",
+        "has_input",
     )
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
+        self.has_input = False
         self._data = b""
         self._at = 0
         self._later = bytearray()  # follows `_data`, and is joined to it once it can be of use
@@ -120,6 +123,7 @@ class Parser:
         return len(self._data) + len(self._later) + (self._size if self._words else 0)
 
     def feed(self, data: bytes) -> None:
+        self.has_input = True
         if self._data or self._later:
             self._later += data
         else:
@@ -135,11 +139,12 @@ class Parser:
             if request is not None:
                 self._needed = 0
                 if self._at == len(self._data):
-                    self._data, self._at = b"", 0
+                    self._data, self._at, self.has_input = b"", 0, bool(self._later)
                 if request:
                     return request
             elif not self._join():
                 break
+        self._data, self._at, self.has_input = self._data[self._at :], 0, False
         return None
 
     def _join(self) -> bool:

@@ -82,6 +82,7 @@ class Proxy(Service):
         )
         self._connections: dict[Connection, str] = {}  # with the client's host
         self._strangers: dict[Connection, _Stranger] = {}
+        self._unflushed: list[Connection] = []
         self._numbers = count(1)
         self._held_bytes = 0
         self._rejected = 0
@@ -162,6 +163,17 @@ class Proxy(Service):
         self._connections.pop(connection, None)
         if not self._connections and self._all_ended is not None:
             self._all_ended.cancel()
+
+    def flush_soon(self, connection: Connection) -> None:
+        """Each write wakes a client. Done together, they interrupt the proxy less."""
+        if not self._unflushed:
+            self.reactor.callLater(0, self._flush)
+        self._unflushed.append(connection)
+
+    def _flush(self) -> None:
+        connections, self._unflushed = self._unflushed, []
+        for connection in connections:
+            connection.flush()
 
     def holds(self, more_bytes: int) -> None:
         self._held_bytes += more_bytes

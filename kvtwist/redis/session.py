@@ -15,7 +15,6 @@ from kvtwist.redis import about
 from kvtwist.redis.commands.arguments import check_arity, unknown_subcommand
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
 from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.failures import error_of
 from kvtwist.redis.jobs import KEYS_MAX, Job, Watched
 from kvtwist.redis.keyspace import Keyspace
 from kvtwist.redis.login import NO_AUTH, Login
@@ -27,7 +26,8 @@ RUN_COMMANDS_MIN: Final = 8
 RUN_COMMANDS_MAX: Final = 100
 """Consecutive commands of a pipeline share a transaction. Fewer are faster one by one."""
 
-Result: TypeAlias = "list[Reply] | Deferred[list[Reply]]"
+Result: TypeAlias = "list[Reply] | Deferred[Any]"
+"""The replies to some requests, now or later."""
 
 _QUEUED: Final = status(b"QUEUED")
 _DELETES: Final = (b"del", b"unlink")
@@ -65,7 +65,8 @@ class Session:
         self.is_over = False
 
     def take(self, requests: deque[Request]) -> Result:
-        """Remove one or more *requests*, and begin them. Wait for their replies before the next."""
+        """Begin one or more *requests*, which are removed when their replies or their common
+        failure come. Wait for that before the next call."""
         if self._alone:
             self._alone -= 1
         elif len(requests) > 1 and self._queued is None and self.login.is_authenticated:
@@ -102,7 +103,7 @@ class Session:
             return self._run(name, self._bind(name, request))
         reply = own[1](self, *request[1:])
         if isinstance(reply, Coroutine):
-            return Deferred.fromCoroutine(reply).addBoth(_only_reply)
+            return Deferred.fromCoroutine(reply).addCallback(_only_reply)
         return [reply]
 
     def _bind(self, name: bytes, request: Request) -> Call:
@@ -112,10 +113,12 @@ class Session:
         return self.shared.scripts.bind(request, self.login.here, self.login.protocol)
 
     def _run(self, name: bytes, call: Call) -> Result:
-        if name in _DELETES and self._watched is None:
-            return self.shared.store.delete(call.keys).addBoth(_only_reply)
-        running: Deferred[Any] = self.shared.store.run(Job([call], self._watched))
-        return running.addErrback(_only_reply)
+        store, watched = self.shared.store, self._watched
+        if watched is None and name in _DELETES:
+            return store.delete(call.keys).addCallback(_only_reply)
+        if watched is None and not call.writes and len(call.keys) == 1 and name not in EVALS:
+            return store.read(call)
+        return store.run(Job([call], watched))
 
     def _run_of(self, requests: deque[Request]) -> list[Call]:
         calls = []
@@ -129,13 +132,13 @@ class Session:
     def _together(self, calls: list[Call], requests: deque[Request]) -> Result:
         """Try one transaction. Nobody has asked for it, so its limits and conflicts fail none."""
 
-        def done(replies: Replies | Failure) -> list[Reply]:
+        def done(replies: Replies | Failure) -> Any:
             if isinstance(replies, Failure) and replies.check(Refused, ConditionsFailed):
                 self._alone = len(calls)
                 return []
             for _ in calls:
                 requests.popleft()
-            return replies if isinstance(replies, list) else _only_reply(replies) * len(calls)
+            return replies
 
         return self.shared.store.run(Job(calls, self._watched), attempts_max=1).addBoth(done)
 
@@ -264,5 +267,5 @@ _OWN: Final[dict[bytes, tuple[int, Callable[..., Any]]]] = {
 _NOT_QUEUED: Final = (b"discard", b"exec", b"multi", b"quit", b"reset", b"watch")
 
 
-def _only_reply(result: Reply | Failure) -> list[Reply]:
-    return [error_of(result) if isinstance(result, Failure) else result]
+def _only_reply(reply: Reply) -> list[Reply]:
+    return [reply]

@@ -33,7 +33,9 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
+from kvtwist.redis.commands.table import Call
 from kvtwist.redis.jobs import KEYS_MAX, Job
+from kvtwist.redis.reads import Reads
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import KEEP, NEVER, Unread, View, check_used
 
@@ -80,6 +82,7 @@ class Store:
         self._free_bytes = held_bytes_max
         self._unix_seconds = unix_seconds
         self._random = random
+        self._reads = Reads(reactor, client)
         self._lanes: dict[tuple[bytes, ...], deque[_Waiting]] = {}
 
     def run(self, job: Job, attempts_max: int = 0) -> Deferred[Replies]:
@@ -98,6 +101,13 @@ class Store:
             lane = self._lanes[job.keys] = deque([waiting])
             Deferred.fromCoroutine(self._drain(job.keys, lane))
         return waiting.done
+
+    def read(self, call: Call) -> Deferred[Replies]:
+        """`run` for a command that reads one key. Without coroutines it takes half the time."""
+        return self._reads.get(call.keys[0]).addCallback(self._answer, call)
+
+    def _answer(self, record: Record | None, call: Call) -> Replies:
+        return [call.run(self._view({call.keys[0]: record}))]
 
     def delete(self, keys: Sequence[bytes]) -> Deferred[int]:
         """``DEL`` by itself, which need not fetch the values. Returns how many keys existed."""
@@ -197,8 +207,8 @@ class Store:
     async def _follow(self, conflict: ConditionsFailed, took_seconds: float) -> _Records:
         """Wait a little for the rival's next write, which is on its way if the key is hot.
 
-        A read would miss that write, and lose again, for ever. This way the record arrives while
-        the rival has yet to read it.
+        A read would mostly miss that write, and lose again. This way the record arrives while the
+        rival has yet to read it.
         """
         key, version, _ = conflict.failures[0]
         seconds = min((1 + self._random()) * took_seconds, RESERVE_PART * self._timeout_seconds / 2)

@@ -62,6 +62,8 @@ class TransactionTests(Case):
         self.failure(TooLarge, self.client.transaction(*map(Increment, keys)))
         self.failure(TooLarge, self.client.update_many(keys, self.fail))
         self.failure(TooLarge, self.client.transaction(Put("n0", bytes(4 << 20))))
+        for send in (self.client.transaction, self.client.batch):
+            self.failure(TooLarge, send(Put("{t}", "1"), Put("{t}" + "k" * 65_536, "1")))
         self.assertEqual(
             self.result(self.client.transaction(*map(Increment, keys[1:]))), (1,) * 1024
         )

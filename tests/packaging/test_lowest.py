@@ -15,7 +15,7 @@ from tests.packaging.test_install import CHECKOUT, _run, copy_sources
 from tests.processes import test_readme
 
 PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
-GATEWAY_TESTS = "tests.processes.test_engines.PostgresqlTests"
+EXTRA_TESTS = ("tests.processes.test_engines.PostgresqlTests", "tests.redis.test_scripts")
 
 
 def lowest(allowed: SpecifierSet) -> str:
@@ -25,7 +25,8 @@ def lowest(allowed: SpecifierSet) -> str:
 
 def pins() -> list[str]:
     """Each runtime dependency at its lower bound."""
-    texts = (*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["sql"])
+    extras = PROJECT["optional-dependencies"]
+    texts = (*PROJECT["dependencies"], *extras["sql"], *extras["redis"])
     requirements = [Requirement(text) for text in texts]
     for each in requirements:
         each.specifier = SpecifierSet(f"=={lowest(each.specifier)}")
@@ -34,7 +35,7 @@ def pins() -> list[str]:
 
 class LowestVersionTests(SynchronousTestCase):
     def test_quick_start(self) -> None:
-        """The README's examples work, and so do a usage error and a gateway on PostgreSQL."""
+        """The README's examples work, and so do a usage error, a gateway on PostgreSQL and Lua."""
         python = lowest(SpecifierSet(PROJECT["requires-python"]))
         if python != "{}.{}".format(*sys.version_info):
             raise SkipTest(f"the lowest versions have wheels for Python {python}")
@@ -52,4 +53,4 @@ class LowestVersionTests(SynchronousTestCase):
         error = self.assertRaises(AssertionError, _run, [scripts / "kvcli", "gett"], top)
         self.assertIn("ended with 2:\nkvcli: No such command", str(error))
 
-        _run(["env", f"PYTHONPATH={CHECKOUT}", scripts / "trial", GATEWAY_TESTS], top)
+        _run(["env", f"PYTHONPATH={CHECKOUT}", scripts / "trial", *EXTRA_TESTS], top)

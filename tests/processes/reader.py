@@ -38,6 +38,7 @@ from shlex import quote
 from tests.processes.nodes import CHECKOUT, Program
 
 COMMAND_SECONDS_MAX = 60.0
+REDIS_PORT = 6379
 
 SERVERS = re.compile(r"\btwistd\b|\bkvcli local\b|\bmake run\b|-m kvtwist\b")
 """Commands that start nodes."""
@@ -257,7 +258,7 @@ class Reader:
         """Wait until the nodes are a cluster."""
         if self._is_settled:
             return
-        peers = ",".join(f":{port}" for port in sorted(_listening() & self._ports))
+        peers = ",".join(f":{port}" for port in sorted(_listening() & self._ports - {REDIS_PORT}))
         end = time.monotonic() + COMMAND_SECONDS_MAX
         cert = self._directory / "admin.pem"
         options = f"--cert={cert} --peers={peers}" if cert.exists() else f"--peers={peers}"

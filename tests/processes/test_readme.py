@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 import sys
@@ -47,6 +48,12 @@ class DocumentTests(SynchronousTestCase):
     def test_testing(self) -> None:
         """The test with a simulated cluster works."""
         self.assert_runs("docs/testing.md")
+
+    def test_redis(self) -> None:
+        """The examples for Redis clients work."""
+        if shutil.which("redis-cli") is None:
+            raise SkipTest("needs redis-cli")
+        self.assert_runs("docs/redis.md")
 
     def test_protocol(self) -> None:
         """The examples for clients in other languages work."""

@@ -1,7 +1,7 @@
 -- Returns the function that runs one script, in a Lua state that is not used again.
 -- The script's globals are `env`. Nothing in it leads to the real ones.
 
-local python, null = ...
+local python, null, bytes_max, limit_memory, unlimit_memory = ...
 
 local env = {}
 for name in ([[_VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs math next
@@ -13,22 +13,36 @@ env._G = env
 string.dump = nil
 
 -- A function of Python returns its result, or nil and an error. Its exceptions are Python objects,
--- which a script must never get.
+-- which a script must never get. And no allocation may fail while it runs: Lua would jump over
+-- Python's frames.
+local function unlimited(call, ...)
+  unlimit_memory()
+  return call(...)
+end
+
 local function bridge(name)
   local call = python[name]
   return function(...)
-    local has_returned, result, problem = pcall(call, ...)
-    if not has_returned then error("not enough memory", 0) end
+    local has_returned, result, problem = pcall(unlimited, call, ...)
+    limit_memory()
+    if not has_returned or collectgarbage("count") * 1024 > bytes_max then
+      error("not enough memory", 0)
+    end
     if problem then error(problem, 2) end
     return result
   end
 end
 
-local function reply_of(field)
+local function reply_of(field, complete)
   return function(text)
     if type(text) ~= "string" then return { err = "ERR wrong number or type of arguments" } end
-    return { [field] = text }
+    return { [field] = complete(text) }
   end
+end
+
+local function with_code(text)
+  text = text:gsub("^%-", "")
+  return text:find(" ", 1, true) and text or "ERR " .. text
 end
 
 local command = bridge("command")
@@ -39,8 +53,8 @@ env.redis = {
     return reply
   end,
   pcall = command,
-  error_reply = reply_of("err"),
-  status_reply = reply_of("ok"),
+  error_reply = reply_of("err", with_code),
+  status_reply = reply_of("ok", tostring),
   sha1hex = bridge("sha1hex"),
   log = bridge("log"),
   setresp = function(version)
@@ -66,12 +80,14 @@ local function describe(problem)
     local frame = debug.getinfo(level, "Sl")
     if frame and frame.source == "@user_script" then return { text, frame.currentline } end
   end
-  return { text, 1 }
+  return { text }  -- a tail call leaves no frame
 end
 
 -- Returns "syntax" and a message, "error" and what `describe` says, or "reply" and the result.
 return function(source, keys, arguments)
+  limit_memory()
   local script, problem = loadstring(source, "@user_script")
+  unlimit_memory()
   if not script then return "syntax", problem end
   if not keys then return "reply", nil end
   env.KEYS, env.ARGV = keys, arguments
@@ -81,6 +97,8 @@ return function(source, keys, arguments)
     end,
     __newindex = function() error("Attempt to modify a readonly table", 2) end,
   })
+  limit_memory()
   local has_returned, result = xpcall(setfenv(script, env), describe)
+  unlimit_memory()
   return has_returned and "reply" or "error", result
 end

@@ -17,7 +17,7 @@ from kvtwist.errors import TooLarge
 from kvtwist.redis.commands.arguments import INT64_MAX, INT64_MIN, Databases
 from kvtwist.redis.commands.table import bind
 from kvtwist.redis.lua import cjson
-from kvtwist.redis.lua.messages import COMPILE, RUN, Outcome, Slot, Task, stopped
+from kvtwist.redis.lua.messages import COMPILE, RUN, RUN_READ_ONLY, Outcome, Slot, Task, stopped
 from kvtwist.redis.resp import (
     ARGUMENT_BYTES,
     Encoded,
@@ -53,7 +53,8 @@ class _Script:
     def __init__(self, task: Task, databases: Databases, bytes_max: int) -> None:
         self._task = task
         self._databases = databases
-        self._lua = _runtime(bytes_max)
+        self._bytes_max = bytes_max
+        self._lua = _runtime()
         records = {
             key: None if value is None else (value, 1, None if ttl_ms == NEVER else ttl_ms / 1000)
             for key, value, ttl_ms in task.slots
@@ -78,8 +79,10 @@ class _Script:
         task, lua = self._task, self._lua
         digest = sha1(source, usedforsecurity=False).hexdigest()
         if shebang := _SHEBANG.match(source):
-            self._may_write &= b"no-writes" not in (shebang[1] or b"").split(b",")
-            source = source[shebang.end() :]
+            self._may_write = b"no-writes" not in (shebang[1] or b"").split(b",")
+            if self._may_write and task.mode == RUN_READ_ONLY:
+                raise Error("ERR Can not execute a script with write flag using *_ro command.")
+            source = source[shebang.end() :]  # from its newline on
         if source.startswith(_BYTECODE):
             raise Error("ERR Error compiling script (new function): bytecode is not allowed")
         keys = lua.table_from([each.key[len(task.here) :] for each in task.slots])
@@ -88,13 +91,14 @@ class _Script:
         )
         if kind == b"reply":
             return digest.encode() if task.mode == COMPILE else self._reply(result, DEPTH_MAX)
-        text, line = (result[1], result[2]) if lua_type(result) == "table" else (result, 1)
+        text, line = (result[1], result[2]) if lua_type(result) == "table" else (result, None)
         if text in (_NO_MEMORY, b"ERR " + _NO_MEMORY):
             raise MemoryError
         if kind == b"syntax":
             raise Error(f"ERR Error compiling script (new function): {text_of(text)}")
         if lua_type(result) != "table":  # describing the error has failed, too
             text = b"ERR the script has failed"
+        line = line or ("?" if b"\n" in source else 1)
         raise Error(f"{text_of(text[:1000])} script: {digest}, on @user_script:{line}.")
 
     def _sandbox(self) -> Any:
@@ -108,7 +112,8 @@ class _Script:
             b"decode": partial(cjson.decode, lua, null),
         }
         guarded = {name: partial(self._guard, each) for name, each in functions.items()}
-        return lua.execute(_sandbox_code(), lua.table_from(guarded), null)
+        limits = (partial(lua.set_max_memory, each) for each in (self._bytes_max, 0))
+        return lua.execute(_sandbox_code(), lua.table_from(guarded), null, self._bytes_max, *limits)
 
     def _guard(self, function: Callable[..., Any], *arguments: Any) -> tuple[Any, bytes | None]:
         try:
@@ -179,7 +184,7 @@ class _Script:
             return Error(text_of(text))
         if isinstance(text := fields.get(b"ok"), bytes):
             self._view.use(len(text))
-            return status(text)
+            return status(text.partition(b"\0")[0])
         if fields.keys() & {b"map", b"set", b"double", b"big_number", b"verbatim_string"}:
             return Error("ERR kvtwist runs scripts with RESP version 2 only")
         items: list[Reply] = []
@@ -196,14 +201,14 @@ def _word(value: Any) -> bytes:
     return b"%.17g" % value
 
 
-def _runtime(bytes_max: int) -> Any:
+def _runtime() -> Any:
     return LuaRuntime(
         encoding=None,
         register_eval=False,
         register_builtins=False,
         unpack_returned_tuples=True,
         attribute_filter=_no_attributes,
-        max_memory=bytes_max,
+        max_memory=0,  # no limit yet
     )
 
 
@@ -215,5 +220,5 @@ def _no_attributes(*_: object) -> NoReturn:
 def _sandbox_code() -> bytes:
     """Compiled once, and not for each script."""
     source = files(__package__).joinpath("sandbox.lua").read_bytes()
-    code: bytes = _runtime(0).execute("return string.dump(loadstring(..., '=sandbox'))", source)
+    code: bytes = _runtime().execute("return string.dump(loadstring(..., '=sandbox'))", source)
     return code

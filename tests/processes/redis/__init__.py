@@ -1,0 +1,1 @@
+"""The Redis proxy as a process, with real clients."""
