@@ -222,10 +222,13 @@ class OutageTests(ProxyTestCase):
 
     def test_a_stop_answers_what_has_begun(self):
         """So a client can send all other commands again."""
-        replies = [self.caller("INCR k") for _ in range(5)]
-        self.wait(replies[0])
-        self.wait(self.proxy.stopService())
-        self.cluster.advance(1)
-        answered = 1 + sum(isinstance(self.wait(each), int) for each in replies[1:])
-        self.assertLess(answered, 5)
-        self.assertEqual(int(self.wait(self.kv.get("redis:0:k")).value), answered)
+        for moment in range(8):
+            caller = self.connect(self.start())
+            replies = [caller(f"INCR k{moment}") for _ in range(7)]
+            self.wait(replies[0])
+            self.cluster.advance(moment / 1000)
+            self.wait(self.proxy.stopService())
+            answered = 1 + sum(isinstance(self.wait(each), int) for each in replies[1:])
+            self.cluster.advance(0.2)
+            self.assertLess(answered, 7)
+            self.assertEqual(self.ask(f"GET k{moment}"), b"%d" % answered)

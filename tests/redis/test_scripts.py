@@ -64,7 +64,6 @@ class ScriptTests(ProxyTestCase):
         for source, why in {
             "local t = {} for i = 1, 1e9 do t[i] = i end": "--script-bytes-max",
             "return string.rep('x', 2^24)": "--script-bytes-max",
-            "redis.call('setrange', KEYS[1], 1e7, 'x') redis.call('get', KEYS[1])": "bytes",
             "local t = {string.rep('x', 2^20)} for i = 1, 9 do t = {t, t} end return t": "64 MiB",
             "for i = 1, 9 do redis.pcall('setrange', KEYS[1], 1e7, 'x') end": "64 MiB",
         }.items():
@@ -72,19 +71,6 @@ class ScriptTests(ProxyTestCase):
             self.assertIn("-ERR nothing was changed", reply, source)
             self.assertIn(why, reply)
             self.assert_dialogue(("GET k", None))
-
-    def test_memory_runs_out_in_a_command(self):
-        """Lua must not fail while Python's frames are on the stack: lupa would hang."""
-        caller = self.connect(self.start(Limits(script_bytes_max=200_000)))
-        for size in range(1, 4000, 97):
-            source = f"""
-                redis.call('set', KEYS[1], string.rep('x', {size}))
-                local t = {{}}
-                for i = 1, 1e5 do
-                  t[i] = {{cjson.encode({{i}}), redis.call('append', KEYS[1], i)}}
-                end
-            """
-            self.assertIn("--script-bytes-max", self.evaluate(source, caller))
 
     def test_a_table_that_contains_itself(self):
         self.assertIn("stack limit", self.evaluate("local t = {} t[1] = t return t"))

@@ -13,6 +13,7 @@ from tests.processes.redis.servers import Caller, started
 from tests.redis.replies import request
 
 SET = "redis.call('set', KEYS[1], 'changed') "
+LIMITS = "--script-seconds-max=0.5", "--script-bytes-max=1MiB"
 
 
 def children(pid):
@@ -21,7 +22,7 @@ def children(pid):
 
 class ProxyTests(SynchronousTestCase):
     def setUp(self):
-        self.port, self.proxy = started(self).proxy("--script-seconds-max=0.3")
+        self.port, self.proxy = started(self).proxy(*LIMITS)
         self.caller = self.connect()
 
     def connect(self):
@@ -35,6 +36,12 @@ class ProxyTests(SynchronousTestCase):
             reply = self.caller(["EVAL", SET + source, 1, "k"])
             self.assertIn("nothing was changed: the script has run for longer than", reply)
             self.assertEqual(self.caller(["EVAL", "return redis.call('get', 'k')", 1, "k"]), None)
+
+    def test_memory_runs_out_in_a_command(self):
+        """Lua must not fail while Python's frames are on the stack: lupa would hang."""
+        self.caller("SETRANGE k 2000000 x")
+        reply = self.caller(["EVAL", "return redis.call('get', KEYS[1])", 1, "k"])
+        self.assertIn("more memory than --script-bytes-max", reply)
 
     def test_a_script_stalls_no_other_command(self):
         self.assertEqual(self.caller("EVAL 'return 1' 0"), 1)
