@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from statistics import median
 from typing import NamedTuple
 
-from harness.generator import KEYS, Generator
+from harness.generator import KEY_FORMAT, KEYS, Generator
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds
@@ -32,15 +32,18 @@ class Row(NamedTuple):
     connections: int
     arguments: tuple[str, ...]
     native: str = ""
+    keys: int = KEYS
 
 
 ROWS = {
+    "hot-set-64": Row(64, ("-t", "set"), "put", keys=1),
+    "hot-get-64": Row(64, ("-t", "get"), "get", keys=1),
     "set-1": Row(1, ("-t", "set"), "put"),
     "get-1": Row(1, ("-t", "get"), "get"),
     "set-64": Row(64, ("-t", "set"), "put"),
     "get-64": Row(64, ("-t", "get"), "get"),
     "incr-64": Row(64, ("-t", "incr")),
-    "hot-incr-64": Row(64, ("incr", "hot")),
+    "hot-incr-64": Row(64, ("-t", "incr"), keys=1),
     "script-64": Row(64, ("eval", _LIMITER, "1", "limit:__rand_int__")),
     "mget-1": Row(1, ("mget", *[_KEY] * 10)),
     "pipeline-1": Row(1, ("-t", "set", "-P", "100")),
@@ -53,11 +56,15 @@ class Target:
     def __init__(self, program: Program, port: int) -> None:
         self.program = program
         self._port = port
-        self.run(Row(1, ("-t", "set", "-P", "100")), 10 * KEYS)  # nearly every key
+        lines = b"".join(
+            b"SET %b %b\r\n" % (KEY_FORMAT % n, b"v" * VALUE_BYTES) for n in range(KEYS)
+        )
+        fill = ("redis-cli", "-p", str(port), "--pipe")
+        subprocess.run(fill, input=lines, capture_output=True, check=True)
 
     def run(self, row: Row, requests: int) -> float:
         """Return the requests a second."""
-        sizes = {"-p": self._port, "-c": row.connections, "-r": KEYS, "-d": VALUE_BYTES}
+        sizes = {"-p": self._port, "-c": row.connections, "-r": row.keys, "-d": VALUE_BYTES}
         words = [str(each) for pair in (sizes | {"-n": requests}).items() for each in pair]
         command = ("redis-benchmark", "--csv", *words, *row.arguments)
         ended = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -108,15 +115,15 @@ def measure(
 
 def measure_all(options: argparse.Namespace) -> Iterator[str]:
     with Nodes.running(python=options.python) as nodes:
-        native = nodes.load()
-        native.fill(VALUE_BYTES)
+        natives = {keys: nodes.load(keys) for keys in (1, KEYS)}
+        natives[KEYS].fill(VALUE_BYTES)
         proxy, redis = start(nodes, options.python)
         yield (
             f"{'per second':<12}{'proxy':>9}{'native':>10}{'ratio':>7}{'Redis':>10}{'ratio':>7}"
             f"{'proxy us':>10}{'RSS MB':>8}"
         )
         for name in options.rows:
-            line = measure(name, native, proxy, redis, options)
+            line = measure(name, natives[ROWS[name].keys], proxy, redis, options)
             progress("")
             yield line
 

@@ -38,7 +38,7 @@ class Limits:
     held_bytes_max: int = _setting(
         256 << 20,
         "Requests and unread replies of all connections. Over it, the connection with the most is "
-        "closed. Running commands may read as much again.",
+        "closed. The values of running commands may take as much again.",
     )
     script_seconds_max: float = _setting(1.0, "Processor time of one script.")
     script_bytes_max: int = _setting(64 << 20, "Lua's memory for one script.")

@@ -26,6 +26,10 @@ from kvtwist.wire.connection.direct_write import write_directly
 STRANGER_BYTES_MAX: Final = 16 << 10
 """Of a request, and of unread replies, until the client has given the password."""
 UNREAD_SECONDS_MAX: Final = 30.0
+LINGER_SECONDS: Final = 1.0
+"""After the last reply, input is discarded for so long. A socket that is closed with unread input
+is reset, and the client would lose replies."""
+_COUNTED_AT_ONCE_BYTES: Final = 64 << 10
 
 
 class Owner(Interface):
@@ -34,6 +38,8 @@ class Owner(Interface):
     reactor: Any
     limits: Limits
     commands: int
+
+    def warn(self, line: str, /) -> None: ...
 
     def flush_soon(self, connection: Connection) -> None:
         """Call its `Connection.flush` at the end of this turn of the reactor."""
@@ -92,10 +98,14 @@ class Connection(Protocol):
 
     def readConnectionLost(self) -> None:
         self._has_all_input = True
+        if self._is_closing:
+            self.transport.loseConnection()
         self._advance()
 
     def writeConnectionLost(self) -> None:
-        """The proxy never closes only that half."""
+        """All replies are with the kernel."""
+        self._cancel_stall()
+        self._stall = self._owner.reactor.callLater(LINGER_SECONDS, self.transport.loseConnection)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_lost = self._has_all_input = self._is_closing = True
@@ -108,9 +118,7 @@ class Connection(Protocol):
     def resumeProducing(self) -> None:
         """The transport has sent all replies."""
         self._is_congested, self._unread_bytes = False, sum(map(len, self._replies))
-        if self._stall is not None and self._stall.active():
-            self._stall.cancel()
-        self._stall = None
+        self._cancel_stall()
         self._advance()
 
     def stopProducing(self) -> None:
@@ -123,6 +131,7 @@ class Connection(Protocol):
 
     def abort(self) -> None:
         self._session.is_over = self._is_closing = True
+        self._replies.clear()
         self._owner.holds(-self.held_bytes)
         self.held_bytes = 0
         self.transport.abortConnection()
@@ -145,7 +154,7 @@ class Connection(Protocol):
                     self._is_running = True
                     result.addBoth(self._answered)
         except Exception:  # a fault of the proxy: the client must not wait for ever
-            self._answer([error_of(Failure())])
+            self._answer([error_of(Failure(), self._owner.warn)])
             session.is_over = True
         finally:
             self._is_advancing = False
@@ -182,10 +191,17 @@ class Connection(Protocol):
         if self._stall is None:
             self._stall = self._owner.reactor.callLater(UNREAD_SECONDS_MAX, self.abort)
 
+    def _cancel_stall(self) -> None:
+        if self._stall is not None and self._stall.active():
+            self._stall.cancel()
+        self._stall = None
+
     def _answered(self, replies: list[Reply] | Failure) -> None:
         self._is_running = False
         if isinstance(replies, Failure):
-            replies = [error_of(replies)] * (len(self._sizes) - len(self._requests))
+            replies = [error_of(replies, self._owner.warn)] * (
+                len(self._sizes) - len(self._requests)
+            )
         self._answer(replies)
         self._advance()
 
@@ -201,6 +217,8 @@ class Connection(Protocol):
         for reply in replies:
             self._replies.append(data := encode(reply, protocol))
             self._unread_bytes += len(data)
+        if self._unread_bytes > _COUNTED_AT_ONCE_BYTES:  # many may get a long value in this turn
+            self._count_held()
 
     def flush(self) -> None:
         """Write the replies, and go on if they have held up the next request."""
@@ -252,4 +270,8 @@ class Connection(Protocol):
             self._is_closing = True
             self._wait_for_reader()
             self.transport.unregisterProducer()  # otherwise the transport would wait for it
-            self.transport.loseConnection()
+            if self._has_all_input:
+                self.transport.loseConnection()
+            else:
+                self.transport.resumeProducing()
+                self.transport.loseWriteConnection()

@@ -14,6 +14,7 @@ from typing import Any, Final
 import mmh3
 from twisted.internet.defer import DeferredSemaphore
 from twisted.internet.defer import TimeoutError as TimedOut
+from twisted.internet.task import deferLater
 
 from kvtwist.client import Client, Scan
 from kvtwist.errors import KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
@@ -30,6 +31,7 @@ CURSOR_MAX: Final = (1 << 53) - 1
 COUNT_MIN: Final = 100
 COUNT_MAX: Final = 10_000
 DELETED_AT_ONCE: Final = 500
+STEPS_AT_ONCE: Final = 4 << 20
 
 
 class Keyspace:
@@ -43,6 +45,7 @@ class Keyspace:
         self._timeout_seconds = timeout_seconds
         self._random = random
         self._walks = DeferredSemaphore(WALKS_MAX)
+        self._steps = 0
         self._cursors: dict[int, bytes] = {}
 
     async def keys(self, here: bytes, glob: bytes) -> Reply:
@@ -50,7 +53,7 @@ class Keyspace:
         names: list[Reply] = []
         async with self._walk(here + pattern.prefix) as items:
             async for item in items:
-                if pattern.matches(name := item.key[len(here) :]):
+                if await self._matches(pattern, name := item.key[len(here) :]):
                     names.append(name)
                     size_bytes += len(name) + ARGUMENT_BYTES
                     check_used(size_bytes)
@@ -67,7 +70,7 @@ class Keyspace:
         if len(keys) > count:
             following = self._remember(keys.pop())
         names = [key[len(here) :] for key in keys if has_type]
-        return [b"%d" % following, [name for name in names if pattern.matches(name)]]
+        return [b"%d" % following, [name for name in names if await self._matches(pattern, name)]]
 
     async def dbsize(self, here: bytes) -> Reply:
         size = 0
@@ -106,6 +109,14 @@ class Keyspace:
                 raise OutcomeUnknown(f"only some keys were deleted: {cause}") from error
             raise cause from None
         return OK
+
+    async def _matches(self, pattern: Pattern, name: bytes) -> bool:
+        """Long patterns on long keys take milliseconds each: others get their turn in between."""
+        self._steps += pattern.length * len(name)
+        if self._steps > STEPS_AT_ONCE:
+            self._steps = 0
+            await deferLater(self._reactor, 0)
+        return pattern.matches(name) is not None
 
     async def _page(self, prefix: bytes, start: bytes) -> list[bytes]:
         async with self._walk(prefix, start=start, limit=DELETED_AT_ONCE) as items:

@@ -22,6 +22,7 @@ class Pattern:
     def __init__(self, text: bytes) -> None:
         if len(text) > PATTERN_BYTES_MAX:
             raise Error(f"ERR a pattern has at most {PATTERN_BYTES_MAX:,} bytes")
+        self.length = len(text)
         self.prefix, is_literal = b"", True
         pieces = [b""]  # between stars
         for token in _TOKEN.finditer(text):

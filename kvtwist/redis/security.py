@@ -7,7 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.logger import Logger
+from zope.interface import implementer
 
 from kvtwist.core.encoding import decode_text
 from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused
@@ -89,8 +91,28 @@ class ServerTls:
         return context
 
 
+@implementer(IHalfCloseableProtocol)
 class _Client(TlsTransport):
+    """Each direction ends by itself, as `kvtwist.redis.connection.Connection` expects of TCP."""
+
     prefix: bytes
+
+    def dataReceived(self, data: bytes) -> None:
+        if not self._is_closing:
+            super().dataReceived(data)
+
+    def readConnectionLost(self) -> None:
+        if self._protocol is None:
+            self.transport.loseConnection()
+        else:
+            self._protocol.readConnectionLost()
+
+    def loseWriteConnection(self) -> None:
+        self._say_goodbye()
+        self.transport.loseWriteConnection()
+
+    def writeConnectionLost(self) -> None:
+        self._protocol.writeConnectionLost()
 
     def check_peer(self, found: dict[str, Any] | None) -> None:
         """A certificate from ``kvcli cert`` must not gain rights through the proxy."""

@@ -31,7 +31,7 @@ from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 LOGIN_SECONDS_MAX: Final = 10.0
 """For the TLS handshake and the password."""
-STOP_SECONDS: Final = 1.0
+STOP_SECONDS: Final = 2.0
 """Beyond the timeout, for the last replies to leave."""
 
 _log = Logger(namespace="kvtwist.redis")
@@ -71,13 +71,13 @@ class Proxy(Service):
         self._lua = lua or LuaProcess(
             reactor, config.databases, limits.script_seconds_max, limits.script_bytes_max
         )
-        self._warn = RateLimitedLog(_log, reactor.seconds).warn
+        self.warn = RateLimitedLog(_log, reactor.seconds).warn
         timeout_seconds = config.timeout_seconds
         self._shared = Shared(
             config,
             Store(reactor, client, timeout_seconds, limits.held_bytes_max, unix_seconds, random),
             Keyspace(reactor, client, timeout_seconds, random),
-            Scripts(self._lua.ask, self._warn),
+            Scripts(self._lua.ask, self.warn),
             self._figures,
         )
         self._connections: dict[Connection, str] = {}  # with the client's host
@@ -92,7 +92,9 @@ class Proxy(Service):
 
     def privilegedStartService(self) -> None:
         """:raises ConfigurationError: when the port cannot be opened."""
-        self._port = listen(self.reactor, self._config.listen, _Port(self._accept), "--addr")
+        self._port = listen(
+            self.reactor, self._config.listen, _RedisPort(self._accept), "--addr", "Redis"
+        )
 
     def startService(self) -> None:
         if self._port is None:
@@ -132,7 +134,7 @@ class Proxy(Service):
         limit = self.limits.connections_max
         if len(self._connections) >= limit:
             self._rejected += 1
-            self._warn(f"{host}: over --connections-max={limit}")
+            self.warn(f"{host}: over --connections-max={limit}")
             if not self._strangers:
                 return _Refusal() if self._tls is None else None
             self._dismiss(next(iter(self._strangers)))  # they must not keep clients out
@@ -140,7 +142,7 @@ class Proxy(Service):
 
         def failed(error: HelloRefused | None) -> None:
             if error is not None:
-                self._warn(f"{host}: connection refused: {error}")
+                self.warn(f"{host}: connection refused: {error}")
             self.ended(connection)
 
         outer = connection if self._tls is None else self._tls.wrap(connection, failed)
@@ -179,7 +181,7 @@ class Proxy(Service):
         self._held_bytes += more_bytes
         if more_bytes > 0 and self._held_bytes > self.limits.held_bytes_max and self._connections:
             largest = max(self._connections, key=lambda each: each.held_bytes)
-            self._warn(
+            self.warn(
                 f"{self._connections[largest]}: connection closed: it holds {largest.held_bytes:,} "
                 f"bytes, and all are over --held-bytes-max={self.limits.held_bytes_max}"
             )
@@ -210,7 +212,7 @@ class Proxy(Service):
         }
 
 
-class _Port(Factory):
+class _RedisPort(Factory):
     noisy = False
 
     def __init__(self, accept: Callable[[str], Protocol | None]) -> None:

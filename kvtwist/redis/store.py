@@ -20,7 +20,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
@@ -64,7 +64,7 @@ class Store:
 
     :param client: has *timeout_seconds* as its timeout.
     :param unix_seconds: the clock for absolute expiry times.
-    :param held_bytes_max: for the values that all running jobs have read.
+    :param held_bytes_max: for the values that all running jobs have read and made.
     """
 
     def __init__(
@@ -113,7 +113,9 @@ class Store:
         """``DEL`` by itself, which need not fetch the values. Returns how many keys existed."""
         if len(keys) == 1:
             return self._client.delete(keys[0]).addCallback(int)
-        return self._client.transaction(*map(Delete, dict.fromkeys(keys))).addCallback(sum)
+        if len(unique := dict.fromkeys(keys)) > KEYS_MAX:
+            return fail(_too_many(len(unique)))
+        return self._client.transaction(*map(Delete, unique)).addCallback(sum)
 
     async def versions(self, keys: Sequence[bytes]) -> dict[bytes, int]:
         """The version that each key has at some moment of this call."""
@@ -159,9 +161,7 @@ class Store:
         """:param jobs: with the same keys."""
         keys = jobs[0].keys
         if len(keys) > KEYS_MAX:
-            raise TooLarge(
-                f"a command, transaction or script has at most {KEYS_MAX:,} keys, not {len(keys):,}"
-            )
+            raise _too_many(len(keys))
         if len(keys) > 1 and not jobs[0].writes:
             # A snapshot cannot conflict. But it has no TTLs, and no long values.
             with suppress(TooLarge, Unread):
@@ -199,6 +199,9 @@ class Store:
                 view = self._view(records)
                 results = await self._run(jobs, view, deadline)
             if view.changes or len(view.seen) > 1:  # one read is atomic by itself
+                size_bytes = sum(len(value) for value, _ in view.changes.values() if value)
+                held_bytes += size_bytes
+                self._hold(size_bytes)
                 await self._commit(view, deadline)
             return results
         finally:
@@ -268,7 +271,7 @@ class Store:
     def _hold(self, size_bytes: int) -> None:
         self._free_bytes -= size_bytes
         if self._free_bytes < 0:
-            raise Overloaded("the values that running commands have read are over --held-bytes-max")
+            raise Overloaded("the values of the running commands are over --held-bytes-max")
 
     def _within(self, deadline: float) -> Client:
         left_seconds = deadline - self._reactor.seconds()
@@ -279,6 +282,10 @@ class Store:
     def _is_late(self, deadline: float) -> bool:
         now: float = self._reactor.seconds()
         return deadline - now < RESERVE_PART * self._timeout_seconds
+
+
+def _too_many(keys: int) -> TooLarge:
+    return TooLarge(f"a command, transaction or script has at most {KEYS_MAX:,} keys, not {keys:,}")
 
 
 def _operation(key: bytes, value: bytes | None, ttl_ms: int) -> Put | Delete:

@@ -121,6 +121,8 @@ the proxy, it needs --tls-cert, and --password-file or --tls-client-ca. See docs
             None if password_file is None else read_password(password_file),
             Limits(**limit_values(Limits, self)),
         )
+        if config.limits.held_bytes_max < config.limits.request_bytes_max:
+            raise ConfigurationError("--held-bytes-max must be at least --request-bytes-max")
         is_guarded = tls_cert is not None and (password_file or self["tls-client-ca"]) is not None
         if not (config.listen.is_loopback or is_guarded or self["insecure"]):
             raise ConfigurationError(

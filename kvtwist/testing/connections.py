@@ -163,6 +163,10 @@ class SimulatedTransport:
             self.send(self.other.end, ConnectionDone())
             self.host.callLater(0, self.close, ConnectionDone())
 
+    def loseWriteConnection(self) -> None:
+        """Half-open connections are not simulated."""
+        self.loseConnection()
+
     def abortConnection(self) -> None:
         if self.is_open:
             self.send(self.other.close, ConnectionLost())

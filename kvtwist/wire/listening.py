@@ -15,10 +15,13 @@ from kvtwist.errors import ConfigurationError
 _WAITING_CONNECTIONS_MAX = 1024
 
 
-def listen(reactor: Any, address: Address, factory: Factory, option: str) -> IListeningPort:
+def listen(
+    reactor: Any, address: Address, factory: Factory, option: str, likely: str = "another node"
+) -> IListeningPort:
     """Accept connections for *factory*.
 
     :param option: the option with which the user chose *address*, for the error.
+    :param likely: what may use the port already.
     :raises ConfigurationError: when that is not possible.
     """
     try:
@@ -29,7 +32,7 @@ def listen(reactor: Any, address: Address, factory: Factory, option: str) -> ILi
         why = getattr(error.socketError, "strerror", None) or str(error.socketError)
         in_use = getattr(error.socketError, "errno", None) == errno.EADDRINUSE
         advice = (
-            f"stop the program that uses this port (another node?), or choose another {option}"
+            f"stop the program that uses this port ({likely}?), or choose another {option}"
             if in_use
             else f"choose an {option} that belongs to this machine"
         )

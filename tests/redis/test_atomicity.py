@@ -3,6 +3,7 @@
 from random import Random
 
 from twisted.internet.task import deferLater
+from twisted.logger import capturedLogs
 
 from tests.redis.replies import NULL_ARRAY
 from tests.redis.simulated import ProxyTestCase
@@ -216,7 +217,9 @@ class OutageTests(ProxyTestCase):
         async def code(caller, command):
             return (await caller(command)).split()[0]
 
-        codes = self.wait_for_all(map(code, callers, commands))
+        with capturedLogs() as events:
+            codes = self.wait_for_all(map(code, callers, commands))
+        self.assertIn("kvtwist.redis", [event["log_namespace"] for event in events])
         self.assertEqual(codes, ["-UNKNOWN", *["-NOTDONE"] * 6])
         self.assertLess(self.cluster.reactor.seconds() - began, 4.5)
 

@@ -2,6 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.redis import keyspace
 from kvtwist.redis.commands.arguments import Databases
 from kvtwist.redis.patterns import Pattern
 from tests.redis.replies import NULL_3
@@ -69,6 +70,17 @@ class DatabaseTests(ProxyTestCase):
         self.assert_dialogue(("SET a 1", "+OK"), ("SELECT 2", "-ERR DB index"), caller=caller)
         self.assertEqual(self.keys(), [b"shop/0:a"])
 
+    def test_a_slow_pattern_lets_others_in(self):
+        self.wait(self.kv.put_many({b"redis:0:%04000d" % number: b"" for number in range(6)}))
+        turns, plain = set(), Pattern(b"*" + b"?" * 1000 + b"b*")
+        clock = self.cluster.reactor
+        plain.matches = lambda _: turns.add(len(timers))
+        timers, later = [], clock.callLater
+        self.patch(keyspace, "Pattern", lambda _: plain)
+        self.patch(clock, "callLater", lambda *words: timers.append(1) or later(*words))
+        self.assert_dialogue(("SCAN 0", [b"0", []]))
+        self.assertGreater(len(turns), 2)
+
     def test_random_key(self):
         self.ask("MSET a 1 b 2 c 3")
         self.assertEqual({self.ask("RANDOMKEY") for _ in range(20)}, {b"a", b"b", b"c"})
@@ -134,7 +146,7 @@ class RefusalTests(ProxyTestCase):
         self.assert_dialogue(
             (["MSET", *pairs], "-ERR nothing was changed: a command, transaction or script has"),
             (["MSETNX", *pairs[2:]], 1),
-            (["DEL", *pairs[::2]], "-ERR nothing was changed"),
+            (["DEL", *pairs[::2]], "-ERR nothing was changed: a command, transaction or script"),
             (["EXISTS", *pairs[2::2]], 1024),
         )
 

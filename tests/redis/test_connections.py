@@ -111,11 +111,30 @@ class ConnectionTests(ProxyTestCase):
         self.assertEqual([self.wait(each.raw(b"\n")) for each in callers[::2]], ["+OK", "+OK"])
         self.assertEqual(self.figure("held_bytes"), 0)
 
-    def test_memory_of_values_that_were_read(self):
+    def test_memory_of_running_commands(self):
         self.ask(["MSET", "a", b"v" * 60_000, "b", b"v" * 60_000])
-        caller = self.connect(self.start(Limits(held_bytes_max=100_000)))
-        steps = ("MGET a b", "-NOTDONE"), ("APPEND a v", 60_001), ("APPEND a v", 60_002)
-        self.assert_dialogue(*steps, caller=caller)
+        self.assert_dialogue(
+            ("MGET a b", "-NOTDONE"),
+            ("SETRANGE c 100000 v", "-NOTDONE"),
+            ("SETRANGE c 60000 v", 60_001),
+            ("GETDEL a", b"v" * 60_000),
+            caller=self.connect(self.start(Limits(held_bytes_max=100_000))),
+        )
+
+    def test_many_get_a_long_value_at_once(self):
+        """Their replies count before the next one is made."""
+        self.ask(["SET", "k", b"v" * 100_000])
+        self.start(Limits(held_bytes_max=350_000))
+        connections, waiting = [self.attached(StringTransport()) for _ in range(10)], []
+        self.patch(
+            self.proxy,
+            "flush_soon",
+            lambda _: waiting.append(sum(len(each._replies) for each in connections)),
+        )
+        for connection in connections:
+            connection.dataReceived(request("GET k"))
+        self.cluster.advance(1)
+        self.assertEqual(max(waiting), 3)
 
     def test_number_of_connections(self):
         port = self.start(Limits(connections_max=2))

@@ -76,6 +76,10 @@ class ScriptTests(ProxyTestCase):
         self.assertIn("stack limit", self.evaluate("local t = {} t[1] = t return t"))
         self.assertIn("nesting", self.evaluate("local t = {} t[1] = t return cjson.encode(t)"))
 
+    def test_true_is_not_one(self):
+        self.assertEqual(self.evaluate("return {[true] = 'x'}"), [])
+        self.assertIn("a key must be", self.evaluate("return cjson.encode({'a', [true] = 'b'})"))
+
     def test_errors_of_any_kind(self):
         for source in (
             "error()",
@@ -84,6 +88,8 @@ class ScriptTests(ProxyTestCase):
             "error(setmetatable({}, {__tostring = function() return {} end}))",
             "local function f() return 1 + f() end return f()",
             "redis.setresp(3)",
+            "return {unpack({1}, 0, 2147483647)}",
+            "#!lua flags=no-write\nreturn 1",
             "return {map = {}}",
         ):
             self.assertEqual(self.evaluate(source)[:5], "-ERR ", source)

@@ -51,6 +51,7 @@ class OptionTests(SynchronousTestCase):
             "--prefix=app1": "ends with no digit",
             "--databases=0": "--databases=0",
             "--databases=2000": "at most 1024",
+            "--held-bytes-max=1": "at least --request-bytes-max",
             "--timeout=0": "--timeout=0",
             "--script-seconds-max=soon": "--script-seconds-max=soon",
             "--password-file=none": "cannot read --password-file=none",
@@ -62,8 +63,8 @@ class OptionTests(SynchronousTestCase):
             self.assertIn(says, self.refusal(word))
 
     def test_units(self):
-        config = self.parsed("--timeout=500ms", "--held-bytes-max=1MiB").config
-        self.assertEqual((config.timeout_seconds, config.limits.held_bytes_max), (0.5, 1 << 20))
+        config = self.parsed("--timeout=500ms", "--held-bytes-max=1GiB").config
+        self.assertEqual((config.timeout_seconds, config.limits.held_bytes_max), (0.5, 1 << 30))
 
     def test_password_files(self):
         for encoding in ("utf-8", "utf-8-sig", "utf-16"):

@@ -93,7 +93,10 @@ class LocalCluster:
         """Start the Redis proxy, and return whether it has opened its port."""
         if self.is_stopping:
             return False
-        proxy = self._spawn("redis", "kvredis", f"--addr=:{port}", f"--peers={self.peers}")
+        options = [f"--addr=:{port}", f"--peers={self.peers}"]
+        if "--memory" in self._options:  # it has transactions only within one partition
+            options.append("--prefix={redis}:")
+        proxy = self._spawn("kvredis", "kvredis", *options)
         while proxy in self._running:
             with suppress(OSError), socket.create_connection((LOOPBACK, port), timeout=1):
                 return True

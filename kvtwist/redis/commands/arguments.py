@@ -62,8 +62,8 @@ def check_arity(name: str, arity: int, count: int) -> None:
 
 def unknown_subcommand(command: str, action: bytes, known: str) -> Error:
     return Error(
-        f"ERR unknown subcommand '{text_of(action[:64])}', or wrong arguments for it: kvtwist has "
-        f"{command} {known}"
+        f"ERR unknown subcommand or wrong arguments for '{command} {text_of(action[:64])}': "
+        f"kvtwist has {command} {known}"
     )
 
 

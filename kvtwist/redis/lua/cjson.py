@@ -28,12 +28,12 @@ def encode(value: Any, depth: int = DEPTH_MAX) -> bytes:
     if not depth:
         raise ValueError("Cannot serialise, excessive nesting")
     fields = dict(value.items())
-    if fields and all(type(key) is int and key > 0 for key in fields):
+    if fields and all(type(key) is int and key > 0 for key in value):
         if max(fields) > max(10, 2 * len(fields)):
             raise ValueError("Cannot serialise table: excessively sparse array")
         items = (fields.get(at + 1) for at in range(max(fields)))
         return b"[%b]" % b",".join(encode(each, depth - 1) for each in items)
-    pairs = (b"%b:%b" % (_name(key), encode(each, depth - 1)) for key, each in fields.items())
+    pairs = (b"%b:%b" % (_name(key), encode(each, depth - 1)) for key, each in value.items())
     return b"{%b}" % b",".join(pairs)
 
 

@@ -71,7 +71,10 @@ class LuaProcess(ProcessProtocol):
 
     def processEnded(self, reason: Failure) -> None:
         self.transport, self._parser = None, Parser(MESSAGE_BYTES_MAX)
-        if getattr(reason.value, "signal", None) == signal.SIGPROF:
+        number = getattr(reason.value, "signal", None)
+        if number in (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT):
+            self._finish(stopped("the script has crashed Lua, perhaps with a very long pattern"))
+        elif number == signal.SIGPROF:
             limit = f"--script-seconds-max={self._seconds_max:g}"
             self._finish(stopped(f"the script has run for longer than {limit}"))
         else:

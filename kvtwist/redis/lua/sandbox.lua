@@ -5,12 +5,20 @@ local python, null, bytes_max, limit_memory, unlimit_memory = ...
 
 local env = {}
 for name in ([[_VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs math next
-  pairs rawequal rawget rawset select setmetatable string table tonumber tostring type unpack
-  xpcall]]):gmatch("%S+") do
+  pairs rawequal rawget rawset select setmetatable string table tonumber tostring type xpcall]]):gmatch("%S+") do
   env[name] = _G[name]
 end
 env._G = env
 string.dump = nil
+
+-- Lua 5.1 overflows an integer for a wider range.
+function env.unpack(list, first, last)
+  first, last = tonumber(first or 1), tonumber(last or #list)
+  if not (math.abs(first) < 2^30 and math.abs(last) < 2^30) then
+    error("too many results to unpack", 2)
+  end
+  return unpack(list, first, last)
+end
 
 -- A function of Python returns its result, or nil and an error. Its exceptions are Python objects,
 -- which a script must never get. And no allocation may fail while it runs: Lua would jump over
@@ -61,6 +69,7 @@ env.redis = {
     if version ~= 2 then error("kvtwist runs scripts with RESP version 2 only", 2) end
   end,
   replicate_commands = function() return true end,
+  REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x07000f,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
 }
 env.cjson = { encode = bridge("encode"), decode = bridge("decode"), null = null }

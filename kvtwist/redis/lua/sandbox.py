@@ -15,7 +15,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
 
 from kvtwist.errors import TooLarge
 from kvtwist.redis.commands.arguments import INT64_MAX, INT64_MIN, Databases
-from kvtwist.redis.commands.table import bind
+from kvtwist.redis.commands.table import COMMANDS, bind
 from kvtwist.redis.lua import cjson
 from kvtwist.redis.lua.messages import COMPILE, RUN, RUN_READ_ONLY, Outcome, Slot, Task, stopped
 from kvtwist.redis.resp import (
@@ -35,6 +35,13 @@ DEPTH_MAX: Final = 100
 LOG_BYTES_MAX: Final = 1000
 
 _SHEBANG: Final = re.compile(rb"#!lua(?: +flags=([\w,-]*))? *\r?(?=\n)")
+_FLAGS: Final = {
+    b"no-writes",
+    b"allow-oom",
+    b"allow-stale",
+    b"no-cluster",
+    b"allow-cross-slot-keys",
+}
 _BYTECODE: Final = b"\x1b"
 _NO_MEMORY: Final = b"not enough memory"
 
@@ -79,7 +86,10 @@ class _Script:
         task, lua = self._task, self._lua
         digest = sha1(source, usedforsecurity=False).hexdigest()
         if shebang := _SHEBANG.match(source):
-            self._may_write = b"no-writes" not in (shebang[1] or b"").split(b",")
+            flags = {*filter(None, (shebang[1] or b"").split(b","))}
+            if unknown := flags - _FLAGS:
+                raise Error(f"ERR Unexpected flag in script shebang: {text_of(min(unknown))}")
+            self._may_write = b"no-writes" not in flags
             if self._may_write and task.mode == RUN_READ_ONLY:
                 raise Error("ERR Can not execute a script with write flag using *_ro command.")
             source = source[shebang.end() :]  # from its newline on
@@ -121,7 +131,7 @@ class _Script:
         except TypeError:
             return None, b"wrong number or type of arguments"
         except (Error, ValueError, RecursionError) as error:
-            return None, bytes_of(error)
+            return None, bytes_of(error).removeprefix(b"ERR ")
         except (TooLarge, LuaError, MemoryError) as error:
             self._fatal = error
             return None, bytes_of(error)
@@ -130,7 +140,11 @@ class _Script:
         try:
             if not arguments:
                 raise Error("ERR Please specify at least one argument for this redis lib call")
-            call = bind([*map(_word, arguments)], self._databases, self._task.here)
+            words = [*map(_word, arguments)]
+            if words[0].lower() not in COMMANDS:
+                name = text_of(words[0][:64])
+                raise Error(f"ERR a script cannot call '{name}': only commands on its string keys")
+            call = bind(words, self._databases, self._task.here)
             if call.writes and not self._may_write:
                 raise Error("ERR Write commands are not allowed from read-only scripts.")
             for key in call.keys:
@@ -178,7 +192,7 @@ class _Script:
             return None
         if not depth:
             raise Error("ERR reached lua stack limit")
-        fields = dict(value.items())  # no metamethod runs
+        fields = {key: each for key, each in value.items() if key is not True}  # True == 1
         if isinstance(text := fields.get(b"err"), bytes):
             self._view.use(len(text))
             return Error(text_of(text))

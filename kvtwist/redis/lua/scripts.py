@@ -67,11 +67,13 @@ class Scripts:
             if name.startswith(b"evalsha"):
                 if not self.has(source):
                     raise Error("NOSCRIPT No matching script. Please use EVAL.")
-                source = self._sources[source.lower()]
-            _check_length(source)
+                digest = source.lower()
+                source = self._sources[digest] = self._sources.pop(digest)
+            else:
+                _check_length(source)
+                self._remember(source)
         except Error as error:
             return answered(error)
-        self._remember(source)
         keys, writes = [here + key for key in rest[:key_count]], not name.endswith(b"_ro")
         task = Task(RUN if writes else RUN_READ_ONLY, source, protocol, 0, here, rest[key_count:])
         return Call(partial(self._run, task, keys), (), keys, writes)

@@ -7,6 +7,7 @@ The kernel ends it with SIGPROF when a script has used its processor time.
 
 from __future__ import annotations
 
+import gc
 import os
 import resource
 import signal
@@ -30,6 +31,8 @@ def serve(databases: Databases, seconds_max: float, bytes_max: int) -> None:
         signal.signal(fatal, signal.SIG_DFL)
     with suppress(OSError, ValueError):  # macOS has no such limit, and ours may be lower
         resource.setrlimit(resource.RLIMIT_AS, (bytes_max + PYTHON_BYTES_MAX,) * 2)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    gc.freeze()
     parser = Parser(MESSAGE_BYTES_MAX)
     with open(1, "wb") as output:
         while data := os.read(0, 1 << 16):
@@ -40,6 +43,7 @@ def serve(databases: Databases, seconds_max: float, bytes_max: int) -> None:
                 signal.setitimer(signal.ITIMER_PROF, 0)
                 output.write(encode([*outcome]))
                 output.flush()
+                gc.collect()  # a Lua state is in a cycle, and Python does not see its size
 
 
 if __name__ == "__main__":

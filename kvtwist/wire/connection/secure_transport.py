@@ -178,12 +178,15 @@ class TlsTransport(Protocol):
 
     def loseConnection(self) -> None:
         """Say that nothing more follows, and close the connection after all data has left."""
+        self._say_goodbye()
+        self.transport.loseConnection()
+
+    def _say_goodbye(self) -> None:
         if not self._is_closing:
             self._is_closing = True
             with contextlib.suppress(ssl.SSLError):  # the other end has not said the same yet
                 self._tls.unwrap()
             self._flush()
-        self.transport.loseConnection()
 
     def abortConnection(self) -> None:
         abort = getattr(self.transport, "abortConnection", self.transport.loseConnection)

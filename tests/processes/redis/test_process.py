@@ -1,8 +1,10 @@
 """What only real processes show: Lua's limit of time, signals, sockets, ``kvcli local``."""
 
 import os
+import re
 import signal
 import socket
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -10,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.processes.nodes import KVCLI, Processes, free_ports, free_ports_in_a_row
 from tests.processes.redis.servers import Caller, started
-from tests.redis.replies import request
+from tests.redis.replies import request, take_replies
 
 SET = "redis.call('set', KEYS[1], 'changed') "
 LIMITS = "--script-seconds-max=0.5", "--script-bytes-max=1MiB"
@@ -22,7 +24,8 @@ def children(pid):
 
 class ProxyTests(SynchronousTestCase):
     def setUp(self):
-        self.port, self.proxy = started(self).proxy(*LIMITS)
+        self.servers = started(self)
+        self.port, self.proxy = self.servers.proxy(*LIMITS)
         self.caller = self.connect()
 
     def connect(self):
@@ -42,6 +45,34 @@ class ProxyTests(SynchronousTestCase):
         self.caller("SETRANGE k 2000000 x")
         reply = self.caller(["EVAL", "return redis.call('get', KEYS[1])", 1, "k"])
         self.assertIn("more memory than --script-bytes-max", reply)
+
+    def test_a_script_that_crashes_lua(self):
+        source = "return string.find(('a'):rep(250000), ('a?'):rep(250000))"
+        caller = self.enterContext(closing(Caller(self.servers.proxy()[0])))
+        self.assertIn("nothing was changed: the script has crashed", caller(["EVAL", source, 0]))
+
+    def test_scripts_leave_no_memory_behind(self):
+        peaks_kib = []
+        for runs in (1, 100):
+            for _ in range(runs):
+                self.assertEqual(self.caller(["EVAL", "return #('x'):rep(2e5)", 0]), 200_000)
+            status = Path(f"/proc/{children(self.proxy.pid)[0]}/status").read_text()
+            peaks_kib.append(int(re.search(r"VmHWM:\s*(\d+)", status)[1]))
+        self.assertLess(peaks_kib[1] - peaks_kib[0], 1000)
+
+    def test_a_stop_loses_no_reply(self):
+        """The socket has unread input then, and replies that the client has yet to take."""
+        other = self.enterContext(closing(Caller(self.servers.proxy()[0])))
+        self.caller(["SET", "long", b"v" * 20_000])
+        self.caller.socket.sendall((request("INCR n") + request("GET long")) * 2000)
+        while int(other("GET n") or 0) < 100:
+            pass
+        self.proxy.signal(signal.SIGTERM)
+        received = bytearray()
+        while data := self.caller.socket.recv(1 << 16):
+            received += data
+            time.sleep(0.005)  # a slow client
+        self.assertEqual(take_replies(received)[::2][-1], int(other("GET n")))
 
     def test_a_script_stalls_no_other_command(self):
         self.assertEqual(self.caller("EVAL 'return 1' 0"), 1)
@@ -98,6 +129,11 @@ class LocalTests(SynchronousTestCase):
             local.signal(signal.SIGINT)
             self.assertEqual((local.wait(), local.output.count("\n")), (0, 2), local.output)
         self.assertRaises(ConnectionRefusedError, Caller, self.port)
+
+    def test_in_memory(self):
+        self.processes.run((*self.command, "--memory"), "local").wait_for("redis://")
+        with closing(Caller(self.port)) as caller:
+            self.assertEqual(caller.pipeline(["MSET a 1 b 2 c 3", "DEL a b c"]), ["+OK", 3])
 
     def test_it_ends_with_its_nodes(self):
         local = self.processes.run(self.command, "local")

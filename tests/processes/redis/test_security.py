@@ -1,6 +1,8 @@
 """TLS to the proxy, and the proxy's own certificate."""
 
 import shutil
+import socket
+import ssl
 from contextlib import closing
 
 import redis
@@ -61,4 +63,15 @@ class SecurityTests(SynchronousTestCase):
             self.assertRaises(redis.RedisError, self.client(port, holder).set, "k", 2)
         self.assertEqual(self.client(port, "web").get("k"), b"1")
         self.assertIn("connection refused", proxy.output)
+
+        context = ssl.create_default_context(cafile=self.servers.directory / "ca.pem")
+        context.load_cert_chain(self.servers.directory / "web.pem")
+        for data, ends_first in ((b"INCR k\r\n", True), (b"DECR k\r\nQUIT\r\n", False)):
+            plain = socket.create_connection(("127.0.0.1", port), 10)
+            with context.wrap_socket(plain, server_hostname="localhost") as secure:
+                secure.sendall(data)
+                if ends_first:
+                    socket.socket.shutdown(secure, socket.SHUT_WR)
+                replies = secure.makefile("rb").read()
+            self.assertEqual(replies, b":2\r\n" if ends_first else b":1\r\n+OK\r\n")
         self.assertNotIn("Traceback", proxy.output)
