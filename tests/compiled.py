@@ -35,6 +35,7 @@ MODULES = {
     "node.requests": "backup_server bulk_requests leader_cache operations router",
     "node.transactions": "in_doubt",
     "processes": "attacks chaos quick_start",
+    "redis": "atomicity",
     "simulation.raft": "simulation",
     "storage": "backup bitflips check crashes frames logs record_cache rocks snapshots states "
     "store watermarks worker",

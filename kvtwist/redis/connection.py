@@ -2,6 +2,7 @@
 
 Rule 1: A request begins when the one before it has its reply, or together with it.
 Rule 2: Each request that has arrived is carried out, also if the client has gone, as in Redis.
+But not through an outage: its writes would take effect long after it has given up.
 Rule 3: Clients send unanswered requests again on a new connection. So the proxy closes a connection
 between requests, except for a client that does not read its replies or holds too much memory.
 """
@@ -17,6 +18,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvtwist.errors import OutcomeUnknown, Unavailable
 from kvtwist.redis.config import Limits
 from kvtwist.redis.failures import error_of
 from kvtwist.redis.resp import Error, Parser, Reply, Request, encode, size_bytes
@@ -199,9 +201,10 @@ class Connection(Protocol):
     def _answered(self, replies: list[Reply] | Failure) -> None:
         self._is_running = False
         if isinstance(replies, Failure):
-            replies = [error_of(replies, self._owner.warn)] * (
-                len(self._sizes) - len(self._requests)
-            )
+            if self._has_all_input and replies.check(Unavailable, OutcomeUnknown):
+                self._session.is_over = True
+            failed = len(self._sizes) - len(self._requests)
+            replies = [error_of(replies, self._owner.warn)] * failed
         self._answer(replies)
         self._advance()
 

@@ -223,6 +223,17 @@ class OutageTests(ProxyTestCase):
         self.assertEqual(codes, ["-UNKNOWN", *["-NOTDONE"] * 6])
         self.assertLess(self.cluster.reactor.seconds() - began, 4.5)
 
+    def test_a_client_that_has_given_up(self):
+        """The rest of its pipeline would overwrite what it writes after the outage."""
+        self.ask("SET k 1")
+        self.cluster.cut("client")
+        self.caller.pipeline("GET k", "GET k", "SET k stale")
+        self.caller.transport.loseConnection()
+        self.cluster.advance(6)
+        self.cluster.mend()
+        self.cluster.advance(6)
+        self.assertEqual(self.ask("GET k", self.connect()), b"1")
+
     def test_a_stop_answers_what_has_begun(self):
         """So a client can send all other commands again."""
         for moment in range(8):
