@@ -583,12 +583,14 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual(
             self.kvcli("local", "5", *options, "--replicas=5", "--partitions=16"), (0, "", "")
         )
+        self.assertEqual(self.kvcli("local", "--redis"), (0, "", ""))
         usual = {"in_memory": False, "is_fresh": False, "verbose": False}
         others = dict.fromkeys(usual, True)
         given = {"replicas": 5, "partitions": 16}
         expected = [
-            mock.call(None, 8001, {}, mock.ANY, page_port=8101, **usual),
-            mock.call(5, 65531, given, mock.ANY, page_port=0, **others),
+            mock.call(None, 8001, {}, mock.ANY, page_port=8101, redis_port=0, **usual),
+            mock.call(5, 65531, given, mock.ANY, page_port=0, redis_port=0, **others),
+            mock.call(None, 8001, {}, mock.ANY, page_port=8101, redis_port=6379, **usual),
         ]
         self.assertEqual(run_local.mock_calls, expected)
 

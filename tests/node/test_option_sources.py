@@ -47,7 +47,7 @@ class SourcesTests(TapTestCase):
         return self.one_line().replace(str(self.file), "FILE")
 
     def test_each_option_from_each_source(self):
-        self.patch(Options, "_name_files", lambda _: None)
+        self.patch(Options, "name_files", lambda *_: None)
         with mock.patch("kvtwist.tap.node_config"):
             for name, *_ in (*PARAMETERS[1:], *FLAGS):
                 is_flag = any(name == row[0] for row in FLAGS)

@@ -69,5 +69,5 @@ class StoppedTests(SynchronousTestCase):
         self.patch(local, "_open_page", self.fail)
         cluster = mock.Mock(is_stopping=True, all_ended=succeed(None))
         cluster.is_ready = mock.AsyncMock(return_value=False)
-        running = local._run(Clock(), cluster, Printer(False), 3, 8101, ())
+        running = local._run(Clock(), cluster, Printer(False), 3, 8101, 0, ())
         self.assertEqual(self.successResultOf(Deferred.fromCoroutine(running)), 0)

@@ -15,7 +15,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist import tap
+from kvtwist import tap, twistd
 from kvtwist.errors import TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.node.port import server as server_module
@@ -408,13 +408,13 @@ class OptionTests(SynchronousTestCase):
     def test_impossible_values(self) -> None:
         """A node with impossible limits does not start."""
         lines: list[str] = []
-        self.patch(tap, "_complain", lines.append)
+        self.patch(twistd, "complain", lambda _, line: lines.append(line))
         for each in fields(Limits):
             bad = ["-1", "x", "1.5", "", "1_", *([] if each.default == 0 else ["0"])]
             for text in bad:
                 option = f"--{each.name.replace('_', '-')}={text}"
                 ended = self.assertRaises(SystemExit, self.options, option)
-                self.assertEqual(ended.code, tap.EXIT_USAGE, option)
+                self.assertEqual(ended.code, twistd.EXIT_USAGE, option)
         self.assertEqual(
             self.options("--box-bytes-max=0", "--box-pairs-max=0").config.limits, Limits()
         )
