@@ -76,6 +76,9 @@ class ScriptTests(ProxyTestCase):
         self.assertIn("stack limit", self.evaluate("local t = {} t[1] = t return t"))
         self.assertIn("nesting", self.evaluate("local t = {} t[1] = t return cjson.encode(t)"))
 
+    def test_digest_of_nil(self):
+        self.assertEqual(self.evaluate("return redis.sha1hex(nil)"), sha1().hexdigest().encode())
+
     def test_true_is_not_one(self):
         self.assertEqual(self.evaluate("return {[true] = 'x'}"), [])
         self.assertIn("a key must be", self.evaluate("return cjson.encode({'a', [true] = 'b'})"))

@@ -116,7 +116,7 @@ class _Script:
         null = lua.globals().newproxy()
         functions: dict[bytes, Callable[..., Any]] = {
             b"command": self._command,
-            b"sha1hex": lambda text: sha1(_word(text), usedforsecurity=False).hexdigest().encode(),
+            b"sha1hex": _sha1hex,
             b"log": self._note,
             b"encode": cjson.encode,
             b"decode": partial(cjson.decode, lua, null),
@@ -205,6 +205,12 @@ class _Script:
         while len(items) + 1 in fields:
             items.append(self._reply(fields[len(items) + 1], depth - 1))
         return items
+
+
+def _sha1hex(value: Any) -> bytes:
+    """Redis takes what is no string or number as empty."""
+    text = _word(value) if type(value) in (bytes, int, float) else b""
+    return sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
 def _word(value: Any) -> bytes:
