@@ -8,6 +8,6 @@ A request passes through these modules::
     store        reads the keys of a job, runs it on a view, commits what has changed
     commands/    what each command does to a view
 
-`scripts` runs Lua in another process, and `keyspace` has the commands that walk over a database.
+`lua` runs scripts in another process, and `keyspace` has the commands that walk over a database.
 `resp`, `view`, `patterns` and `commands` are pure. Nothing in this package is public API.
 """

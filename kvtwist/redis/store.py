@@ -103,7 +103,7 @@ class Store:
         return waiting.done
 
     def read(self, call: Call) -> Deferred[Replies]:
-        """`run` for a command that reads one key. Without coroutines it takes half the time."""
+        """`run` for a command that reads one key. It saves the cost of coroutines."""
         return self._reads.get(call.keys[0]).addCallback(self._answer, call)
 
     def _answer(self, record: Record | None, call: Call) -> Replies:
