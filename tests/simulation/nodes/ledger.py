@@ -198,16 +198,17 @@ class Ledger:
             disk = self._earlier[holder.identity]
         if _replica_on(disk, holder.name, group) != replica:
             return False
-        frame = disk.synced.get(entry_key(group, index))
+        key = entry_key(group, index)
+        frame = disk.synced.get(key)
         if frame is not None:
-            return logs.read_entry(entry_key(group, index), frame).term == term
+            return _term_in(key, frame) == term
         return index <= self.base_index(disk, group)
 
     def base_index(self, disk: Disk, group: int) -> int:
         """The last compacted entry on a disk."""
         key = group_key(BASE, group)
         frame = disk.synced.get(key)
-        return -1 if frame is None else logs.read_base(key, frame).index
+        return -1 if frame is None else _base_index_in(key, frame)
 
     def hard_state(self, name: str, group: int) -> Promises:
         """The term and vote that a disk would still have after a crash."""
@@ -242,6 +243,16 @@ def _map_on(disk: Disk) -> Topology | None:
 def _replica_on(disk: Disk, name: str, group: int) -> int | None:
     topology = _map_on(disk)
     return None if topology is None else topology.groups[group].replica_of(name)
+
+
+@lru_cache(maxsize=256)
+def _term_in(key: bytes, frame: bytes) -> int:
+    return logs.read_entry(key, frame).term
+
+
+@lru_cache(maxsize=64)
+def _base_index_in(key: bytes, frame: bytes) -> int:
+    return logs.read_base(key, frame).index
 
 
 @lru_cache(maxsize=64)

@@ -8,6 +8,7 @@ from unittest import TestResult, defaultTestLoader
 from twisted.internet.defer import DebugInfo
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.run import load
 from tests.simulation.campaign import hunt
 from tests.simulation.nodes.mutants import MUTANTS
 from tests.simulation.nodes.simulator import SIMULATOR
@@ -174,8 +175,12 @@ class NamedTests(SynchronousTestCase):
             self.assertTrue(result.failures, f"{test} does not find {bug}")
 
     def test_nothing_without(self) -> None:
-        """Without the bugs, the same tests pass."""
-        for test in sorted({*FOUND_BY.values()}):
+        """Without the bugs, the same tests pass. The simulations among them take long, and the
+        suite runs them anyway."""
+        simulations = {test for test in FOUND_BY.values() if test.startswith("simulation.")}
+        suite = {test.id() for test in load(["tests.simulation.nodes.test_accidents"])}
+        self.assertLessEqual({f"tests.{test}" for test in simulations}, suite)
+        for test in sorted({*FOUND_BY.values()} - simulations):
             self.assertTrue(result_of(test, None).wasSuccessful(), test)
 
     def test_none_is_left_out(self) -> None:
