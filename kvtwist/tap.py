@@ -9,16 +9,19 @@ import sys
 from functools import partial
 from typing import Any, NoReturn
 
-from twisted.internet.error import ReactorNotRunning
-from twisted.logger import Logger
+from kvtwist.startup import importing
 
-from kvtwist.daemon.exits import EXIT_FAILED, complain
-from kvtwist.daemon.log import LogWriter
-from kvtwist.daemon.options import ProgramOptions
-from kvtwist.daemon.program import Program, prepared_reactor
-from kvtwist.errors import HasLeft, KvtwistError
-from kvtwist.node.options import CHECKS, EXPLANATION, FLAGS, PARAMETERS, node_config
-from kvtwist.service import Node, NodeConfig
+with importing():
+    from twisted.internet.error import ReactorNotRunning
+    from twisted.logger import Logger
+
+    from kvtwist.daemon.exits import EXIT_FAILED, complain
+    from kvtwist.daemon.log import LogWriter
+    from kvtwist.daemon.options import ProgramOptions
+    from kvtwist.daemon.program import Program, prepared_reactor
+    from kvtwist.errors import HasLeft, KvtwistError
+    from kvtwist.node.options import CHECKS, EXPLANATION, FLAGS, PARAMETERS, node_config
+    from kvtwist.service import Node, NodeConfig
 
 _log = Logger(namespace="kvtwist.node")
 

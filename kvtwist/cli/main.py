@@ -10,6 +10,7 @@ import sys
 from typing import TextIO
 
 from kvtwist.cli.signals import end_at_signals
+from kvtwist.startup import importing
 
 
 def main() -> None:
@@ -17,9 +18,10 @@ def main() -> None:
     sys.stdout = sys.stdout or _open_devnull()
     sys.stderr = sys.stderr or _open_devnull()
 
-    from kvtwist.cli.program import run_command
+    with importing():  # a command imports its own code, and ends this when it begins its work
+        from kvtwist.cli.program import run_command
 
-    run_command()
+        run_command()
 
 
 def _open_devnull() -> TextIO:

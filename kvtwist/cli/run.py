@@ -33,6 +33,7 @@ from kvtwist.errors import (
     Refused,
     VersionMismatch,
 )
+from kvtwist.startup import end_imports
 from kvtwist.wire.clock import make_monotonic
 
 _EXIT_CODES: tuple[tuple[type[KvtwistError], int], ...] = (
@@ -59,6 +60,7 @@ def run(work: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
     """Call *work* with the reactor, and exit with the code that it returns."""
 
     async def main(reactor: Any) -> None:
+        end_imports()
         make_monotonic(reactor)
         running: Deferred[None] = Deferred()
         reactor.callWhenRunning(running.callback, None)
@@ -82,6 +84,7 @@ async def exit_code_after(work: Coroutine[Any, Any, int]) -> int:
 
 def exit_code_offline(work: Callable[[Printer], int], printer: Printer) -> int:
     """Like `exit_code_after`, for *work* that needs no reactor. Prints its error."""
+    end_imports()
     try:
         try:
             status = work(printer)

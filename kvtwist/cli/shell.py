@@ -40,6 +40,7 @@ from kvtwist.cli.source import Source, bad_input, line_limit_option
 from kvtwist.cli.usage import report_usage, usage_line
 from kvtwist.cli.words import commands_in, comment_hint, shown_words, split_command
 from kvtwist.errors import KvtwistError, OutcomeUnknown
+from kvtwist.startup import end_imports
 
 if TYPE_CHECKING:
     from kvtwist.cli.extent import Extent
@@ -81,6 +82,7 @@ def shell(context: click.Context, line_bytes_max: int) -> None:
         stdin.reconfigure(errors="surrogateescape")  # as for arguments
     try:
         this_shell = Shell(invocation, _typed_options(context), *_connect(invocation))
+        end_imports()
         if not stdin.isatty():
             source = Source(stdin.buffer, line_bytes_max)
             sys.exit(this_shell.carry_out_file(source, at_end=hold_signals))

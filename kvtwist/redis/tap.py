@@ -6,26 +6,29 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final
 
-from kvtwist.client import Client
-from kvtwist.core.address import parse_address, parse_addresses
-from kvtwist.core.units import parse_duration
-from kvtwist.daemon.option_values import (
-    CONFIG_PARAMETER,
-    LOG_PARAMETER,
-    SECONDS_MIN,
-    limit_parameters,
-    limit_values,
-    read_path,
-    whole_number,
-    with_unit,
-)
-from kvtwist.daemon.options import ProgramOptions
-from kvtwist.daemon.program import Program, prepared_reactor
-from kvtwist.errors import ConfigurationError
-from kvtwist.redis.commands.arguments import Databases
-from kvtwist.redis.config import DEFAULT_PORT, Limits, ProxyConfig, check_lua
-from kvtwist.redis.security import ServerTls, read_password
-from kvtwist.redis.server import Proxy
+from kvtwist.startup import importing
+
+with importing():
+    from kvtwist.client import Client
+    from kvtwist.core.address import parse_address, parse_addresses
+    from kvtwist.core.units import parse_duration
+    from kvtwist.daemon.option_values import (
+        CONFIG_PARAMETER,
+        LOG_PARAMETER,
+        SECONDS_MIN,
+        limit_parameters,
+        limit_values,
+        read_path,
+        whole_number,
+        with_unit,
+    )
+    from kvtwist.daemon.options import ProgramOptions
+    from kvtwist.daemon.program import Program, prepared_reactor
+    from kvtwist.errors import ConfigurationError
+    from kvtwist.redis.commands.arguments import Databases
+    from kvtwist.redis.config import DEFAULT_PORT, Limits, ProxyConfig, check_lua
+    from kvtwist.redis.security import ServerTls, read_password
+    from kvtwist.redis.server import Proxy
 
 DATABASES_MAX: Final = 1024
 PREFIX_BYTES_MAX: Final = 256

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
+from kvtwist.startup import end_imports
 
 _digest = click.option(
     "--digest",
@@ -35,9 +36,11 @@ def check(invocation: Invocation, directory: Path, digest: str | None) -> None:
     from kvtwist.cli.files.check import check_backup, run_check
 
     if str(directory) == "-" or not os.path.isdir(directory):
+        end_imports()
         sys.exit(check_backup(directory, digest, invocation.printer))
     if digest is not None:
         raise click.UsageError(f"--digest is for a backup, and {directory} is a directory")
+    end_imports()
     sys.exit(run_check(directory, invocation.printer))
 
 
@@ -120,6 +123,7 @@ def restore(
     from kvtwist.cli.files.restore import run_restore
 
     directory = data_dir or Path(f"{name}.kvtwist")
+    end_imports()
     sys.exit(run_restore(file, directory, name, digest, invocation.printer, versions_above))
 
 
@@ -160,6 +164,7 @@ def salvage(
 
     if str(file) == "-":
         raise click.UsageError("salvage cannot write to standard output: use the name of a file")
+    end_imports()
     sys.exit(run_salvage(file, directories, force, without_missing, invocation.printer))
 
 
@@ -189,4 +194,5 @@ def migrate(invocation: Invocation, directories: tuple[Path, ...], lost: tuple[s
     """
     from kvtwist.cli.files.migrate import run_migrate
 
+    end_imports()
     sys.exit(run_migrate(directories, lost, invocation.printer))
