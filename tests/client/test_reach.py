@@ -207,6 +207,50 @@ class OneNodeTests(ReachCase):
         self.assert_works(client)
 
 
+class LostMembersTests(ReachCase):
+    """A running client loses all members but one, whose connections just fall silent."""
+
+    def cut(self, *numbers):
+        pairs = [(CLIENT_IP, ip_of(number)) for number in numbers]
+        self.network.cuts = frozenset((*pairs, *(pair[::-1] for pair in pairs)))
+
+    def test_tunnels_follow_at_once(self):
+        """The client asks no silent relay, and does not wait for a restart of the member."""
+        self.found(MemoryCluster(5, partitions=8))
+        client = self.cluster.client()
+        self.assert_works(client)
+        self.cut(1, 2, 3, 4)
+        while all(each.direct.connection for each in client._links.all()):
+            self.cluster.run(0.05)
+        self.cluster.run(0.2)
+        vias = [each.via for each in client._links.all() if each.connection]
+        self.assertEqual(vias, [*["10.0.0.5:8001"] * 4, ""])
+
+    def test_a_short_timeout_ends_no_connection(self):
+        self.found(MemoryCluster(1, partitions=1))
+        client = self.cluster.client()
+        self.assert_works(client)
+        before = self.network.counts["connections"]
+        self.network.delay_seconds = lambda *_: 0.1
+        self.assertRaises(NotDone, self.result, client._leaders.fetch_map(0.1))
+        self.cluster.run(2.0)
+        self.assertEqual(self.network.counts["connections"], before)
+
+    def test_a_scan_follows_the_leader_and_remembers_it(self):
+        self.found(DurableCluster(3, 1))
+        client = self.cluster.client()
+        self.result(client.put_many(KEYS))
+        known = client._leaders.partition_map
+        leader = client._leaders.links[0].member
+        other = next(each for each in known.members if each.name != leader)
+        client._leaders.answered(0, other)
+        asked, ask = [], client._calls.ask
+        client._calls.ask = lambda address, *rest: asked.append(address) or ask(address, *rest)
+        client._leaders.fetch_map = client._links.pause = None
+        self.assertEqual([self.scanned(client), self.scanned(client)], [KEYS, KEYS])
+        self.assertEqual(asked, [other.address, *[known.member(leader).address] * 2])
+
+
 class StatusTests(ReachCase):
     def test_through_one_node(self):
         """Also if the user has named the addresses that fail."""
@@ -331,14 +375,19 @@ class MoveTests(ReachCase):
         self.assertEqual((answer["name"], answer.get("via")), ("node-2", None))
 
     def test_a_name_that_lags_at_the_relay(self):
-        """Its own link is right, but the lookup for the tunnel is not."""
+        """Its own link is right, and a tunnel needs no lookup."""
         _, stale = self.found_with_names(ip_of(1))
         stale["pod-2"] = ip_of(3)
         self.wall(2, 3)
-        client = self.cluster.client(1)
-        self.result(client.put_many(KEYS))
-        stale.clear()
-        self.assertEqual(self.scanned(client), KEYS)
+        self.assert_works(self.cluster.client(1))
+
+    def test_the_name_of_the_relay_lags(self):
+        names, stale = self.found_with_names(CLIENT_IP)
+        client = Client(self.network.host(CLIENT_IP), str(names[0]), insecure=True)
+        self.cluster.run(0.1)
+        stale["pod-1"] = ip_of(3)
+        self.wall(2, 3)
+        self.assert_works(client)
 
     def test_a_guess_that_was_dropped(self):
         """After the replicas, a client tries any node that it knows. That one may leave."""

@@ -115,15 +115,17 @@ class Detour:
             self.stop()
 
     async def _find_relay(self) -> Address:
-        """A node that agrees. Each attempt asks another one."""
+        """The IP address of a node that agrees. Each attempt asks another one."""
         relays, self._attempts = self._relays(), self._attempts + 1
+        relays = [each for each in relays if not each.is_quiet] or relays
         if not relays:
             raise NotSent("no other node can be reached")
         relay = relays[self._attempts % len(relays)]
         await relay.call(Tunnel, {"member": self._member, "dry_run": True}, DRY_RUN_SECONDS)
-        if self._was_direct:  # it has probably restarted, and the relay was first to notice
+        if self._was_direct and not self._direct.is_quiet:
+            # It has probably restarted, and the relay was first to notice.
             await self._direct.when_attempt_ended(DEFAULT_TIMES.reconnect_max_seconds)
         if not self._member or self._is_direct_near():
             raise NotSent("no tunnel is needed")
         self.relay = relay.address
-        return relay.address
+        return relay.resolved

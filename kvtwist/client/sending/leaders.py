@@ -31,6 +31,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.sending.links import Links, log_if_bug
 from kvtwist.client.sending.route import Route
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Member
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import NotSent, OutcomeUnknown, UnknownCommand
 from kvtwist.wire import commands
@@ -39,6 +40,8 @@ from kvtwist.wire.values import read_topology
 
 LOOK_SECONDS = 1.0
 """The client looks for another partition map at most this often."""
+MAP_SECONDS_MIN = 0.5
+"""A node has this long to send its map, even if the caller has less time left."""
 BLIND_LOOK_SECONDS = 10.0
 """The same without a reason, if nodes are too old to tell their epoch."""
 
@@ -160,6 +163,7 @@ class LeaderGuesses:
 
     async def _fetch_map(self, seconds: float) -> PartitionMap:
         link = await self._all_links.any_link(seconds)
+        seconds = max(seconds, MAP_SECONDS_MIN)
         try:
             partition_map = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
         except OutcomeUnknown as error:
@@ -257,9 +261,13 @@ class LeaderGuesses:
         """A node has forwarded a request for *key*, and this member has answered it."""
         partition_map = self.partition_map
         leader = partition_map.member(name) if partition_map is not None else None
-        if leader is not None and partition_map is not None and not self._all_links.is_stopped:
-            links = self.links_for(is_stale)
-            links[partition_map.partition_of(key)] = self._all_links.to(leader.address)
+        if leader is not None and partition_map is not None:
+            self.answered(partition_map.partition_of(key), leader, is_stale)
+
+    def answered(self, partition: int, member: Member, is_stale: bool = False) -> None:
+        """*member* has answered for *partition*."""
+        if self.links and not self._all_links.is_stopped:
+            self.links_for(is_stale)[partition] = self._all_links.to(member.address)
 
 
 def _give_to_all(callers: list[Deferred[Any]], result: object) -> None:

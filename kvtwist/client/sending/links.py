@@ -146,7 +146,7 @@ class Links:
             return TunnelEndpoint(dialer, member, find_relay, self.timeouts, self._tls)
 
         def check_peer(theirs: Handshake) -> HelloRefused | None:
-            if theirs.name != member:  # the relay's lookup was stale
+            if theirs.name != member:  # it has just taken that address
                 return HelloRefused(f"the tunnel has led to {shown(theirs.name)}")
             return self._check_peer(theirs)
 

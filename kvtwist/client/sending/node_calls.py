@@ -63,10 +63,11 @@ class NodeCalls:
             self._seconds() + timeout_seconds,
             self._leaders.partition_map,
         )
-        named, avoided, locked = "", None, None
+        named = self._leaders.links[partition].member if partition_map is not None else ""
+        avoided, locked, is_redirected = None, None, False
         for attempt in count():
             # Members may have moved since the last attempt, or new ones may have joined.
-            if partition_map is None or attempt:
+            if partition_map is None or (attempt and not is_redirected):
                 partition_map = await runner.topology(timeout_seconds, deadline)
             replicas = partition_map.replicas[partition]
             known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
@@ -74,12 +75,16 @@ class NodeCalls:
             member = (possible or replicas)[0]
             seconds = max(0.0, deadline - self._seconds())
             try:
-                return member, await self.ask(member.address, command, dict(arguments), seconds)
+                answer = await self.ask(member.address, command, dict(arguments), seconds)
             except Overloaded as error:
                 await self._wait_for_room(error, attempt, deadline)
                 named = member.name
             except (NotLeader, Unavailable) as error:
-                await runner.pause(attempt, deadline)
+                named, avoided = getattr(error, "leader", ""), member.name
+                # Not twice in a row: two nodes can name each other.
+                is_redirected = not is_redirected and partition_map.member(named) is not None
+                if not is_redirected:
+                    await runner.pause(attempt, deadline)
                 if isinstance(error, KeyLocked | NotLeader):
                     locked = error if isinstance(error, KeyLocked) else None
                 if self._seconds() >= deadline or self._links.is_stopped:
@@ -90,9 +95,11 @@ class NodeCalls:
                         f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",
                         waiting_for=[member.name],
                     ) from error
-                named, avoided = getattr(error, "leader", ""), member.name
                 if error is locked:  # only the leader says so
                     named, avoided = member.name, None
+            else:
+                self._leaders.answered(partition, member)
+                return member, answer
         raise AssertionError("unreachable: counting never ends")
 
     def read_page(self, partition: int, arguments: Values, seconds: float) -> Deferred[Values]:

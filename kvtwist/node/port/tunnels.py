@@ -1,7 +1,7 @@
 """Relays a connection to another member, for a caller that cannot reach it.
 
-Rule 1: the caller names a member, never an address. The node dials only the address at which its
-own link has that member. A host name may lead elsewhere by now, so the caller checks who answers.
+Rule 1: the caller names a member, never an address. The node dials only the IP address at which
+its own link has that member. Another node may be there by now, so the caller checks who answers.
 
 Rule 2: the node copies bytes and adds none. So the member sees the caller's certificate, and never
 this node's.
@@ -91,7 +91,7 @@ class Tunnels:
             raise self._unreachable(name, (link and link.trouble) or "another node is there")
         if name in self._events.silent_members:
             raise self._unreachable(name, "it is silent")
-        return address
+        return link.resolved
 
     def _unreachable(self, name: str, why: str) -> Unavailable:
         return Unavailable(f"{self._cluster.me.name} cannot reach {name}: {why}")

@@ -104,6 +104,7 @@ class Link:
     :ivar was_accepted: whether a TCP connection to *address* was ever made.
     :ivar is_mute: whether the last attempt has ended because `Hello` got no answer in time.
     :ivar is_turned_away: whether the node was at a limit of connections in the last attempt.
+    :ivar is_quiet: whether nothing came between the last two pings. It stays without a connection.
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class Link:
         self.is_first_attempt = True
         self.is_resolving = is_name(address.host)
         self.was_connected = self.was_accepted = self.is_turned_away = self.is_mute = False
+        self.is_quiet = False
         self._on_ping = on_ping
         self._reactor = reactor
         self._tls = tls
@@ -159,6 +161,13 @@ class Link:
     def handshake(self) -> Handshake | None:
         """The peer's; ``None`` without a connection."""
         return self.connection.handshake if self.connection is not None else None
+
+    @property
+    def resolved(self) -> Address:
+        """`address`, with the IP address that the connection has, if there is one."""
+        if self.connection is None or not is_name(self.address.host):
+            return self.address
+        return Address(self.connection.transport.getPeer().host, self.address.port)
 
     def on_change(self, notify: Callable[[Link], None]) -> None:
         """Call *notify* whenever `connection` or `trouble` has changed."""
@@ -290,7 +299,7 @@ class Link:
         self._check(connection, theirs)
         connection.handshake = theirs
         self._failures = 0
-        self.is_turned_away = self.is_mute = False
+        self.is_turned_away = self.is_mute = self.is_quiet = False
         self._watch(connection)
         self._changed(connection, "")
         waiting, self._waiting = self._waiting, {}
@@ -330,7 +339,9 @@ class Link:
         self._ticker.add(ping)
 
     def _ping(self, connection: Connection, silence: _Silence) -> None:
-        if silence.pings_unheard(connection.reads) >= self._times.pings_unheard_max:
+        unheard = silence.pings_unheard(connection.reads)
+        self.is_quiet = unheard > 0
+        if unheard >= self._times.pings_unheard_max:
             connection.disconnect("it does not answer any more")
         else:
             timeout_seconds = self._times.pings_unheard_max * self._times.ping_interval_seconds
