@@ -374,6 +374,22 @@ class MoveTests(ReachCase):
         answer = self.result(client.status(names[1]))
         self.assertEqual((answer["name"], answer.get("via")), ("node-2", None))
 
+    def test_a_misled_link_stays_while_the_right_one_is_quiet(self):
+        """It may be the client's last way into the cluster."""
+        _, stale = self.found_with_names(CLIENT_IP)
+        client = self.cluster.client(1)
+        self.assert_works(client)
+        misled, right = (client._links.to(Address(f"pod-{at}", PORT)).direct for at in (2, 3))
+        stale["pod-2"] = ip_of(3)
+        misled.disconnect("for a test")
+        self.cluster.run(0.2)
+        right.is_quiet = True
+        client._links.redial_misled()
+        self.assertEqual(misled.handshake.name, "node-3")
+        right.is_quiet = False
+        client._links.redial_misled()
+        self.assertIsNone(misled.handshake)
+
     def test_a_name_that_lags_at_the_relay(self):
         """Its own link is right, and a tunnel needs no lookup."""
         _, stale = self.found_with_names(ip_of(1))

@@ -177,9 +177,9 @@ class Links:
 
     def redial_misled(self) -> None:
         """Look a member's host name up again if it has led to another member: DNS may have lagged.
-        The link stays while it is the client's way to that one."""
+        The link stays while it is the client's way to that one, or the other way is quiet."""
         used = [each.link for each in self.all() if each.member and each.connection]
-        reached = {each.member for each in self.all() if each.connection}
+        reached = {each.member for each in self.all() if each.connection and not each.link.is_quiet}
         for route in self.all():
             link = route.direct
             theirs = link.handshake
