@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client, Item
 from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable
-from kvtwist.node.requests import scans
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster
 from tests.inside import partitions_of
@@ -166,10 +166,10 @@ class TurnTests(DurableCase):
     def test_few_at_once(self) -> None:
         """A node reads few pages at the same time, however many are asked for."""
         now = most = 0
-        partitions = partitions_of(self.cluster.nodes[1])
-        before = partitions.scan
+        store = partitions_of(self.cluster.nodes[1])._store
+        before = store.read
 
-        def scan(number: int, wanted: Any) -> Any:
+        def read(job: Any) -> Any:
             nonlocal now, most
             now += 1
             most = max(most, now)
@@ -179,10 +179,18 @@ class TurnTests(DurableCase):
                 now -= 1
                 return result
 
-            return before(number, wanted).addBoth(ended)
+            return before(job).addBoth(ended)
 
-        self.patch(partitions, "scan", scan)
+        self.patch(store, "read", read)
         scanning = [Deferred.fromCoroutine(items_of(self.client)) for _ in range(20)]
         for each in scanning:
             self.assertEqual(self.result(each), [])
-        self.assertEqual(most, scans.AT_ONCE)
+        self.assertEqual(most, PAGES_AT_ONCE)
+
+    def test_a_wait_for_the_quorum_takes_no_turn(self) -> None:
+        """With 150 ms between the nodes, two turns would give a node 13 pages a second."""
+        self.result(Deferred.fromCoroutine(items_of(self.client)))
+        self.cluster.network.delay_seconds = lambda *_: 0.075
+        scanning = [Deferred.fromCoroutine(items_of(self.client)) for _ in range(8)]
+        self.cluster.run(0.5)
+        self.assertEqual([*map(self.successResultOf, scanning)], [[]] * 8)

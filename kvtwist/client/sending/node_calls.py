@@ -88,13 +88,12 @@ class NodeCalls:
                 if isinstance(error, KeyLocked | NotLeader):
                     locked = error if isinstance(error, KeyLocked) else None
                 if self._seconds() >= deadline or self._links.is_stopped:
-                    if locked is not None:  # the deadline may have cut the last attempt short
-                        raise locked from None
-                    raise Unavailable(
+                    # The deadline may have cut the last attempt short.
+                    raise locked or Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
                         f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",
                         waiting_for=[member.name],
-                    ) from error
+                    ) from (None if locked else error)
                 if error is locked:  # only the leader says so
                     named, avoided = member.name, None
             else:

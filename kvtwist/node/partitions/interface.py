@@ -6,7 +6,7 @@ in memory, and `kvtwist.node.external.partitions` over another database.
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -20,6 +20,10 @@ from kvtwist.errors import (
 )
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
+
+PAGES_AT_ONCE: Final = 2
+"""A node reads so many pages of scans at the same time. More would take the processor from all
+other requests. A page that waits for other nodes does not count."""
 
 
 class Partitions(Protocol):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredSemaphore
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
@@ -19,6 +19,7 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.errors import DiskFull, NotLeader, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
@@ -47,6 +48,7 @@ class RaftPartitions:
         self._host = host
         self._store = store
         self._transport = transport
+        self._pages = DeferredSemaphore(PAGES_AT_ONCE)
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""
@@ -141,13 +143,18 @@ class RaftPartitions:
             with engine.view(scan_end(engine, replica.group, wanted), items_end) as view:
                 return scan_group(view, replica.group, wanted)
 
+        def read_in_turn() -> Deferred[ScanPage]:
+            if self.replicas.all().get(replica.group) is not replica:  # its data may be gone
+                raise NotLeader(f"{self._name} no longer has partition {number}")
+            return self._store.read(read)
+
         async def scan() -> FoundPage:
             await replica.when_saved()
-            page = await self._store.read(read)
+            page = await self._pages.run(read_in_turn)
             if page.has_expired(replica.stamp_ms()) and await replica.advance_time():
                 # It is read again, because an entry before the `Advance` may have been a touch.
                 await replica.applied_is_saved()
-                page = await self._store.read(read)
+                page = await self._pages.run(read_in_turn)
             return page.found_at(replica.stamp_ms())
 
         return Deferred.fromCoroutine(scan())

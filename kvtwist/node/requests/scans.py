@@ -1,14 +1,13 @@
 """Reads pages of records for clients that go through all keys.
 
-Each page is a request of its own, so a node remembers nothing about a scan. It reads few pages at
-the same time. Otherwise a scan would take the processor from all other requests.
+Each page is a request of its own, so a node remembers nothing about a scan.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, ScanRange
@@ -17,8 +16,6 @@ from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Scan
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 
-AT_ONCE: Final = 2
-
 
 class Scans:
     """The responder of `Scan`."""
@@ -26,7 +23,6 @@ class Scans:
     def __init__(self, router: Router, partitions: Partitions) -> None:
         self._router = router
         self._partitions = partitions
-        self._turns = DeferredSemaphore(AT_ONCE)
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {Scan: self._read}
@@ -41,7 +37,7 @@ class Scans:
             min(arguments["limit"] or RECORDS_MAX, RECORDS_MAX),
             min(arguments["bytes_max"] or BYTES_MAX, BYTES_MAX),
         )
-        page: Deferred[Any] = self._turns.run(self._partitions.scan, number, wanted)
+        page: Deferred[Any] = self._partitions.scan(number, wanted)
         page.addBoth(readable).addCallback(self._past_a_lock, number, start)
         page.addCallback(_answer, bool(arguments["keys_only"]))
         return self._router.with_deadline(page, Scan, self._router.deadline(arguments))
@@ -49,7 +45,7 @@ class Scans:
     def _past_a_lock(
         self, page: FoundPage, number: int, start: bytes
     ) -> FoundPage | Deferred[FoundPage]:
-        """A locked key is a page of its own. An ordinary read waits for it, and takes no turn."""
+        """A locked key is a page of its own. An ordinary read waits for it."""
         transactions = self._router.transactions
         if page.next_key != start or transactions is None:
             return page
