@@ -187,6 +187,10 @@ class TurnTests(DurableCase):
             self.assertEqual(self.result(each), [])
         self.assertEqual(most, PAGES_AT_ONCE)
 
+
+class FarTests(DurableCase):
+    size = 3
+
     def test_a_wait_for_the_quorum_takes_no_turn(self) -> None:
         """With 150 ms between the nodes, two turns would give a node 13 pages a second."""
         self.result(Deferred.fromCoroutine(items_of(self.client)))
