@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, DeferredSemaphore, TimeoutError
+from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -23,8 +23,8 @@ from kvtwist.node.external.feed import ChangeFeed
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.watches import GatewayWatches
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
-from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.memory import GENERATION
+from kvtwist.node.partitions.page_turns import PageTurns
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.storage.external.grouping import GroupedEngine
@@ -65,7 +65,7 @@ class ExternalPartitions:
         self._engine = engine
         self._records = records
         self._parked = ParkedReads()
-        self._pages = DeferredSemaphore(PAGES_AT_ONCE)
+        self._pages = PageTurns()
         self._feed = ChangeFeed(reactor, engine, watch_bytes_max)
         self._watches = GatewayWatches(engine, self._feed if watch_bytes_max else None)
         self._is_running = False

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
@@ -19,7 +19,7 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.errors import DiskFull, NotLeader, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
-from kvtwist.node.partitions.interface import PAGES_AT_ONCE
+from kvtwist.node.partitions.page_turns import PageTurns
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
@@ -48,7 +48,7 @@ class RaftPartitions:
         self._host = host
         self._store = store
         self._transport = transport
-        self._pages = DeferredSemaphore(PAGES_AT_ONCE)
+        self._pages = PageTurns()
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""
