@@ -102,6 +102,11 @@ class Names:
                 raise SlowLookup(text) from None
         return name.hosts
 
+    def refresh(self, reactor: Any, text: str) -> None:
+        """Begin a lookup of a name that was resolved before, and will soon be needed again."""
+        if name := self._names.get(text):
+            self._ask(reactor, name)
+
     def _forget_oldest(self) -> None:
         oldest = next(iter(self._names.values()))
         if not oldest.is_asked:

@@ -39,7 +39,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.backoff import backoff
 from kvtwist.endpoint import Dialer, endpoint, is_name
 from kvtwist.errors import HelloRefused, KvtwistError, NoAnswer, NotSent, Overloaded
-from kvtwist.names import SlowLookup, Unresolved
+from kvtwist.names import Names, SlowLookup, Unresolved
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.commands import Hello, Ping
 from kvtwist.wire.connection.call import Call
@@ -341,6 +341,8 @@ class Link:
     def _ping(self, connection: Connection, silence: _Silence) -> None:
         unheard = silence.pings_unheard(connection.reads)
         self.is_quiet = unheard > 0
+        if unheard == 1:  # the peer may have moved, and the lookup may take as long as this wait
+            Names.of(self._reactor).refresh(self._reactor, self.address.host)
         if unheard >= self._times.pings_unheard_max:
             connection.disconnect("it does not answer any more")
         else:
