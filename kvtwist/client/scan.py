@@ -20,7 +20,7 @@ from heapq import heapify, heappop, heapreplace
 from math import inf
 from typing import Any, Final, NamedTuple, Self
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred
 
 from kvtwist.client.cursor import Position
 from kvtwist.client.operations import checked_bytes
@@ -29,6 +29,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, after_prefix
 from kvtwist.errors import OutcomeUnknown
+from kvtwist.semaphore import Semaphore
 from kvtwist.wire.amp.codec import Values
 
 AT_ONCE: Final = 16
@@ -143,7 +144,7 @@ async def scan(
         "bytes_max": min(MEMORY_BYTES // (2 * len(numbers)), BYTES_MAX),
         "keys_only": wanted.keys_only,
     }
-    turns = DeferredSemaphore(AT_ONCE)
+    turns = Semaphore(AT_ONCE)
 
     def read(number: int, more: Values) -> Deferred[Values]:
         page = turns.run(read_page, number, arguments | more)

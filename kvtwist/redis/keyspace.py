@@ -12,7 +12,6 @@ from contextlib import aclosing, asynccontextmanager
 from typing import Any, Final
 
 import mmh3
-from twisted.internet.defer import DeferredSemaphore
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 
@@ -22,6 +21,7 @@ from kvtwist.redis.commands.arguments import SYNTAX, integer
 from kvtwist.redis.patterns import Pattern
 from kvtwist.redis.resp import ARGUMENT_BYTES, OK, Error, Reply
 from kvtwist.redis.view import check_used
+from kvtwist.semaphore import Semaphore
 
 WALKS_MAX: Final = 8
 """At the same time. Each holds pages of all partitions, and its reply."""
@@ -44,7 +44,7 @@ class Keyspace:
         self._client = client
         self._timeout_seconds = timeout_seconds
         self._random = random
-        self._walks = DeferredSemaphore(WALKS_MAX)
+        self._walks = Semaphore(WALKS_MAX)
         self._steps = 0
         self._cursors: dict[int, bytes] = {}
 

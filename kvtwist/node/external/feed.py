@@ -10,12 +10,13 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvtwist.core.state.changes import CHANGE_BYTES, PUT, VALUE_BYTES_MAX, Change
 from kvtwist.node.external.record_bytes import stored_record
+from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external import DATA, ChangePage, Entry, EntryChange, Forgotten
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.storage.external.shared_work import SharedWork
@@ -43,7 +44,7 @@ class ChangeFeed:
         self._polling: Deferred[None] | None = None
         self._polled_seconds = 0.0
         self._reading = SharedWork[ChangePage]()
-        self._turns = DeferredSemaphore(READERS_MAX)
+        self._turns = Semaphore(READERS_MAX)
 
     def stop(self) -> None:
         if self._polling is not None:

@@ -23,10 +23,11 @@ from kvtwist.node.external.feed import ChangeFeed
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.watches import GatewayWatches
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.memory import GENERATION
-from kvtwist.node.partitions.page_turns import PageTurns
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
 
@@ -65,7 +66,7 @@ class ExternalPartitions:
         self._engine = engine
         self._records = records
         self._parked = ParkedReads()
-        self._pages = PageTurns()
+        self._pages = Semaphore(PAGES_AT_ONCE)
         self._feed = ChangeFeed(reactor, engine, watch_bytes_max)
         self._watches = GatewayWatches(engine, self._feed if watch_bytes_max else None)
         self._is_running = False

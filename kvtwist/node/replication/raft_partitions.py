@@ -19,12 +19,13 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.errors import DiskFull, NotLeader, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
-from kvtwist.node.partitions.page_turns import PageTurns
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.replica import MakeCommand, Replica
 from kvtwist.node.replication.transport import RaftTransport
+from kvtwist.semaphore import Semaphore
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.layout import TRANSACTION, group_key
 from kvtwist.storage.states import scan_end, scan_group
@@ -48,7 +49,7 @@ class RaftPartitions:
         self._host = host
         self._store = store
         self._transport = transport
-        self._pages = PageTurns()
+        self._pages = Semaphore(PAGES_AT_ONCE)
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""

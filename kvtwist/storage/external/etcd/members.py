@@ -13,7 +13,6 @@ from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from typing import Any, Final, TypeVar
 
-from twisted.internet.defer import DeferredLock, DeferredSemaphore
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
 from twisted.internet.protocol import Factory
 
@@ -21,6 +20,7 @@ from kvtwist.core.address import Address
 from kvtwist.endpoint import Dialer, endpoint
 from kvtwist.errors import ConfigurationError, EngineUnavailable, OutcomeUnknown, Refused
 from kvtwist.names import SlowLookup
+from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.etcd.connection import (
     Broken,
     HttpConnection,
@@ -55,14 +55,14 @@ class Members:
         self._reactor = reactor
         self._settings = settings
         self._members = [*settings.members]  # in the order of their use
-        self._turns = DeferredSemaphore(IN_FLIGHT_MAX)
+        self._turns = Semaphore(IN_FLIGHT_MAX)
         self._idle: dict[Address, list[HttpConnection]] = {each: [] for each in self._members}
         self._connections: list[HttpConnection] = []
         self._tls = settings.tls() if settings.is_secure else None
         self._tls_seconds = reactor.seconds()
         self._token = ""
         self._logins = self._doubted = 0
-        self._logging_in = DeferredLock()
+        self._logging_in = Semaphore(1)
         self._date = b""
         self._is_closed = False
         self._is_dismissed = False  # a proxy may announce that it closes each connection

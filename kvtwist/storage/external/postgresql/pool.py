@@ -20,12 +20,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReadWriteDescriptor
 from twisted.internet.threads import deferToThreadPool
 from zope.interface import implementer
 
 from kvtwist.errors import ConfigurationError, EngineUnavailable
+from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.postgresql.hosts import with_addresses
 
 CONNECTIONS_MAX: Final = 8
@@ -106,7 +107,7 @@ class Pool:
         self._reactor = reactor
         self._idle: list[_Session] = []
         self._busy: set[_Session] = set()
-        self._turns = DeferredSemaphore(CONNECTIONS_MAX)
+        self._turns = Semaphore(CONNECTIONS_MAX)
         self._is_closed = False
 
     async def run(
@@ -179,7 +180,7 @@ class Pool:
 
 
 def _no_turn(result: object, _: float) -> object:
-    if isinstance(result, DeferredSemaphore):
+    if isinstance(result, Semaphore):
         return result
     raise EngineUnavailable("PostgreSQL does not work (all connections are busy)")
 
