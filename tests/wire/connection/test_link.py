@@ -913,6 +913,18 @@ class NameTests(LinkTestCase):
         self.assertEqual(len(elsewhere.met), 1)
         self.assert_stops()
 
+    def test_looked_up_while_quiet(self) -> None:
+        """A slow lookup then runs while the link waits for the dead connection."""
+        self.names.known["kv.example"] = THERE
+        Peer(self.there)
+        self.link.start()
+        self.network.run(3.0)
+        self.assertEqual(self.names.asked, 1)
+        self.there.freeze()
+        self.network.run(3.0)
+        self.assertIsNotNone(self.link.connection)
+        self.assertEqual(self.names.asked, 2)
+
     def test_several_addresses(self) -> None:
         """If nothing listens at the first address of the name, the link tries the next one."""
         self.names.known["kv.example"] = f"{ELSEWHERE} {THERE}"
