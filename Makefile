@@ -128,18 +128,21 @@ clean: ## remove what the other targets made, the virtual environment too
 
 # Editable, so that only a change of the dependencies asks for another install.
 # A working .venv keeps its Python: `venv` with another one would mix the two.
+MAKE_VENV = $(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV)
 $(INSTALLED): setup.py pyproject.toml
-	$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv $(VENV)
+	$(MAKE_VENV)
 	$(PIP_INSTALL) --editable .
 	@touch $@
 
 # Most modules of these are never imported, so their bytecode is left to the first use.
-$(FOR_TESTS): $(INSTALLED)
+$(FOR_TESTS): setup.py pyproject.toml
 	@echo 'Installing what the tests need, once: about half a minute'
+	@$(MAKE_VENV)
 	@$(PIP_INSTALL) --quiet --no-compile --editable '.[test]'
-	@touch $@
+	@touch $(INSTALLED) $@
 
-$(FOR_ALL): $(FOR_TESTS)
-	@echo 'Installing the linters and build tools, once: about half a minute'
+$(FOR_ALL): setup.py pyproject.toml
+	@echo 'Installing what the tests, linters and builds need, once: about half a minute'
+	@$(MAKE_VENV)
 	@$(PIP_INSTALL) --quiet --no-compile --editable '.[dev,test]'
-	@touch $@
+	@touch $(INSTALLED) $(FOR_TESTS) $@

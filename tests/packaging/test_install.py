@@ -44,7 +44,7 @@ class Environment:
         self.run("python", "-m", "pip", "wheel", "--no-deps", "--wheel-dir", root, self.copy)
         (self.wheel,) = root.glob("*.whl")
         # The first install also installs the dependencies, and they stay.
-        self.install(self.wheel)
+        self.install("--no-compile", self.wheel)
         self.uninstall()
 
     def run(self, script: str, *arguments: str | Path) -> str:

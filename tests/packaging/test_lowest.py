@@ -44,7 +44,7 @@ class LowestVersionTests(SynchronousTestCase):
         top = Path(directory.name)
         scripts = top / "bin"
         _run([sys.executable, "-m", "venv", top], top)
-        _run([scripts / "pip", "install", *pins(), copy_sources(top / "copy")], top)
+        _run([scripts / "pip", "install", "--no-compile", *pins(), copy_sources(top / "copy")], top)
 
         readme = CHECKOUT / "README.md"
         apart = test_readme.DocumentTests().namespaces(readme)
