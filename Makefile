@@ -146,3 +146,9 @@ $(FOR_ALL): setup.py pyproject.toml
 	@$(MAKE_VENV)
 	@$(PIP_INSTALL) --quiet --no-compile --editable '.[dev,test]'
 	@touch $(INSTALLED) $(FOR_TESTS) $@
+
+# Several goals could start several pips at once, with -j.
+ifneq ($(word 2,$(MAKECMDGOALS)),)
+$(FOR_TESTS): $(INSTALLED)
+$(FOR_ALL): $(FOR_TESTS)
+endif

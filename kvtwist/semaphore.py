@@ -15,7 +15,11 @@ class Semaphore(DeferredSemaphore):
 
     def release(self) -> None:
         self._released += 1
-        if self._released == 1:
+        if self._released > 1:
+            return
+        try:
             while self._released:
                 super().release()
                 self._released -= 1
+        finally:
+            self._released = 0

@@ -3,7 +3,7 @@
 They make many objects that live as long as the process, and almost no garbage. To look at these
 again and again, and at the exit, would take a fifth of the time of a short command.
 
-This is for programs only: a library leaves the collector alone.
+`end_imports` is for programs only: `importing` alone leaves the collector as it was.
 """
 
 from __future__ import annotations
@@ -27,11 +27,16 @@ def importing() -> Iterator[None]:
     try:
         yield
     finally:
-        end_imports()
+        _collect_as_usual()
 
 
 def end_imports() -> None:
     """Collect again, but only what is made from now on. Does nothing outside of `importing`."""
-    while _usual_thresholds:
+    if _usual_thresholds:
         gc.freeze()
+        _collect_as_usual()
+
+
+def _collect_as_usual() -> None:
+    while _usual_thresholds:
         gc.set_threshold(*_usual_thresholds.pop())

@@ -132,7 +132,7 @@ class Keyspace:
             async with aclosing(self._client.scan(prefix, keys_only=True, **bounds)) as items:
                 yield items
         finally:
-            self._reactor.callLater(0, self._walks.release)  # a long queue would fill the stack
+            self._walks.release()
 
     def _remember(self, key: bytes) -> int:
         cursor = _cursor(key)

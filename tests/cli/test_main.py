@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import io
 import json
@@ -193,6 +194,7 @@ class CommandLineTestCase(SynchronousTestCase):
         """
         console = Console(self)
         keep_signals(self)
+        self.addCleanup(gc.unfreeze)
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         self.patch(sys, "argv", ["kvcli", *arguments])
         if closed:

@@ -341,7 +341,8 @@ class Link:
     def _ping(self, connection: Connection, silence: _Silence) -> None:
         unheard = silence.pings_unheard(connection.reads)
         self.is_quiet = unheard > 0
-        if unheard == 1:  # the peer may have moved, and the lookup may take as long as this wait
+        if unheard == 1 and is_name(self.address.host):
+            # The peer may have moved, and the lookup may take as long as this wait.
             Names.of(self._reactor).refresh(self._reactor, self.address.host)
         if unheard >= self._times.pings_unheard_max:
             connection.disconnect("it does not answer any more")
