@@ -8,7 +8,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.errors import KvtwistError
+from kvtwist.errors import HelloRefused, KvtwistError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.replication.host import ReplicaHost
@@ -16,7 +16,6 @@ from kvtwist.storage.directory import NODE_MARK, put_map, read_map
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import StoreCondition
-from kvtwist.wire.connection.link import Link
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -42,7 +41,7 @@ class MapFollower:
         self._store.on_reopened(self._store_reopened)
 
     def start(self) -> None:
-        self._peers.on_change(self._link_changed)
+        self._peers.on_refusal = self._refused
 
     def follow(self, topology: Topology) -> None:
         """Save a map if it is later than that of this node, and then work with it.
@@ -91,14 +90,13 @@ class MapFollower:
             self._cluster.follow(saved)
         self._host.reload()
 
-    def _link_changed(self, link: Link) -> None:
+    def _refused(self, refusal: HelloRefused) -> None:
         """If another disk has the place of this one, no member accepts a connection from here. So
         this node gets no later map, and learns that only from the refusal."""
-        if link.refused is not None:
-            try:
-                self._cluster.check_replaced(link.refused)
-            except KvtwistError as error:
-                self._on_fatal_error(error)
+        try:
+            self._cluster.check_replaced(refusal)
+        except KvtwistError as error:
+            self._on_fatal_error(error)
 
 
 def _ignore_errors(failure: Failure) -> None:

@@ -29,6 +29,7 @@ class Peers:
     :param tls: the certificate of this node, if it has one.
 
     :ivar ticker: sends the pings of all links once a second. Other messages can go with them.
+    :ivar on_refusal: called when a handshake on any link ends with one.
 
     The *control* link carries short and urgent messages: the founding, pulses, most Raft
     messages. The *bulk* link carries what may be large: forwarded requests and long Raft entries.
@@ -64,6 +65,7 @@ class Peers:
         self._bulk: dict[Address, Link] = {}
         self._known: set[Address] = set()
         self._listeners: list[Callable[[Link], None]] = []
+        self.on_refusal: Callable[[HelloRefused], None] = lambda _: None
         self._running = False
         self.connect_to(addresses)
 
@@ -74,6 +76,10 @@ class Peers:
     def _changed(self, link: Link) -> None:
         for notify in self._listeners:
             notify(link)
+
+    def _report_refusal(self, link: Link) -> None:
+        if link.refused is not None:
+            self.on_refusal(link.refused)
 
     def connect_to(self, known: Iterable[Address], possible: Iterable[Address] = ()) -> None:
         """Have links to these addresses, and no others.
@@ -92,6 +98,7 @@ class Peers:
                     links[address] = self._make_link(address, check_peer=check_peer)
                     if links is self._control:
                         links[address].on_change(self._changed)
+                    links[address].on_change(self._report_refusal)
                     if self._running:
                         links[address].start()
 

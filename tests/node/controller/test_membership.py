@@ -14,6 +14,7 @@ from kvtwist.wire import commands
 from kvtwist.wire.handshake import Handshake
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, replicas_of
+from tests.inside import router_of
 
 SETTLING_SECONDS = 60.0
 
@@ -188,6 +189,21 @@ class LeavingTests(MembershipCase):
         self.cluster.start_node(2)
         self.cluster.run(SETTLING_SECONDS)
         self.assert_settled()
+
+    def test_replaced_while_connected(self) -> None:
+        """Its control links are older than the map, so only its bulk links are refused."""
+        host, peers = self.cluster.network.host(ip_of(2)), router_of(self.cluster.nodes[2])._peers
+        host.freeze()
+        self.cluster.run(2.0)
+        self.join(5, name="node-2", replace=True)
+        self.cluster.run(2.0)
+        host.thaw()
+        for link in peers.control():
+            peers.bulk(link.address).disconnect("for a test")
+        self.cluster.run(6.0)
+        error = self.cluster.fatal_errors.pop("node-2", None)
+        self.assertIsInstance(error, ConfigurationError)
+        self.assertIn("another data directory has its place", str(error))
 
     def test_removed_while_it_was_away(self) -> None:
         """A member that comes back after it was removed learns that, and ends."""
