@@ -92,7 +92,7 @@ class MapFollower:
 
     def _refused(self, refusal: HelloRefused) -> None:
         """If another disk has the place of this one, no member accepts a connection from here. So
-        this node gets no later map, and learns that only from the refusal."""
+        this node may get no later map, and then learns that from the refusal."""
         try:
             self._cluster.check_replaced(refusal)
         except KvtwistError as error:
