@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from kvtwist.redis.commands.table import Call
-from kvtwist.redis.view import View
+from kvtwist.redis.resp import Reply
+from kvtwist.redis.view import Unread, View
 
 KEYS_MAX: Final = 1024
 """Of a job, and so of a transaction of the cluster."""
+
+Replies: TypeAlias = list[Reply] | None
+"""One for each call of a job; ``None`` if a watched key has changed."""
 
 
 class Watched:
@@ -56,3 +60,22 @@ class Job:
             keys.update(call.keys)
             self.writes |= call.writes
         self.keys = tuple(sorted(keys))
+
+    def size_bytes(self) -> int:
+        """Of its arguments. Most commands write no more than that."""
+        return sum(len(word) for call in self.calls for word in call.arguments)
+
+    def keys_to_read(self, now_ms: int) -> Sequence[bytes]:
+        """Its keys, without those that it only overwrites."""
+        if len(self.keys) == 1 or self.watched is not None:
+            return self.keys
+        return [key for call in self.calls if _reads(call, now_ms) for key in call.keys]
+
+
+def _reads(call: Call, now_ms: int) -> bool:
+    try:
+        if call.keys:  # a script reads its keys before it runs
+            call.run(View({}, now_ms))
+    except Unread:
+        return True
+    return False

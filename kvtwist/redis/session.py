@@ -15,12 +15,12 @@ from kvtwist.redis import about
 from kvtwist.redis.commands.arguments import check_arity, unknown_subcommand
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
 from kvtwist.redis.config import ProxyConfig
-from kvtwist.redis.jobs import KEYS_MAX, Job, Watched
+from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.redis.keyspace import Keyspace
 from kvtwist.redis.login import NO_AUTH, Login
 from kvtwist.redis.lua.scripts import EVALS, Scripts
 from kvtwist.redis.resp import OK, OVERSIZED, Error, NullArray, Reply, Request, size_bytes, status
-from kvtwist.redis.store import REFUSALS, Replies, Store
+from kvtwist.redis.store import REFUSALS, Store
 
 RUN_COMMANDS_MIN: Final = 8
 RUN_COMMANDS_MAX: Final = 100

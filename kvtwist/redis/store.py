@@ -6,41 +6,43 @@
 
 So ``SET`` is one put, ``GET`` one get, and ``INCR`` a get and a conditional write. The cluster's
 own increment would save the get, but a stream of those starves an ``EXPIRE`` or a script on the
-same key, which is what rate limiters send.
+same key, which is what rate limiters send. In a write of several keys a conflict costs more, so
+there `kvtwist.redis.counters` are increments.
 
-Jobs that write the same keys queue in a *lane*. All that wait there run on one view and share its
-write, so they do not conflict, and a hot key gets faster with load.
+Jobs that write and share a key queue in `kvtwist.redis.lanes`. Those that wait there run on one
+view and share its write, so they do not conflict, and a hot key gets faster with load.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.defer import TimeoutError as TimedOut
-from twisted.python.failure import Failure
 
-from kvtwist.client import Client, Condition, Delete, Get, Put, Record
+from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record
 from kvtwist.errors import (
     ConditionsFailed,
     DiskFull,
     ManyFailed,
+    NotANumber,
     Overloaded,
     Refused,
     TooLarge,
     Unavailable,
 )
+from kvtwist.redis.batches import CONTENDED, Batches, Writer
 from kvtwist.redis.commands.table import Call
-from kvtwist.redis.jobs import KEYS_MAX, Job
+from kvtwist.redis.counters import Counter, counters_of
+from kvtwist.redis.jobs import KEYS_MAX, Job, Replies
 from kvtwist.redis.reads import Reads
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import KEEP, NEVER, Unread, View, check_used
 
-BATCH_JOBS_MAX: Final = 64
 READ_KEYS_MAX: Final = 16
 """In one request. Nothing tells the size of a value before it has arrived."""
 RESERVE_PART: Final = 0.2
@@ -49,17 +51,8 @@ TTL_MS_MAX: Final = 10**15
 REFUSALS: Final = Refused, DiskFull
 """One command can cause these. Those that were merged with it may succeed by themselves."""
 _LATE_SECONDS: Final = 0.01
-_CONTENDED: Final = "other commands on the same keys have used up the time"
 
-Replies: TypeAlias = list[Reply] | None
-"""One for each call of a job; ``None`` if a watched key has changed."""
 _Records: TypeAlias = dict[bytes, Record | None]
-
-
-class _Waiting(NamedTuple):
-    job: Job
-    deadline: float
-    done: Deferred[Replies]
 
 
 class Store:
@@ -86,7 +79,8 @@ class Store:
         self._unix_seconds = unix_seconds
         self._random = random
         self._reads = Reads(reactor, client)
-        self._lanes: dict[tuple[bytes, ...], deque[_Waiting]] = {}
+        reserve_seconds = RESERVE_PART * timeout_seconds
+        self._batches = Batches(reactor, reserve_seconds, self._carry_out, self._reach)
 
     def run(self, job: Job, attempts_max: int = 0) -> Deferred[Replies]:
         """Carry out *job* within the timeout.
@@ -94,16 +88,12 @@ class Store:
         :param attempts_max: after so many conflicts, fail with `ConditionsFailed`.
         """
         deadline = self._reactor.seconds() + self._timeout_seconds
+        if len(job.keys) > KEYS_MAX:
+            return fail(_too_many(len(job.keys)))
         if attempts_max or not (job.writes and job.keys):
-            work = self._carry_out([job], deadline, attempts_max)
+            work = self._carry_out([job], deadline, None, attempts_max)
             return Deferred.fromCoroutine(work).addCallback(lambda replies: replies[0])
-        waiting = _Waiting(job, deadline, Deferred())
-        if (lane := self._lanes.get(job.keys)) is not None:
-            lane.append(waiting)
-        else:
-            lane = self._lanes[job.keys] = deque([waiting])
-            Deferred.fromCoroutine(self._drain(job.keys, lane))
-        return waiting.done
+        return self._batches.run(job, deadline)
 
     def read(self, call: Call) -> Deferred[Replies]:
         """`run` for a command that reads one key. It saves the cost of coroutines."""
@@ -128,43 +118,13 @@ class Store:
                 versions[key] = 0 if record is None else record.version
         return versions
 
-    # -- lanes ----------------------------------------------------------------------------------
-
-    async def _drain(self, keys: tuple[bytes, ...], lane: deque[_Waiting]) -> None:
-        while lane:
-            if self._is_late(lane[0].deadline):
-                lane.popleft().done.errback(Unavailable(_CONTENDED))
-                continue
-            batch = [lane.popleft() for _ in range(min(len(lane), BATCH_JOBS_MAX))]
-            if not await self._settle(batch):
-                for each in batch:
-                    await self._settle([each])
-        del self._lanes[keys]
-
-    async def _settle(self, batch: list[_Waiting]) -> bool:
-        """Answer all jobs, or none if one of several was refused."""
-        try:
-            results = await self._carry_out([each.job for each in batch], batch[0].deadline, 0)
-        except Exception as error:
-            if isinstance(error, REFUSALS) and len(batch) > 1:
-                return False
-            failure = Failure()
-            for each in batch:
-                each.done.errback(failure)
-        else:
-            for each, replies in zip(batch, results, strict=True):
-                each.done.callback(replies)
-        return True
-
     # -- read, run, commit ----------------------------------------------------------------------
 
     async def _carry_out(
-        self, jobs: list[Job], deadline: float, attempts_max: int
+        self, jobs: list[Job], deadline: float, writer: Writer | None, attempts_max: int = 0
     ) -> list[Replies]:
-        """:param jobs: with the same keys."""
+        """:param jobs: one, or several that write."""
         keys = jobs[0].keys
-        if len(keys) > KEYS_MAX:
-            raise _too_many(len(keys))
         if len(keys) > 1 and not jobs[0].writes:
             # A snapshot cannot conflict. But it has no TTLs, and no long values.
             with suppress(TooLarge, Unread):
@@ -174,24 +134,29 @@ class Store:
         records: _Records = {}
         for attempt in count(1):
             if self._is_late(deadline):
-                raise Unavailable(_CONTENDED)
+                raise Unavailable(CONTENDED)
             began = self._reactor.seconds()
             try:
-                return await self._attempt(jobs, records, deadline)
+                return await self._attempt(jobs, records, deadline, writer)
             except ConditionsFailed as conflict:
                 if attempt == attempts_max:
                     raise
                 took_seconds = self._reactor.seconds() - began
                 records = {} if attempt == 1 else await self._follow(conflict, took_seconds)
+            except NotANumber:  # a counter is no longer as it was read
+                records = {}
         raise AssertionError("unreachable: counting never ends")
 
-    async def _attempt(self, jobs: list[Job], records: _Records, deadline: float) -> list[Replies]:
+    async def _attempt(
+        self, jobs: list[Job], records: _Records, deadline: float, writer: Writer | None
+    ) -> list[Replies]:
         view, held_bytes = self._view(records), 0
         try:
             try:
                 results = await self._run(jobs, view, deadline)
             except Unread:
-                unread = [key for key in jobs[0].keys if key not in records]
+                needed = {key for job in jobs for key in job.keys_to_read(view.now_ms)}
+                unread = sorted(needed - records.keys())
                 for at in range(0, len(unread), READ_KEYS_MAX):
                     found = await self._get(unread[at : at + READ_KEYS_MAX], deadline)
                     records |= found
@@ -205,7 +170,10 @@ class Store:
                 size_bytes = sum(len(value) for value, _ in view.changes.values() if value)
                 held_bytes += size_bytes
                 self._hold(size_bytes)
-                await self._commit(view, deadline)
+                has_many = len(view.changes.keys() | view.seen) > 1
+                counters = counters_of(jobs, results, records, view.now_ms) if has_many else None
+                write = partial(self._commit, view, counters)
+                await (write(deadline) if writer is None else writer(write))
             return results
         finally:
             self._free_bytes += held_bytes
@@ -247,6 +215,10 @@ class Store:
         except TimedOut:
             raise Unavailable("scripts have used up the time: they run one at a time") from None
 
+    async def _reach(self, keys: Sequence[bytes], deadline: float) -> None:
+        for at in range(0, len(keys), READ_KEYS_MAX):
+            await self._get(keys[at : at + READ_KEYS_MAX], deadline)
+
     async def _get(self, keys: Sequence[bytes], deadline: float) -> _Records:
         if len(keys) == 1:
             return {keys[0]: await self._within(deadline).get(keys[0])}
@@ -255,12 +227,19 @@ class Store:
         except ManyFailed as failed:
             raise next(iter(failed.errors.values())) from None
 
-    def _commit(self, view: View, deadline: float) -> Awaitable[object]:
-        client = self._within(deadline)
-        operations = [_operation(key, *change) for key, change in view.changes.items()]
-        when = [Condition(key, version) for key, version in view.seen.items()]
-        if len(view.changes.keys() | view.seen) > 1:
-            return client.transaction(*operations, when=when)
+    def _commit(
+        self, view: View, counters: dict[bytes, Counter] | None, deadline: float
+    ) -> Awaitable[object]:
+        """:param counters: ``None`` if *view* has only one key."""
+        client, blind = self._within(deadline), counters or {}
+        operations = [
+            _operation(key, *change) for key, change in view.changes.items() if key not in blind
+        ]
+        when = [Condition(key, version) for key, version in view.seen.items() if key not in blind]
+        if counters is not None:
+            increments = (Increment(key, each.delta) for key, each in counters.items())
+            sent = client.transaction(*increments, *operations, when=when)
+            return sent.addCallback(_correct, counters)
         [only] = operations
         if when or isinstance(only, Delete):
             return client.batch(only, when=when)
@@ -285,6 +264,11 @@ class Store:
     def _is_late(self, deadline: float) -> bool:
         now: float = self._reactor.seconds()
         return deadline - now < RESERVE_PART * self._timeout_seconds
+
+
+def _correct(results: Sequence[Any], counters: dict[bytes, Counter]) -> None:
+    for counter, last in zip(counters.values(), results, strict=False):
+        counter.correct(last)
 
 
 def _too_many(keys: int) -> TooLarge:
