@@ -105,7 +105,9 @@ class TransactionCampaign(NodeCampaign):
     async def _read_all(self, client: Client) -> None:
         teller = Teller("last", client, self._banks, Random(0))
         for bank in self._banks.all:
-            while (seen := await teller.read_all(bank)) is None or seen[bank.lease]:
+            while (seen := await teller.read_all(bank)) is None or any(
+                map(seen.get, bank.ttl_seconds)
+            ):
                 await self._sleep(WATCH_SECONDS)
             if totals := unbalanced({key: each.value for key, each in seen.items() if each}):
                 self._torn.append(f"in the end the totals are {totals}")

@@ -27,6 +27,8 @@ class Bank:
 
     :ivar registers: keys that are overwritten and deleted.
     :ivar lease: a key that is written with a TTL only.
+    :ivar lock: the same, but it is seldom written, so it expires while it is checked and read.
+    :ivar ttl_seconds: of these two. It is always the same, so a touch never shortens a life.
     """
 
     def __init__(self, name: bytes, clock: Callable[[], float]) -> None:
@@ -36,7 +38,9 @@ class Bank:
         ends = (b"0{%s.}" % name, b"1{%s.}" % name, b"2")
         self.registers = [prefix + b"register" + end for end in ends]
         self.lease = prefix + b"lease"
-        self.keys = [*self.accounts, *self.registers, self.lease]
+        self.lock = prefix + b"lock"
+        self.ttl_seconds = {self.lease: 0.25, self.lock: 0.15}
+        self.keys = [*self.accounts, *self.registers, self.lease, self.lock]
         self.history = History(clock)
 
 

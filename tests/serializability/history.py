@@ -15,8 +15,15 @@ UNKNOWN: Final = math.inf
 PRESENT: Final = True
 """Found in a key that has any value."""
 
-Found: TypeAlias = Mapping[bytes, bytes | bool | None]
-"""By key: its value, `PRESENT`, or ``None`` if it is absent."""
+
+class Not(NamedTuple):
+    """Found in a key that is absent, or has another value."""
+
+    value: bytes
+
+
+Found: TypeAlias = Mapping[bytes, bytes | bool | Not | None]
+"""By key: its value, `PRESENT`, `Not`, or ``None`` if it is absent."""
 Writes: TypeAlias = Mapping[bytes, bytes | int | None]
 """By key: its new value, a number to add, or ``None`` to delete it."""
 Versions: TypeAlias = Mapping[tuple[bytes, bytes], int]
@@ -46,12 +53,13 @@ class History:
         self._clock = clock
         self._latest = -math.inf
         self._all: list[Transaction | None] = []
+        self._expiries: dict[tuple[bytes, bytes], float] = {}
         self.versions: dict[tuple[bytes, bytes], int] = {}
         self.clashes: list[str] = []
         self.open_writes = 0
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._all) + len(self._expiries)
 
     def now(self) -> float:
         """Later than the last time, also if the clock stands still."""
@@ -81,10 +89,9 @@ class History:
         """One key of a request that has read several, but not at one moment."""
         self._all.append(Transaction(who, invoked, self.now(), {key: value}, {}))
 
-    def may_expire(self, key: bytes, value: bytes, seconds: float) -> None:
-        self._all.append(
-            Transaction("expiry", self.now() + seconds, UNKNOWN, {key: value}, {key: None})
-        )
+    def may_expire(self, key: bytes, value: bytes, earliest: float) -> None:
+        """Call it again after a renewal."""
+        self._expiries[key, value] = max(earliest, self._expiries.get((key, value), earliest))
 
     def has_version(self, key: bytes, value: bytes, version: int) -> None:
         known = self.versions.setdefault((key, value), version)
@@ -93,4 +100,7 @@ class History:
 
     def transactions(self) -> list[Transaction]:
         """Without those that were not done."""
-        return [each for each in self._all if each is not None]
+        return [each for each in self._all if each is not None] + [
+            Transaction("expiry", earliest, UNKNOWN, {key: value}, {key: None})
+            for (key, value), earliest in self._expiries.items()
+        ]

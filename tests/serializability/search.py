@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias
 
-from tests.serializability.history import PRESENT, UNKNOWN, Transaction, Versions
+from tests.serializability.history import PRESENT, UNKNOWN, Not, Transaction, Versions
 
 STATES_MAX: Final = 500_000
 
@@ -119,7 +119,11 @@ class _Search:
         wrong = []
         for key, found in transaction.found.items():
             value = store[self.places[key]][0]
-            if value is None if found is PRESENT else value != found:
+            if isinstance(found, Not):
+                fits = value != found.value
+            else:
+                fits = value is not None if found is PRESENT else value == found
+            if not fits:
                 wrong.append(key)
         return wrong
 

@@ -2,22 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import permutations
 from random import Random
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
+from kvtwist.client.locks import HeldLock
 from kvtwist.client.operations import Operation, checked_batch
 from kvtwist.core.state.records import UNASSIGNED
-from kvtwist.errors import ConditionsFailed, ManyFailed, NotDone, OutcomeUnknown, VersionMismatch
+from kvtwist.errors import (
+    ConditionsFailed,
+    LockLost,
+    ManyFailed,
+    NotDone,
+    OutcomeUnknown,
+    VersionMismatch,
+)
+from kvtwist.wire.clock import lease_clock
 from tests.serializability.banks import STAMP_MAX, UNIT, Bank, Banks
-from tests.serializability.history import PRESENT
+from tests.serializability.history import PRESENT, Not
 
-TTL_SECONDS: Final = 0.25
-"""Of every lease, so a touch never shortens one."""
+ACTIONS: Final = {
+    "transfer": 3,
+    "blind_transfer": 5,
+    "write_skew": 2,
+    "overwrite": 3,
+    "update_many": 2,
+    "hold": 3,
+    "shuttle": 1,
+    "audit": 2,
+    "batch": 1,
+    "plain_write": 6,
+    "plain_read": 4,
+    "scan": 1,
+}
+"""Methods of `Teller`, and their weights."""
 EARLY: Final = 0.9
 """A key can expire after this share of its TTL, because clocks drift."""
 
@@ -25,7 +49,9 @@ Seen = Mapping[bytes, Record | None]
 
 
 class Teller:
-    """:param timed: gets the Deferred of each call that must end by the client's timeout."""
+    """:param timed: gets the Deferred of each call that must end by the client's timeout.
+    :param actions: only these of `ACTIONS`, if there are any.
+    """
 
     def __init__(
         self,
@@ -34,29 +60,20 @@ class Teller:
         banks: Banks,
         random: Random,
         timed: Callable[[Deferred[Any]], Deferred[Any]] = lambda call: call,
+        actions: Sequence[str] = (),
     ) -> None:
         self._name = name
         self._client = client
         self._banks = banks
         self._random = random
         self._timed = timed
+        self._actions = {name: ACTIONS[name] for name in actions or ACTIONS}
         self._values = 0
 
     async def act(self, place: int) -> None:
         """Send one request, or a few that belong together."""
-        actions = {
-            self._transfer: 4,
-            self._blind_transfer: 5,
-            self._write_skew: 2,
-            self._overwrite: 4,
-            self._audit: 2,
-            self._batch: 1,
-            self._plain_write: 6,
-            self._plain_read: 4,
-            self._scan: 1,
-        }
-        (action,) = self._random.choices([*actions], [*actions.values()])
-        await action(self._banks.at(place))
+        (action,) = self._random.choices([*self._actions], [*self._actions.values()])
+        await getattr(self, f"_{action}")(self._banks.at(place))
 
     async def read_all(self, bank: Bank) -> Seen | None:
         """``None`` if a key could not be read."""
@@ -90,18 +107,135 @@ class Teller:
                 self._send(bank, "transaction", [self._put(bank, key)], {other: seen[other]}, early)
                 for key, other in permutations(seen)
             ]
-            await gatherResults([*map(Deferred.fromCoroutine, both)], consumeErrors=True)
+            await together(*both)
 
     async def _overwrite(self, bank: Bank) -> None:
         operations: list[Operation] = []
         for key in self._some([*bank.registers, bank.lease], 2, 4):
             put = self._put(bank, key)
-            other = Touch(key, TTL_SECONDS) if key == bank.lease else Delete(key)
-            operations += self._random.choice(([put], [Get(key), put], [Get(key)], [other]))
+            other = Touch(key, bank.ttl_seconds[key]) if key == bank.lease else Delete(key)
+            operations += self._random.choice(
+                ([put], [Get(key), put], [Get(key)], [other], [Get(key), other])
+            )
         await self._send(bank, "transaction", operations)
 
+    async def _update_many(self, bank: Bank, lock: Record | None = None) -> None:
+        """A transfer, which also creates, deletes or only checks registers. Some change nothing."""
+        history, who = bank.history, f"{self._name} update_many"
+        deltas = self._deltas(self._some(bank.accounts, 2, 2))
+        registers = self._some(bank.registers, 0, 2)
+        fence = {bank.lock: lock.value} if lock else {}
+        invoked = history.now()
+        attempt: Any = None
+
+        def change(seen: Seen) -> dict[bytes, Any]:
+            nonlocal attempt
+            if attempt:
+                history.not_done(attempt[0])
+            found = {key: _value(bank, key, record) for key, record in seen.items()}
+            for key, value in found.items():
+                history.read(who, invoked, key, value)
+            writes: dict[bytes, Any] = {key: _plus(seen[key], by) for key, by in deltas.items()}
+            for key in registers[:1]:
+                writes[key] = None if seen[key] else self._put(bank, key).value
+            writes = writes if self._random.random() < 0.8 else {}
+            attempt = history.begin(who, found | fence, writes), found | fence, writes
+            return writes
+
+        try:
+            with self._believing(bank, lock) as held:
+                call = self._client.update_many([*deltas, *registers], change, held=held)
+                values = await self._timed(call)
+        except LockLost:
+            history.answered(attempt[0], {bank.lock: Not(fence[bank.lock])}, {})
+            outcome = "lock lost"
+        except (ConditionsFailed, NotDone):
+            if attempt:
+                history.not_done(attempt[0])
+            outcome = "not done"
+        except OutcomeUnknown:
+            outcome = "unknown"
+        else:
+            assert values | fence == attempt[1] | attempt[2], (values, attempt)
+            history.answered(*attempt)
+            outcome = "done"
+        self._count("update_many", lock, outcome)
+
+    async def _hold(self, bank: Bank) -> None:
+        """Writes with ``held=`` share the lock just as it expires, is renewed or is taken away."""
+        seen = await self._get(bank, bank.lock)
+        if seen and not seen[bank.lock]:
+            await self._send(bank, "compare_and_set", [self._put(bank, bank.lock)], seen)
+            seen = await self._get(bank, bank.lock)
+        if not seen or not (lock := seen[bank.lock]):
+            return
+        assert lock.ttl_seconds is not None, "the lock has lost its TTL"
+        ahead_seconds = lock.ttl_seconds * self._random.random() ** 2
+        await deferLater(self._client._reactor, lock.ttl_seconds - ahead_seconds)
+        keys = self._some([*bank.registers, bank.accounts[-1]], 1, 2)
+        if self._random.random() < 0.3:
+            rival = self._change_lock(bank, keys[0])
+        else:
+            rival = self._look_at_lock(bank, keys[0], ahead_seconds)
+        await together(*(self._write_held(bank, key, lock) for key in keys), rival)
+
+    async def _write_held(self, bank: Bank, key: bytes, lock: Record) -> None:
+        kind = self._random.choice(("put", "put", "delete", "batch", "transaction", "update_many"))
+        if kind == "update_many":
+            await self._update_many(bank, lock)
+        elif key in bank.accounts:
+            await self._send(bank, "increment", [Increment(key, self._stamp())], lock=lock)
+        else:
+            operation = Delete(key) if kind == "delete" else self._put(bank, key)
+            await self._send(bank, kind, [operation], fails_early=False, lock=lock)
+
+    async def _change_lock(self, bank: Bank, fenced: bytes) -> None:
+        key = bank.lock
+        renewal = "batch", [Get(key), Touch(key, bank.ttl_seconds[key])]
+        ways: Any = renewal, renewal, ("delete", [Delete(key)]), ("put", [self._put(bank, key)])
+        await self._send(bank, *self._random.choice(ways))
+        await self._get(bank, fenced)
+
+    async def _look_at_lock(self, bank: Bank, fenced: bytes, after_seconds: float) -> None:
+        """Whoever finds it expired, in any way, must also find all that was written under it."""
+        await deferLater(self._client._reactor, after_seconds)
+        drawn = self._random.random()
+        if drawn < 0.3:
+            await self._send(bank, "transaction", [Get(bank.lock), Get(fenced)])
+            return
+        if drawn < 0.6:
+            await self._get(bank, bank.lock)
+        else:
+            stamp = Increment(self._random.choice(bank.accounts), self._stamp())
+            await self._send(bank, "transaction", [stamp], {bank.lock: None})
+        await self._get(bank, fenced)
+
+    async def _shuttle(self, bank: Bank) -> None:
+        """A value moves between two keys and back. A reader can miss it in both, even twice."""
+        keys = [self._random.choice(bank.registers[:2]), bank.registers[2]]
+
+        async def move(source: bytes, target: bytes) -> None:
+            await self._send(bank, "transaction", [Delete(source), self._put(bank, target)])
+
+        async def there_and_back() -> None:
+            await move(*reversed(keys))
+            await move(*keys)
+
+        async def read() -> None:
+            for _ in range(2):
+                await self._send(bank, "transaction", [*map(Get, keys)], fails_early=False)
+
+        self._random.shuffle(keys)
+        await move(*keys)
+        await together(there_and_back(), read())
+
     async def _audit(self, bank: Bank) -> None:
-        await self._send(bank, "transaction", [*map(Get, self._some(bank.keys, 2, 6))])
+        """It writes nothing. Some have conditions, and some nothing else."""
+        keys = self._some(bank.keys, 2, self._random.choice((4, len(bank.keys))))
+        if self._random.random() < 0.75:
+            await self._send(bank, "transaction", [*map(Get, keys)])
+        elif seen := await self._get_many(bank, keys[:2]):
+            await self._send(bank, "transaction", [*map(Get, keys[2:])], seen)
 
     async def _batch(self, bank: Bank) -> None:
         """Within one partition."""
@@ -114,7 +248,8 @@ class Teller:
         await self._send(bank, self._random.choice(("batch", "transaction")), operations)
 
     async def _plain_write(self, bank: Bank) -> None:
-        key, drawn = self._random.choice([*bank.keys, *bank.registers]), self._random.random()
+        key = self._random.choice([*bank.accounts, *bank.registers * 2, bank.lease])
+        drawn = self._random.random()
         is_account = key in bank.accounts
         if drawn < 0.25 and key != bank.lease:
             if seen := await self._get(bank, key):
@@ -151,7 +286,23 @@ class Teller:
     def _put(self, bank: Bank, key: bytes) -> Put:
         self._values += 1
         value = b"%s:%d" % (self._name.encode(), self._values)
-        return Put(key, value, TTL_SECONDS if key == bank.lease else None)
+        return Put(key, value, bank.ttl_seconds.get(key))
+
+    @contextmanager
+    def _believing(self, bank: Bank, lock: Record | None) -> Iterator[HeldLock | None]:
+        """A holder that neither renews nor doubts its lease, so only the cluster can stop it."""
+        if lock is None:
+            yield None
+            return
+        reactor = self._client._reactor
+        held = HeldLock(self._client, reactor, bank.lock, lock.version, 1e6, lease_clock(reactor)())
+        try:
+            yield held
+        finally:
+            held._stop("its write has ended")
+
+    def _count(self, kind: str, lock: Record | None, outcome: str) -> None:
+        self._banks.counts[f"{'held' if lock else kind}: {outcome}"] += 1
 
     # -- reads of keys at different moments -----------------------------------------------------
 
@@ -195,26 +346,33 @@ class Teller:
         operations: Sequence[Any],
         when: Seen | None = None,
         fails_early: bool | None = None,
+        lock: Record | None = None,
     ) -> None:
         """Call the method *kind*. Each key is written once at most, and not read afterwards.
 
         :param when: the records that must still be there.
         :param fails_early: by chance, if it is ``None``.
+        :param lock: the record of the bank's lock, for ``held=``.
         """
         history, when = bank.history, when or {}
-        held = {key: record and record.value for key, record in when.items()}
+        fence = {bank.lock: lock.value} if lock else {}
+        expected = {key: record and record.value for key, record in when.items()} | fence
         if fails_early is None:
             fails_early = kind == "transaction" and self._random.random() < 0.3
-        writes = _writes(operations)
-        ticket = history.begin(f"{self._name} {kind}", held, writes)
-        if isinstance(value := writes.get(bank.lease), bytes):
-            history.may_expire(bank.lease, value, EARLY * TTL_SECONDS)
+        writes, invoked = _writes(operations), history.now()
+        ticket = history.begin(f"{self._name} {kind}", expected, writes)
+        start_ttls(bank, writes, invoked)
         conditions = [Condition(key, each.version if each else 0) for key, each in when.items()]
         try:
-            results = await self._timed(self._call(kind, operations, conditions, fails_early))
+            with self._believing(bank, lock) as held:
+                call = self._call(kind, operations, conditions, fails_early, held)
+                results = await self._timed(call)
+        except LockLost:
+            history.answered(ticket, {bank.lock: Not(fence[bank.lock])}, {})
+            outcome = "lock lost"
         except VersionMismatch as error:
             found = _mismatches(bank, error, conditions)
-            history.answered(ticket, found if fails_early else held | found, {})
+            history.answered(ticket, found if fails_early else expected | found, {})
             outcome = "condition failed"
         except NotDone:
             history.not_done(ticket)
@@ -222,35 +380,57 @@ class Teller:
         except OutcomeUnknown:
             outcome = "unknown"
         else:
-            history.answered(ticket, *_effects(bank, operations, results, held))
+            found, writes = _effects(bank, operations, results, expected)
+            history.answered(ticket, found, writes)
+            touched = [each.key for each in operations if isinstance(each, Touch)]
+            start_ttls(bank, {key: found[key] for key in found if key in touched}, invoked)
             outcome = "done"
-        self._banks.counts[f"{kind}: {outcome}"] += 1
+        self._count(kind, lock, outcome)
 
     def _call(
-        self, kind: str, operations: Sequence[Any], when: list[Condition], fails_early: bool
+        self,
+        kind: str,
+        operations: Sequence[Any],
+        when: list[Condition],
+        fails_early: bool,
+        held: HeldLock | None,
     ) -> Deferred[Any]:
         """Fires with a result for each operation."""
-        client, first = self._client, operations[0]
+        client = self._client
         if fails_early:  # also with any home, and the new versions there, as for ``held=``
             parts, conditions = checked_batch(operations, when, kind)
             key = self._random.choice([*conditions] or [*parts]).key
             asked = {"key": key, "conditions": conditions, "operations": parts, "fails_early": True}
             return client._transactions._send(asked, None)
+        if kind == "transaction":
+            return client.transaction(*operations, when=when, held=held)
+        if kind == "batch":
+            return client.batch(*operations, when=when, held=held)
+        (only,) = operations
         call: Deferred[Any]
         match kind:
-            case "transaction":
-                return client.transaction(*operations, when=when)
-            case "batch":
-                return client.batch(*operations, when=when)
             case "put":
-                call = client.put(first.key, first.value, ttl_seconds=first.ttl_seconds)
+                call = client.put(only.key, only.value, ttl_seconds=only.ttl_seconds, held=held)
             case "compare_and_set":
-                call = client.compare_and_set(first.key, first.value, when[0].version or 0)
+                call = client.compare_and_set(
+                    only.key, only.value, when[0].version or 0, ttl_seconds=only.ttl_seconds
+                )
             case "increment":
-                call = client.increment(first.key, first.delta)
+                call = client.increment(only.key, only.delta, held=held)
             case _:
-                call = client.delete(first.key)
+                call = client.delete(only.key, held=held)
         return call.addCallback(lambda result: (result,))
+
+
+def together(*work: Coroutine[Any, Any, Any]) -> Deferred[Any]:
+    return gatherResults([*map(Deferred.fromCoroutine, work)], consumeErrors=True)
+
+
+def start_ttls(bank: Bank, values: Mapping[bytes, object], invoked: float) -> None:
+    """Note when *values* can expire, which a request writes or has renewed."""
+    for key, seconds in bank.ttl_seconds.items():
+        if isinstance(value := values.get(key), bytes):
+            bank.history.may_expire(key, value, invoked + EARLY * seconds)
 
 
 def _plus(record: Record | None, delta: int) -> bytes:
@@ -288,10 +468,10 @@ def _mismatches(bank: Bank, error: VersionMismatch, when: list[Condition]) -> di
 
 
 def _effects(
-    bank: Bank, operations: Sequence[Any], results: Sequence[Any], held: Mapping[bytes, Any]
+    bank: Bank, operations: Sequence[Any], results: Sequence[Any], expected: Mapping[bytes, Any]
 ) -> tuple[dict[bytes, Any], dict[bytes, Any]]:
     """What a request that was done has found, and written."""
-    found, writes = {**held}, _writes(operations)
+    found, writes = {**expected}, _writes(operations)
     for operation, result in zip(operations, results, strict=True):
         key, version = operation.key, None
         if isinstance(operation, Get):
@@ -303,7 +483,8 @@ def _effects(
             before = total - operation.delta
             found[key], writes[key] = b"%d" % before if before else None, b"%d" % total
         else:
-            found[key] = PRESENT if result else None
+            before = found.setdefault(key, PRESENT if result else None)
+            assert bool(before) == result, f"{operation} gave {result}, after {before!r}"
         if version not in (None, UNASSIGNED):
             bank.history.has_version(key, writes[key], version)
     return found, writes

@@ -8,7 +8,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.serializability.history import PRESENT, UNKNOWN, History, Transaction
+from tests.serializability.history import PRESENT, UNKNOWN, History, Not, Transaction
 from tests.serializability.search import violation
 
 A, B = b"a", b"b"
@@ -51,6 +51,23 @@ class KnownTests(SynchronousTestCase):
         self.good(at(2, 5, absent, {b"c": b"1"}), at(2, 5, absent))
         self.bad(at(2, 5, absent, {b"c": b"1"}), at(2, 5, absent, {b"d": b"1"}))
 
+    def test_absent_twice(self):
+        """Each key was absent during the read, but never both."""
+        moves = at(2, 3, writes={A: None}), at(5, 6, writes={A: b"11", B: None})
+        self.good(*moves, at(4, 7, {A: None}), at(4, 7, {B: None}))
+        self.bad(*moves, at(4, 7, {A: None, B: None}))
+
+    def test_lost_lock(self):
+        lost = at(2, 3, {A: Not(b"10")})
+        self.good(lost, at(2, 9, writes={A: None}))
+        self.good(lost, at(2, 9, writes={A: b"11"}))
+        self.bad(lost, at(4, 9, writes={A: None}))
+
+    def test_fenced_write_after_the_expiry(self):
+        both = at(2, UNKNOWN, {A: b"10"}, {A: None}), at(2, 9, {A: b"10"}, {B: b"21"})
+        self.good(*both, at(3, 4, {A: None}), at(5, 6, {B: b"21"}))
+        self.bad(*both, at(3, 4, {A: None}), at(5, 6, {B: b"20"}))
+
     def test_lost_update(self):
         self.good(at(2, 5, {A: b"10"}, {A: b"11"}), at(2, 5, {A: b"11"}, {A: b"12"}))
         self.bad(at(2, 5, {A: b"10"}, {A: b"11"}), at(2, 5, {A: b"10"}, {A: b"12"}))
@@ -86,10 +103,11 @@ class KnownTests(SynchronousTestCase):
 
     def test_expiry(self):
         for seconds, is_early in ((0.9, True), (1.1, False)):
-            times = iter((0.0, 0.0, 0.0, seconds))
+            times = iter((0.0, 0.0, seconds))
             history = History(times.__next__)
             history.answered(history.begin("client", {}, {A: b"1"}), {}, {A: b"1"})
-            history.may_expire(A, b"1", 1.0)
+            for earliest in (0.6, 1.0, 0.8):  # renewals can be answered in any order
+                history.may_expire(A, b"1", earliest)
             history.read("reader", 0.5, A, None)
             self.assertEqual(violation(history.transactions(), {}) is not None, is_early)
 

@@ -67,6 +67,7 @@ class Plan:
     :ivar heals: whether all nodes return before the partitions must work again. Otherwise a
         minority is still dead, frozen or isolated (R9).
     :ivar lasting: faults from `LASTING`, which begin after the recovery, and stay.
+    :ivar actions: for transactions: only these of `tests.serializability.teller.ACTIONS`, if any.
     :ivar has_names: whether the addresses of the nodes are host names.
     :ivar falls_silent: whether all clients pause before that, so that groups become quiescent.
     :ivar clock_error: how much faster or slower the clock of a host can be.
@@ -124,6 +125,7 @@ class Plan:
     locks: bool = False
     backups: bool = False
     lasting: tuple[str, ...] = ()
+    actions: tuple[str, ...] = ()
     has_names: bool = False
 
 

@@ -10,6 +10,8 @@ from tests.simulation.nodes.plan import Plan
 
 FAULTS = ("aimed_fault", "held_up_step", "repeated_steps")
 """What `tests.simulation.transactions.faults.Saboteur` adds."""
+THEMES = (("hold",), ("hold", "write_skew"), ("shuttle", "audit"), ("update_many", "transfer"))
+"""Some runs have only these actions, which then meet each other and the faults more often."""
 
 
 def draw(seed: int) -> Plan:
@@ -38,4 +40,5 @@ def draw(seed: int) -> Plan:
         locks=False,
         lasting=(),
         backups=random.random() < 0.4,
+        actions=random.choice(THEMES) if random.random() < 0.2 else (),
     )
