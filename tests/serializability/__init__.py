@@ -4,4 +4,6 @@
 * `search`: the checker. These two import nothing from kvtwist.
 * `banks`: groups of keys, each with a history of its own
 * `teller`: the requests of a client, for the simulator and for chaos runs
+* `redis_teller`: the commands of one connection to a Redis proxy
+* `runs`: what the tests of gateways and of proxies share
 """

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from random import Random
 from typing import BinaryIO, Final
 
 from kvtwist.core.state.snapshot import restore
@@ -73,6 +74,15 @@ class Banks:
             if wrong or history.clashes:
                 return [wrong] if wrong else history.clashes
         return []
+
+
+def transfer(accounts: list[bytes], random: Random) -> dict[bytes, int]:
+    """What to add to each. The first pays the others."""
+    amounts = [random.randrange(1, 100) for _ in accounts[1:]]
+    return {
+        key: amount * UNIT + random.randrange(1, STAMP_MAX)
+        for key, amount in zip(accounts, [-sum(amounts), *amounts], strict=True)
+    }
 
 
 def unbalanced(values: Mapping[bytes, bytes]) -> dict[bytes, int]:

@@ -24,7 +24,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.wire.clock import lease_clock
-from tests.serializability.banks import STAMP_MAX, UNIT, Bank, Banks
+from tests.serializability.banks import STAMP_MAX, Bank, Banks, transfer
 from tests.serializability.history import PRESENT, Not
 
 ACTIONS: Final = {
@@ -277,11 +277,7 @@ class Teller:
         return self._random.randrange(1, STAMP_MAX)
 
     def _deltas(self, keys: list[bytes]) -> dict[bytes, int]:
-        amounts = [self._random.randrange(1, 100) for _ in keys[1:]]
-        return {
-            key: amount * UNIT + self._stamp()
-            for key, amount in zip(keys, [-sum(amounts), *amounts], strict=True)
-        }
+        return transfer(keys, self._random)
 
     def _put(self, bank: Bank, key: bytes) -> Put:
         self._values += 1
