@@ -68,6 +68,7 @@ class Plan:
         minority is still dead, frozen or isolated (R9).
     :ivar lasting: faults from `LASTING`, which begin after the recovery, and stay.
     :ivar actions: for transactions: only these of `tests.serializability.teller.ACTIONS`, if any.
+    :ivar slow_reads: see `tests.simulation.nodes.slow_reads`.
     :ivar has_names: whether the addresses of the nodes are host names.
     :ivar falls_silent: whether all clients pause before that, so that groups become quiescent.
     :ivar clock_error: how much faster or slower the clock of a host can be.
@@ -126,6 +127,7 @@ class Plan:
     backups: bool = False
     lasting: tuple[str, ...] = ()
     actions: tuple[str, ...] = ()
+    slow_reads: bool = False
     has_names: bool = False
 
 

@@ -17,6 +17,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -44,6 +45,7 @@ from tests.simulation.nodes.plan import Plan, draw
 from tests.simulation.nodes.salvaging import must_ask_for_salvage, salvaged
 from tests.simulation.nodes.scanner import Scanner
 from tests.simulation.nodes.settling import strange_data, unequal, unsettled
+from tests.simulation.nodes.slow_reads import slow_reads
 from tests.simulation.nodes.status_check import StatusCheck
 from tests.simulation.nodes.stock import StockProcess
 from tests.simulation.nodes.supervised import SupervisedMachine, address_of
@@ -51,6 +53,7 @@ from tests.simulation.nodes.surroundings import lowered
 from tests.simulation.nodes.watcher import Watcher
 from tests.simulation.nodes.watching import watched
 from tests.simulation.nodes.world import World
+from tests.simulation.planting import planted
 from tests.simulation.results import Failure, Report
 
 FOUNDING_SECONDS = 10.0
@@ -194,8 +197,9 @@ class Simulation:
 
         :raises Failure: when an invariant does not hold.
         """
+        delays = planted(partial(slow_reads, self.plan, self.inspector, self.machines))
         try:
-            with watched(self.inspector), lowered(self.plan), self._listening():
+            with watched(self.inspector), lowered(self.plan), delays, self._listening():
                 self._founding()
                 self._chaos()
                 if lost := self._lost_groups():

@@ -41,4 +41,5 @@ def draw(seed: int) -> Plan:
         lasting=(),
         backups=random.random() < 0.4,
         actions=random.choice(THEMES) if random.random() < 0.2 else (),
+        slow_reads=random.random() < 0.25,
     )
