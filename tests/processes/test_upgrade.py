@@ -16,9 +16,10 @@ from threading import Event
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist import __version__
+from kvtwist import __version__, client
 from kvtwist.blocking import Client, Increment, Put
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
@@ -27,6 +28,8 @@ from tests.chaos.load import History, Keys, Worker
 from tests.linearizability.judge import assert_linearizable
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
 from tests.releases import RELEASES, command
+from tests.serializability.banks import Banks
+from tests.serializability.teller import Teller
 
 PARTITIONS = 4
 ACCOUNTS = [f"account:{number}" for number in range(12)]
@@ -56,9 +59,19 @@ with Client(sys.argv[1], timeout_seconds=15) as kv:
 
 
 @contextmanager
-def load(peers: str) -> Iterator[History]:
-    """Two clients of today's release work on a thread."""
+def load(peers: str, banks: Banks | None) -> Iterator[History]:
+    """Two clients of today's release work on a thread, and three more on *banks*."""
     history, is_over = History(time.monotonic), Event()
+
+    async def transact(reactor: LoopReactor, banks: Banks, number: int) -> None:
+        kv, random = client.Client(reactor, peers, timeout_seconds=15), Random(number)
+        teller = Teller(f"t{number}", kv, banks, random)
+        while not is_over.is_set():
+            await teller.act(0)
+            await deferLater(reactor, 0.1 * random.random())
+        for bank in banks.all:
+            await teller.read_all(bank)
+        await kv.close()
 
     async def work() -> None:
         loop, keys = asyncio.get_running_loop(), Keys.of(PARTITIONS, 2)
@@ -66,7 +79,9 @@ def load(peers: str) -> Iterator[History]:
         workers = [
             Worker(reactor, f"c{at}", addresses, keys, history, Random(at), 15) for at in (1, 2)
         ]
-        runs = [Deferred.fromCoroutine(each.run()).asFuture(loop) for each in workers]
+        programs = [each.run() for each in workers]
+        programs += [transact(reactor, banks, number) for number in range(3) if banks]
+        runs = [Deferred.fromCoroutine(each).asFuture(loop) for each in programs]
         await asyncio.to_thread(is_over.wait)
         for each in workers:
             each.end()
@@ -114,13 +129,21 @@ class UpgradeCase(SynchronousTestCase):
         status: dict[str, Any] = json.loads(done.stdout)
         return status
 
+    def wait_for_the_rise(self) -> None:
+        end = time.monotonic() + 2 * SECONDS_MAX
+        while {each["cluster_version"] for each in self.status()["nodes"]} != {CLUSTER_VERSION}:
+            self.assertLess(time.monotonic(), end, "the cluster version does not rise")
+            time.sleep(1)
+
     @contextmanager
-    def working(self, old_program: str) -> Iterator[tuple[Program, History]]:
+    def working(
+        self, old_program: str, banks: Banks | None = None
+    ) -> Iterator[tuple[Program, History]]:
         """No request fails meanwhile: none of today's clients, and none of a program with the old
         client."""
         python, peers = command(RELEASES[self.release], "python"), self.processes.peers
         program = self.processes.run((*python, "-c", old_program, peers), "program")
-        with load(peers) as history:
+        with load(peers, banks) as history:
             yield program, history
         (self.processes.directory / "enough").touch()
         self.assertEqual(program.wait(), 0, program.output)
@@ -131,18 +154,33 @@ class From020Tests(UpgradeCase):
     release = "0.2.0"
 
     def test_roll_and_roll_back(self) -> None:
-        """Transactions span nodes of both releases. The cluster version stays, so the old release
-        still opens a directory when all nodes were upgraded."""
+        """Transactions span nodes of both releases, and the rise of the cluster version. While that
+        is held, the old release still opens a directory when all nodes were upgraded."""
         for node in [self.start(number, self.old) for number in (1, 2, 3)]:
             node.wait_for("cluster version is 3")
         releases = dict.fromkeys(("node-1", "node-2", "node-3"), self.release)
-        with self.working(OLD_TRANSACTIONS) as (program, history):
+        banks = Banks(time.monotonic)
+        there_and_back = (
+            (1, TWISTD, "--cluster-version-max=3"),
+            (2, TWISTD),
+            (3, TWISTD),
+            (2, self.old),
+        )
+        with self.working(OLD_TRANSACTIONS, banks) as (program, history):
             program.wait_for("(?m:^1$)")
-            for number, twistd in ((1, TWISTD), (2, TWISTD), (3, TWISTD), (2, self.old)):
-                nodes = self.restart(number, twistd)["nodes"]
+            for number, twistd, *more in (*there_and_back, (1, TWISTD), (2, TWISTD)):
+                nodes = self.restart(number, twistd, *more)["nodes"]
                 releases[f"node-{number}"] = __version__ if twistd is TWISTD else self.release
                 self.assertEqual({each["name"]: each["software"] for each in nodes}, releases)
                 program.wait_for(f"(?m:^{len(program.output.split()) + 5}$)")
+            self.wait_for_the_rise()
+            before = banks.counts["transaction: done"]
+            program.wait_for(f"(?m:^{len(program.output.split()) + 40}$)")
+        self.assertEqual(banks.violations(), [])
+        self.assertEqual([each for each in banks.counts if re.search("not done|unknown", each)], [])
+        self.assertTrue(50 < before < banks.counts["transaction: done"], (before, banks.counts))
+        for node in self.processes.nodes.values():
+            self.assertNotIn("Traceback", node.output)
         self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
         with Client(self.processes.peers) as kv:
             totals = {int(record.value) for record in kv.get_many(ACCOUNTS).values()}
@@ -202,10 +240,7 @@ class From010Tests(UpgradeCase):
         self.restart(2, self.old)
         self.restart(2, TWISTD)
         self.restart(1, TWISTD)
-        end = time.monotonic() + 2 * SECONDS_MAX
-        while {each["cluster_version"] for each in self.status()["nodes"]} != {CLUSTER_VERSION}:
-            self.assertLess(time.monotonic(), end, "the cluster version does not rise")
-            time.sleep(1)
+        self.wait_for_the_rise()
 
     def refuse_the_old_release(self) -> None:
         options = ("--id=node-4", f"--addr=:{free_ports(1)[0]}", f"--join={self.processes.peers}")
