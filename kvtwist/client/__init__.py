@@ -23,6 +23,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.observations import Observation
 
 __all__ = [
     "Address",
@@ -42,6 +43,7 @@ __all__ = [
     "Lock",
     "Member",
     "Mirror",
+    "Observation",
     "Operation",
     "PartitionMap",
     "Put",

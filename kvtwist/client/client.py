@@ -31,6 +31,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.client import results
+from kvtwist.client.atomic_reads import AtomicReads
 from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.dropped import close_when_dropped
@@ -88,6 +89,7 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.clock import elapsed_clock
 from kvtwist.wire.connection.timeouts import Timeouts
+from kvtwist.wire.observations import Observation
 from kvtwist.wire.tls import Tls
 
 TIMEOUT_SECONDS = 5.0
@@ -178,7 +180,8 @@ class Client:
         )
         self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
         self._pages = ScanPages(self._calls.read_page, seconds)
-        self._transactions = Transactions(self._runner, self._calls, self._timeout_seconds)
+        reads = AtomicReads(self._runner, self._leaders, self._links)
+        self._transactions = Transactions(self._runner, self._calls, reads, self._timeout_seconds)
         self._turns = Turns(reactor)
         self._waits = KeyWaits(self._runner, self._leaders, seconds)
         self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
@@ -381,8 +384,10 @@ class Client:
 
         Its results have no new versions. A `Put` gives ``None``, and an `Increment` the sum. A
         `Get` of a key that it has written has version 0.
+
+        One that only reads needs no log entry and no right to write, and its records have TTLs.
         """
-        return self._transactions.transaction(operations, when, held)
+        return self._transactions.transaction(operations, when, held).addBoth(self._ended)
 
     def update(
         self,
@@ -651,6 +656,23 @@ class Client:
         """
         return Lock(self, self._reactor, self._random, key, ttl_seconds, wait_seconds, value)
 
+    def get_available(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Record | None]]:
+        """For proxies: a `transaction` of `Get`s that goes on without the keys that fail.
+
+        It then fails with `ManyFailed`, whose results are of one moment. If a leader runs 0.2.0 or
+        an earlier release, it fails with `UnknownCommand`.
+        """
+        reads = self._transactions.reads
+        return self._started(reads.read_available(_key_list(keys), self._timeout_seconds))
+
+    def observe(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Observation]]:
+        """For proxies: find out later whether keys have changed, also ones that are absent again.
+
+        ``later.confirms(earlier)`` tells that. Old leaders fail as for `get_available`.
+        """
+        reads = self._transactions.reads
+        return self._started(reads.observe(_key_list(keys), self._timeout_seconds))
+
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
         return self._started(self._runner.topology(self._timeout_seconds))
@@ -736,6 +758,10 @@ class Client:
         """Refer to this client until *work* ends, so that it does not count as dropped."""
         return await work
 
+    def _ended(self, result: Any) -> Any:
+        """`_kept_open` for a Deferred, which has this as its callback."""
+        return result
+
     async def _scan(self, wanted: ScanArguments, position: Position) -> AsyncGenerator[Item, None]:
         partition_map = self._leaders.partition_map or await self._runner.topology(
             self._timeout_seconds
@@ -764,6 +790,12 @@ def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
         return list(dict.fromkeys(listed))
     except TypeError as error:
         raise TypeError(f"a key is bytes or str: {error}") from None
+
+
+def _key_list(keys: Iterable[bytes | str]) -> list[bytes]:
+    if isinstance(keys, (str, bytes)):
+        raise TypeError("keys is a list or an iterable of keys, not one key")
+    return [*dict.fromkeys(_all_bytes("key", checked_list("keys", keys)))]
 
 
 def _all_bytes(what: str, values: Sequence[bytes | str]) -> Sequence[bytes]:

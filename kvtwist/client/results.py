@@ -49,7 +49,7 @@ class Record(NamedTuple):
     """The value of a key, and its version.
 
     :ivar ttl_seconds: the time that is left until the key expires; ``None`` if it stays for ever.
-        A `Get` in a batch does not find out.
+        A `Get` in a batch, or in a transaction that writes, does not find out.
     """
 
     value: bytes
@@ -133,7 +133,7 @@ def _transaction(arguments: Values, answer: Values) -> tuple[BatchResult, ...]:
 def _outcomes(kind: str, arguments: Values, answer: Values) -> Sequence[Result]:
     outcomes: Sequence[Result] = answer["outcomes"]
     if answer["failures"]:
-        raise _batch_error(kind, arguments, answer["failures"])
+        raise batch_error(kind, arguments, answer["failures"])
     if len(arguments["operations"]) != len(outcomes):
         raise OutcomeUnknown("the node's answer contradicts itself: another number of operations")
     return outcomes
@@ -153,7 +153,7 @@ def _batch_result(operation: log.Operation, outcome: Result) -> Any:
     return False  # there was nothing to delete or touch
 
 
-def _batch_error(kind: str, arguments: Values, failures: Sequence[Failure]) -> KvtwistError:
+def batch_error(kind: str, arguments: Values, failures: Sequence[Failure]) -> KvtwistError:
     conditions, operations = arguments["conditions"], arguments["operations"]
     parts = (*conditions, *operations)
     if any(each.index >= len(parts) for each in failures):

@@ -3,6 +3,8 @@
 A lock fences a write with a condition on the lock's key. If all keys then have one hash tag, the
 write is a `Batch`, which every release knows. Otherwise it is a `Transaction`. Its home is the
 partition of the write, because only the changes there have their versions in the answer.
+
+A transaction that only reads is none for the nodes: `kvtwist.client.atomic_reads`.
 """
 
 from __future__ import annotations
@@ -14,9 +16,10 @@ from typing import Any, Final, NoReturn, TypeAlias
 from twisted.internet.defer import Deferred, DeferredList, fail
 from twisted.python.failure import Failure
 
+from kvtwist.client.atomic_reads import AtomicReads, record_of
 from kvtwist.client.locks import HeldLock
 from kvtwist.client.operations import Condition, Operation, checked_batch, checked_list
-from kvtwist.client.results import BatchResult, Record
+from kvtwist.client.results import BatchResult, Record, batch_error
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.runner import ATTEMPT_SECONDS, SENT_BYTES_PER_MS, RequestRunner
@@ -24,7 +27,8 @@ from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.core.cluster.cluster_version import FIRST_VERSION, SINCE, Support, blockers
 from kvtwist.core.ring import tag
 from kvtwist.core.state import operations as log
-from kvtwist.core.state.outcomes import Counted
+from kvtwist.core.state.outcomes import Counted, Mismatch, without_large_values
+from kvtwist.core.state.records import EXISTS
 from kvtwist.core.state.steps import Begin, size_bytes
 from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
 from kvtwist.wire import commands
@@ -43,6 +47,7 @@ class Transactions:
 
     runner: RequestRunner
     calls: NodeCalls
+    reads: AtomicReads
     timeout_seconds: float
 
     def batch(
@@ -85,15 +90,32 @@ class Transactions:
             parts, conditions = checked_batch(operations, when, "transaction")
         except Refused as error:
             return fail(error)
-        # Transactions on the same keys then queue in one partition, and do not abort each other.
-        home = min(part.key for part in (*parts, *conditions))
+        home = _home(parts, conditions)
         arguments: Values = {"key": home, "conditions": conditions, "operations": parts}
         if fails_early:
             arguments["fails_early"] = True
-        sent = self._send(arguments, deadline)
         if all(isinstance(each, log.Get) for each in parts):
-            sent.addErrback(_nothing_changed)
-        return sent.addCallback(_without_new_versions, parts)
+            return Deferred.fromCoroutine(self._read(arguments, deadline))
+        return self._send(arguments, deadline).addCallback(_without_new_versions, parts)
+
+    async def _read(
+        self, arguments: Values, deadline: float | None
+    ) -> tuple[TransactionResult, ...]:
+        conditions, now = arguments["conditions"], self.runner.windows.seconds()
+        keys = [each.key for each in arguments["operations"]]
+        seconds = self.timeout_seconds if deadline is None else max(0.0, deadline - now)
+        try:
+            found = await self.reads.read(keys, [each.key for each in conditions], seconds)
+        except UnknownCommand:
+            return tuple(await self._send(arguments, now + seconds).addErrback(_nothing_changed))
+        failures = []
+        for index, condition in enumerate(conditions):
+            version, value, *_ = found[condition.key]
+            if condition.version != version and not (condition.version == EXISTS and version):
+                failures.append(Mismatch(index, version, value))
+        if failures:
+            raise batch_error("transaction", arguments, without_large_values(tuple(failures)))
+        return tuple([record_of(found[key]) for key in keys])
 
     def _batch(
         self,
@@ -146,6 +168,16 @@ class Transactions:
 def check_held(held: object) -> None:
     if held is not None and not isinstance(held, HeldLock):
         raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
+
+
+def _home(operations: Sequence[log.Operation], conditions: Sequence[log.VersionCondition]) -> bytes:
+    """The key that is most likely contended, because the keys at home are never locked.
+
+    It is the smallest of its kind, so that transactions on the same keys queue in one partition.
+    """
+    counted = [each.key for each in operations if isinstance(each, log.Increment)]
+    written = [each.key for each in operations if not isinstance(each, log.Get)]
+    return min(counted or written or [each.key for each in (*operations, *conditions)])
 
 
 def _nothing_changed(failure: Failure) -> NoReturn:

@@ -1,6 +1,6 @@
 """Read-modify-write: read, call the user's function, and write on the versions read, or retry.
 
-`update_many` reads each key on its own, because a transaction can read only 32 KiB. So its function
+`update_many` reads each key on its own, because a transaction can read only 4 MiB. So its function
 may see a state that never existed, and whatever it concludes counts only if the versions still hold
 together. That includes an exception, and the decision to change nothing.
 """

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
+from kvtwist.client import Observation
 from kvtwist.redis.commands.table import Call
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import Unread, View
@@ -19,21 +20,31 @@ Replies: TypeAlias = list[Reply] | None
 class Watched:
     """The keys that a connection has given to ``WATCH``, with their versions.
 
-    A key that was created and deleted again has version 0 as before. So each later command of the
-    connection checks its keys, too: what it has seen or done in between aborts the ``EXEC``.
+    A key that was created and deleted again has version 0 as before. So ``EXEC`` has the `absent`
+    keys confirmed. Gateways and nodes of 0.2.0 cannot tell, so each later command of the connection
+    checks its keys, too: what it has seen or done in between aborts the ``EXEC``.
     """
 
-    __slots__ = ("has_changed", "versions")
+    __slots__ = ("absent", "has_changed", "versions")
 
     def __init__(self) -> None:
         self.versions: dict[bytes, int] = {}
+        self.absent: dict[bytes, Observation] = {}
         self.has_changed = False
 
+    def add(self, found: Mapping[bytes, Observation]) -> None:
+        self.versions |= {key: each.version for key, each in found.items()}
+        self.absent |= {key: each for key, each in found.items() if not each.version}
+
+    def check_absent(self, found: Mapping[bytes, Observation]) -> None:
+        self.has_changed |= not all(found[key].confirms(each) for key, each in self.absent.items())
+
     def check(self, view: View, keys: Iterable[bytes]) -> None:
-        if not self.has_changed:
-            self.has_changed = not self.holds(view, keys)
+        self.has_changed = not self.holds(view, keys)
 
     def holds(self, view: View, keys: Iterable[bytes]) -> bool:
+        if self.has_changed:
+            return False
         versions = self.versions
         return all(view.version(key) == versions[key] for key in keys if key in versions)
 

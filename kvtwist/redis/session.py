@@ -7,10 +7,10 @@ from collections.abc import Callable, Coroutine
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from kvtwist.errors import ConditionsFailed
+from kvtwist.errors import ConditionsFailed, Overloaded
 from kvtwist.redis import about
 from kvtwist.redis.commands.arguments import check_arity, unknown_subcommand
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
@@ -58,6 +58,7 @@ class Session:
         self._config = shared.config
         self.login = Login(shared.config, number)
         self._alone = 0  # so many requests do not share a transaction: that has failed
+        self._read: deque[Replies | Exception] = deque()  # the outcomes of the next requests
         self._queued: list[Call] | None = None  # since ``MULTI``
         self._watched: Watched | None = None
         self._is_doomed = False
@@ -67,12 +68,16 @@ class Session:
     def take(self, requests: deque[Request]) -> Result:
         """Begin one or more *requests*, which are removed when their replies or their common
         failure come. Wait for that before the next call."""
+        if self._read:
+            return self._next_read(requests)
         if self._alone:
             self._alone -= 1
         elif len(requests) > 1 and self._queued is None and self.login.is_authenticated:
             calls = self._run_of(requests)
             if len(calls) >= RUN_COMMANDS_MIN:
-                return self._together(calls, requests)
+                if any(call.writes for call in calls):
+                    return self._together(calls, requests)
+                return Deferred.fromCoroutine(self._read_together(calls))
         try:
             return self._one(requests.popleft())
         except Error as error:
@@ -142,6 +147,21 @@ class Session:
 
         return self.shared.store.run(Job(calls, self._watched), attempts_max=1).addBoth(done)
 
+    async def _read_together(self, calls: list[Call]) -> list[Reply]:
+        """It answers none of them: `_next_read` does, because some may have failed."""
+        try:
+            self._read += await self.shared.store.read_each(calls, self._watched)
+        except (*REFUSALS, Overloaded):
+            self._alone = len(calls)
+        except Exception as error:
+            self._read += [error] * len(calls)
+        return []
+
+    def _next_read(self, requests: deque[Request]) -> Result:
+        requests.popleft()
+        outcome = self._read.popleft()
+        return fail(outcome) if isinstance(outcome, Exception) else outcome or []
+
     # -- transactions ---------------------------------------------------------------------------
 
     def multi(self) -> Reply:
@@ -186,7 +206,7 @@ class Session:
         had_changed, watched.has_changed = watched.has_changed, True  # unless this succeeds
         if len(watched.versions) + len(keys) > KEYS_MAX:
             raise Error(f"ERR a connection can watch at most {KEYS_MAX:,} keys")
-        watched.versions |= await self.shared.store.versions(keys)
+        await self.shared.store.watch(watched, keys)
         watched.has_changed = had_changed
         self.queued_bytes += size_bytes(keys)
         return OK

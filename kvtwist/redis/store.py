@@ -9,6 +9,8 @@ own increment would save the get, but a stream of those starves an ``EXPIRE`` or
 same key, which is what rate limiters send. In a write of several keys a conflict costs more, so
 there `kvtwist.redis.counters` are increments.
 
+A job that only reads several keys runs once, on an atomic read.
+
 Jobs that write and share a key queue in `kvtwist.redis.lanes`. Those that wait there run on one
 view and share its write, so they do not conflict, and a hot key gets faster with load.
 """
@@ -28,17 +30,19 @@ from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Recor
 from kvtwist.errors import (
     ConditionsFailed,
     DiskFull,
+    KvtwistError,
     ManyFailed,
     NotANumber,
     Overloaded,
     Refused,
     TooLarge,
     Unavailable,
+    UnknownCommand,
 )
 from kvtwist.redis.batches import CONTENDED, Batches, Writer
 from kvtwist.redis.commands.table import Call
 from kvtwist.redis.counters import Counter, counters_of
-from kvtwist.redis.jobs import KEYS_MAX, Job, Replies
+from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.redis.reads import Reads
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import KEEP, NEVER, Unread, View, check_used
@@ -102,6 +106,23 @@ class Store:
     def _answer(self, record: Record | None, call: Call) -> Replies:
         return [call.run(self._view({call.keys[0]: record}))]
 
+    async def read_each(
+        self, calls: Sequence[Call], watched: Watched | None
+    ) -> list[Replies | KvtwistError]:
+        """`run` for each of *calls*, which only read. One fails only for its own keys.
+
+        The others share a moment, because that keeps their order.
+        """
+        keys = Job(calls).keys
+        if len(keys) > KEYS_MAX:
+            raise _too_many(len(keys))
+        deadline = self._reactor.seconds() + self._timeout_seconds
+        found, errors = await self._get_available(keys)
+        failed = [next(filter(None, map(errors.get, call.keys)), None) for call in calls]
+        job = Job([call for call, error in zip(calls, failed, strict=True) if not error], watched)
+        replies = iter((await self._run_on(job, found, deadline))[0] or ())
+        return [error or [next(replies)] for error in failed]
+
     def delete(self, keys: Sequence[bytes]) -> Deferred[int]:
         """``DEL`` by itself, which need not fetch the values. Returns how many keys existed."""
         if len(keys) == 1:
@@ -110,13 +131,15 @@ class Store:
             return fail(_too_many(len(unique)))
         return self._client.transaction(*map(Delete, unique)).addCallback(sum)
 
-    async def versions(self, keys: Sequence[bytes]) -> dict[bytes, int]:
-        """The version that each key has at some moment of this call."""
-        deadline, versions = self._reactor.seconds() + self._timeout_seconds, {}
+    async def watch(self, watched: Watched, keys: Sequence[bytes]) -> None:
+        """Add each key as it is at some moment of this call."""
+        deadline = self._reactor.seconds() + self._timeout_seconds
+        with suppress(UnknownCommand):
+            watched.add(await self._client.observe(keys))
+            return
         for at in range(0, len(keys), READ_KEYS_MAX):
             for key, record in (await self._get(keys[at : at + READ_KEYS_MAX], deadline)).items():
-                versions[key] = 0 if record is None else record.version
-        return versions
+                watched.versions[key] = 0 if record is None else record.version
 
     # -- read, run, commit ----------------------------------------------------------------------
 
@@ -124,13 +147,9 @@ class Store:
         self, jobs: list[Job], deadline: float, writer: Writer | None, attempts_max: int = 0
     ) -> list[Replies]:
         """:param jobs: one, or several that write."""
-        keys = jobs[0].keys
-        if len(keys) > 1 and not jobs[0].writes:
-            # A snapshot cannot conflict. But it has no TTLs, and no long values.
+        if len(jobs[0].keys) > 1 and not jobs[0].writes:
             with suppress(TooLarge, Unread):
-                found = await self._within(deadline).transaction(*map(Get, keys))
-                view = self._view(dict(zip(keys, found, strict=True)), has_ttls=False)
-                return await self._run(jobs, view, deadline)
+                return await self._only_read(jobs[0], deadline)
         records: _Records = {}
         for attempt in count(1):
             if self._is_late(deadline):
@@ -146,6 +165,35 @@ class Store:
             except NotANumber:  # a counter is no longer as it was read
                 records = {}
         raise AssertionError("unreachable: counting never ends")
+
+    async def _only_read(self, job: Job, deadline: float) -> list[Replies]:
+        """It cannot conflict. But it gets no long values, and from nodes of 0.2.0 no TTLs."""
+        try:
+            found, errors = await self._get_available(job.keys)
+        except UnknownCommand:
+            records = await self._within(deadline).transaction(*map(Get, job.keys))
+            view = self._view(dict(zip(job.keys, records, strict=True)), has_ttls=False)
+            return await self._run([job], view, deadline)
+        if errors:
+            raise next(iter(errors.values()))
+        return await self._run_on(job, found, deadline)
+
+    async def _get_available(
+        self, keys: Sequence[bytes]
+    ) -> tuple[_Records, dict[bytes, KvtwistError]]:
+        try:
+            return await self._client.get_available(keys), {}
+        except ManyFailed as failed:
+            return {**failed.results}, {**failed.errors}
+
+    async def _run_on(self, job: Job, found: _Records, deadline: float) -> list[Replies]:
+        view = self._view(found)
+        size_bytes = sum(len(each.value) for each in found.values() if each is not None)
+        try:
+            self._hold(size_bytes)
+            return await self._run([job], view, deadline)
+        finally:
+            self._free_bytes += size_bytes
 
     async def _attempt(
         self, jobs: list[Job], records: _Records, deadline: float, writer: Writer | None
@@ -192,6 +240,8 @@ class Store:
             return {}
 
     async def _run(self, jobs: list[Job], view: View, deadline: float) -> list[Replies]:
+        if watching := [job.watched for job in jobs if job.is_exec and job.watched]:
+            await self._check_absent(watching, view, deadline)
         results: list[Replies] = []
         for job in jobs:
             watched, replies = job.watched, []
@@ -207,6 +257,16 @@ class Store:
                 replies.append(reply)
             results.append(replies)
         return results
+
+    async def _check_absent(self, watching: list[Watched], view: View, deadline: float) -> None:
+        """Find the watched keys that have come and gone. This follows the reads of *view*, to be
+        as close to the commit as possible."""
+        unsure = [each for each in watching if each.absent and each.holds(view, each.versions)]
+        if keys := sorted({key for each in unsure for key in each.absent}):
+            with suppress(UnknownCommand):
+                found = await self._within(deadline).observe(keys)
+                for each in unsure:
+                    each.check_absent(found)
 
     async def _script(self, running: Deferred[Reply], deadline: float) -> Reply:
         left_seconds = deadline - RESERVE_PART * self._timeout_seconds - self._reactor.seconds()

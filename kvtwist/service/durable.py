@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from functools import partial
 
 from twisted.internet.defer import Deferred
 
@@ -20,6 +21,8 @@ from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.responders import Reports
+from kvtwist.node.observing.partitions import observe_replica
+from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.hello import MemberGreeter
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.raft_partitions import RaftPartitions
@@ -142,6 +145,7 @@ def assemble(
             **controller.responders(),
             **coordinator.responders(),
             **BulkRequests(router, partitions, limits).responders(),
+            **ObserveRequests(router, partial(observe_replica, partitions)).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
             **Pauses(router, coordinator).responders(),
             **backups.responders(),

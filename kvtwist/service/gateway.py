@@ -8,6 +8,7 @@ from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.start import GatewayStart
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.monitoring.responders import Reports
+from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.access import refusing
 from kvtwist.node.requests.backup_server import COPYING
 from kvtwist.node.requests.bulk_requests import BulkRequests
@@ -38,6 +39,7 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
         ),
         responders={
             **BulkRequests(router, partitions, limits).responders(),
+            **ObserveRequests(router, partitions.observe).responders(),
             commands.Watch: partitions.watch,
             **refusing(COPYING, f"{so} kvtwist makes no backup of it: use the engine's own tools"),
             **refusing(

@@ -11,6 +11,8 @@ from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.reachability import Reachability
 from kvtwist.node.monitoring.responders import Reports
+from kvtwist.node.observing.partitions import observe_memory
+from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.partitions.memory import MemoryPartitions
 from kvtwist.node.partitions.memory_bulk import MemoryBulk
 from kvtwist.node.port.access import refusing
@@ -64,6 +66,7 @@ def assemble(environment: Environment) -> Assembly:
         ),
         responders={
             **BulkRequests(router, partitions, limits, MemoryBulk(partitions)).responders(),
+            **ObserveRequests(router, partial(observe_memory, partitions)).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
             # Without a log, a copy has no position to go on from.
             **refusing(

@@ -781,6 +781,35 @@ class GetMany(amp.Command):
     errors: ClassVar[_Errors] = _DATA_ERRORS
 
 
+class ObserveKeys(amp.Command):
+    """Read up to 2,048 ``keys`` at their leader: one round of an atomic read. It is not forwarded.
+
+    * ``wanted``: the first so many keys get up to 4 MiB of values, and the others 32 KiB. A value
+      beyond that is left out.
+    * ``versions`` (optional): for each key, a version whose value the answer leaves out.
+
+    The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
+    `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        (b"keys", Blobs()),
+        (b"wanted", Natural()),
+        (b"versions", Numbers(optional=True)),
+        (b"timeout_ms", Natural(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = [
+        (b"versions", Numbers()),
+        (b"values", Blobs()),
+        (b"ttls", Numbers()),
+        (b"marks", Numbers()),
+        (b"revisions", Numbers()),
+        (b"is_atomic", amp.Boolean()),
+        (b"errors", Blobs(optional=True)),
+    ]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
 class PutMany(amp.Command):
     """Write many keys. Each key is written on its own, so this is not atomic.
 
@@ -1188,6 +1217,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     Transaction: Kind.CLIENT,
     OpenSession: Kind.CLIENT,
     GetMany: Kind.CLIENT,
+    ObserveKeys: Kind.CLIENT,
     PutMany: Kind.CLIENT,
     DeleteMany: Kind.CLIENT,
     Scan: Kind.CLIENT,

@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, TimeoutError, gatherResults
 
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
-from kvtwist.client import Client, Get
+from kvtwist.client import Client, Delete
 from tests.chaos.campaign import RECOVERY_SECONDS_MAX, WATCH_SECONDS, Plan
 from tests.chaos.cluster import Cluster
 from tests.chaos.network import Network
@@ -76,7 +76,7 @@ class TransactionCampaign(NodeCampaign):
 
     async def _begin(self) -> None:
         """The cluster version can rise only while all members run."""
-        await self._control.with_timeout(RECOVERY_SECONDS_MAX).transaction(Get("any"))
+        await self._control.with_timeout(RECOVERY_SECONDS_MAX).transaction(Delete("any"))
         await super()._begin()
 
     async def _disturb(self) -> None:

@@ -191,7 +191,7 @@ class MethodTests(SynchronousTestCase):
     def test_all_forms_have_all_methods(self) -> None:
         """Each method for programs exists in all forms. The others are for kvcli."""
         for form in (aio.Client, blocking.Client):
-            self.assertEqual({*_public(Client)} - {*_public(form)}, FOR_KVCLI, form)
+            self.assertEqual({*_public(Client)} - {*_public(form)}, FOR_KVCLI | FOR_PROXIES, form)
 
     def test_help(self) -> None:
         """The help for a form has nothing that its programs do not know."""
@@ -201,6 +201,7 @@ class MethodTests(SynchronousTestCase):
 
 
 FOR_KVCLI = {"ask", "ask_leader", "change_map", "is_inherited", "status", "topology"}
+FOR_PROXIES = {"get_available", "observe"}
 
 
 def _public(form: type) -> Iterator[str]:

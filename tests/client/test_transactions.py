@@ -23,6 +23,7 @@ from kvtwist.errors import (
 )
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire import commands
+from tests.client.atomic_reads import as_old_nodes
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 
@@ -70,6 +71,7 @@ class TransactionTests(Case):
         self.assertIsNone(self.get("n0"))
 
     def test_reading_has_no_unknown_outcome(self):
+        as_old_nodes(self)
         self.patch(Participants, "propose", lambda *_: Deferred())
         self.patch(Participants, "prepare", vote_for_anything)
         self.failure(OutcomeUnknown, self.client.transaction(Put("{alice}", ""), Get("{bob}")))
@@ -82,7 +84,7 @@ class TransactionTests(Case):
     def test_time_grows_with_size(self):
         """Both many keys and large values get a longer first attempt."""
         requests = self.answered_requests()
-        for operations in ([Get("a")], [Get("a")] * 1000, [Put("a", bytes(1 << 20))]):
+        for operations in ([Delete("a")], [Delete("a")] * 1000, [Put("a", bytes(1 << 20))]):
             self.result(self.client.transaction(*operations))
         sent = [each for each in requests if each.command is commands.Transaction]
         self.assertEqual([each.arguments["timeout_ms"] for each in sent], [501, 1500, 1525])

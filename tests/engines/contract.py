@@ -189,6 +189,19 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         self.run_test(test)
 
+    def test_atomic_read(self) -> None:
+        """A transaction that only reads gets long values, and TTLs."""
+
+        async def test(place: Place) -> None:
+            one, two = place.clients
+            a, b = (self.tag + key for key in "ab")
+            await one.put(a, bytes(40_000), ttl_seconds=600)
+            found, absent = await two.transaction(Get(a), Get(b))
+            self.assertEqual((len(found.value), absent), (40_000, None))
+            self.assertGreater(found.ttl_seconds, 0)
+
+        self.run_test(test)
+
     def test_update_many(self) -> None:
         """Transfers of several clients at the same time all count."""
 

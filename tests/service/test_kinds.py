@@ -35,6 +35,7 @@ Batch               ok                  ok                  ok
 Transaction         ok                  ok                  ok
 OpenSession         ok                  ok                  ok
 GetMany             ok                  ok                  ok
+ObserveKeys         ok                  ok                  ok
 PutMany             ok                  ok                  ok
 DeleteMany          ok                  ok                  ok
 Scan                ok                  ok                  ok

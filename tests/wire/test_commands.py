@@ -200,6 +200,7 @@ class CommandTests(SynchronousTestCase):
                 "ReadTransactions": ["partition", "timeout_ms", "forwarded"],
                 "OpenSession": ["key", "idle_ms"],
                 "GetMany": ["keys", "consistency"],
+                "ObserveKeys": ["keys", "wanted", "versions", "timeout_ms"],
                 "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
                 "DeleteMany": ["keys", "request_ids"],
                 "Scan": [
@@ -275,6 +276,9 @@ class CommandTests(SynchronousTestCase):
                 "ReadTransactions": ["open"],
                 "OpenSession": ["session", "generation", "leader?"],
                 "GetMany": ["versions", "values", "errors?", "ttls?"],
+                "ObserveKeys": [
+                    "versions", "values", "ttls", "marks", "revisions", "is_atomic", "errors?",
+                ],
                 "PutMany": ["versions", "errors?"],
                 "DeleteMany": ["versions", "errors?"],
                 "Scan": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],

@@ -382,7 +382,7 @@ class RequestRunner:
                 await self.pause(attempt, deadline)
                 if self._seconds() >= deadline or self._links.is_stopped:
                     note = self.timeout_note(timeout_seconds)
-                    raise self._timeout_error(error, timeout_seconds, note) from error
+                    raise self.timeout_error(error, timeout_seconds, note) from error
         raise AssertionError("unreachable: counting never ends")
 
     def reconsider_leader(self, key: bytes, link: Route, error: KvtwistError) -> None:
@@ -432,11 +432,12 @@ class RequestRunner:
         note = "" if request.command is commands.OpenSession else self.timeout_note(seconds)
         if request.write_attempts is not None and request.write_attempts.is_unknown:
             return OutcomeUnknown(f"the write may or may not have been done: {last_error}{note}")
-        return self._timeout_error(last_error, seconds, note)
+        return self.timeout_error(last_error, seconds, note)
 
-    def _timeout_error(
+    def timeout_error(
         self, last_error: KvtwistError | None, seconds: float, note: str
     ) -> KvtwistError:
+        """Of a call that has changed nothing in its *seconds*."""
         if self._links.is_stopped:
             return Unavailable(self._links.why_stopped)
         if isinstance(last_error, Unavailable) and not isinstance(last_error, NotSent):

@@ -1,4 +1,4 @@
-"""The latest changes of each partition, for programs that watch keys.
+"""The latest changes of each partition, for programs that watch keys, and for atomic reads.
 
 They are in memory only, and in no snapshot. All replicas apply the same entries, so a new leader
 has the same changes under the same revisions. How many of them a node still has depends on its
@@ -8,12 +8,15 @@ settings and its age. So the history is not a part of the state.
 2. **Each change has the next revision.** There is no gap between two changes of a history.
 3. **A snapshot replaces the data of a replica.** Nobody knows the changes that led to it, so the
    history begins again (`ChangeHistory.restart`).
+4. **The latest removals are kept apart**, whatever the limit is. They show that an absent key has
+   not come and gone, and no number of puts pushes them out.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
+from zlib import crc32
 
 PUT: Final = 0
 DELETED: Final = 1
@@ -27,12 +30,35 @@ EXAMINED_MAX: Final = 5000
 """A `ChangeReader` looks at so many changes, also at those that do not match. That takes 1 ms."""
 READ_BYTES_MAX: Final = 256 << 10
 """A `ChangeReader` stops at the change that brings it over this size."""
+REMOVALS_MIN: Final = 2048
+"""A history knows the removals of so many keys, and of twice as many at most: 0.4 MB."""
 
 Change: TypeAlias = tuple[int, int, bytes, bytes | None]
 """Revision, kind, key and value. The value is ``None`` if it is too long.
 
 It is a plain tuple because of the garbage collector: see `kvtwist.core.state.records.RecordTuple`.
 """
+
+
+class _Removals:
+    """Revisions by the hash of the key, in two generations. A collision only makes one later."""
+
+    __slots__ = ("_forgotten", "_new", "_old")
+
+    def __init__(self, revision: int) -> None:
+        self._forgotten = revision
+        self._new: dict[int, int] = {}
+        self._old: dict[int, int] = {}
+
+    def note(self, revision: int, key: bytes) -> None:
+        if len(self._new) >= REMOVALS_MIN:
+            self._forgotten = max(self._old.values(), default=self._forgotten)
+            self._old, self._new = self._new, {}
+        self._new[crc32(key)] = revision
+
+    def latest(self, key: bytes) -> int:
+        hashed = crc32(key)
+        return self._new.get(hashed) or self._old.get(hashed, self._forgotten)
 
 
 class ChangeHistory:
@@ -46,12 +72,13 @@ class ChangeHistory:
     **Invariant:** change number *n* of the list has the revision ``forgotten + 1 + n``.
     """
 
-    __slots__ = ("_changes", "_node", "_partition", "forgotten")
+    __slots__ = ("_changes", "_node", "_partition", "_removals", "forgotten")
 
     def __init__(self, node: NodeHistory, partition: int, revision: int) -> None:
         self._node = node
         self._partition = partition
         self._changes: list[Change] = []
+        self._removals = _Removals(revision)
         self.forgotten = revision
 
     @property
@@ -62,6 +89,11 @@ class ChangeHistory:
     def note(self, revision: int, kind: int, key: bytes, value: bytes) -> None:
         """The partition has applied a change."""
         node, value_bytes = self._node, len(value)
+        if kind != PUT:
+            self._removals.note(revision, key)
+        if not node.bytes_max:
+            self.forgotten = revision
+            return
         if value_bytes <= VALUE_BYTES_MAX:
             self._changes.append((revision, kind, key, value))
         else:
@@ -72,6 +104,10 @@ class ChangeHistory:
             node.make_room()
         if node.on_change is not None:
             node.on_change(self._partition, key)
+
+    def removed_by(self, key: bytes) -> int:
+        """A revision after which *key* was neither deleted, nor removed as expired."""
+        return self._removals.latest(key)
 
     def after(self, revision: int, count: int) -> list[Change]:
         """The first *count* changes after *revision*, which is from `forgotten` to the current
@@ -95,6 +131,7 @@ class ChangeHistory:
     def restart(self, revision: int) -> None:
         """A snapshot has replaced the data of the partition, which is at *revision* now."""
         self.forget(len(self._changes))
+        self._removals = _Removals(revision)
         self.forgotten = revision
 
 
@@ -153,11 +190,9 @@ class NodeHistory:
         self.size_bytes = 0
         self.on_change: Callable[[int, bytes], None] | None = None
 
-    def begin(self, partition: int, revision: int) -> ChangeHistory | None:
-        """A new history of *partition*, in the place of an old one; ``None`` if the limit is 0."""
+    def begin(self, partition: int, revision: int) -> ChangeHistory:
+        """A new history of *partition*, in the place of an old one."""
         self.end(partition)
-        if not self.bytes_max:
-            return None
         history = self._histories[partition] = ChangeHistory(self, partition, revision)
         return history
 

@@ -22,6 +22,7 @@ from kvtwist.errors import KvtwistError, NodeFault, Unavailable
 from kvtwist.node.external.feed import ChangeFeed
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.external.watches import GatewayWatches
+from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.memory import GENERATION
@@ -120,11 +121,25 @@ class ExternalPartitions:
             writing.addErrback(self._failed, request)
 
     def _failed(self, failure: Failure, request: ReadCallback | WriteCallback) -> None:
+        request.lost(self._error_of(failure))
+
+    def _error_of(self, failure: Failure) -> KvtwistError:
         error = failure.value
         if not isinstance(error, KvtwistError):
             _log.failure("a bug: a request to the engine has failed", failure)
             error = NodeFault(f"{self._name} had an internal error: its log has more")
-        request.lost(error)
+        return error
+
+    def observe(self, request: ObserveRequest, number: int) -> None:
+        """The engine reads all keys at one moment, so no round is compared, and none has marks."""
+
+        async def observe() -> None:
+            for position, record in enumerate(await self._records.get_together(request.keys)):
+                request.found(position, record, mark=0, revision=0, moment=0)
+
+        Deferred.fromCoroutine(observe()).addErrback(
+            lambda failure: request.fail(request.positions[number], self._error_of(failure))
+        )
 
     def _read(self, request: ReadCallback) -> None:
         Deferred.fromCoroutine(self._get(request)).addErrback(self._failed, request)

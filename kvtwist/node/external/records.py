@@ -150,11 +150,16 @@ class ExternalRecords:
             entries = [None if is_expired(entry, now_ms) else entry for entry in entries]
         else:
             entries = await self.expired.for_read(names, entries, now_ms)
-        records = [entry and stored_record(entry) for entry in entries]
-        return [
-            with_time_left(record, now_ms) if record and record.expires_at_ms else record
-            for record in records
-        ]
+        return _found(entries, now_ms)
+
+    async def get_together(self, keys: Sequence[bytes]) -> list[FoundRecord | None]:
+        """`get` at one moment. The deletion of an expired record is later, so it reads again."""
+        names, began_ms = [DATA + key for key in keys], self._now_ms()
+        for _ in range(ATTEMPTS_MAX):
+            entries = await self._engine.read(names)
+            if await self.expired.for_read(names, entries, began_ms) == entries:
+                return _found(entries, self._now_ms())
+        raise Unavailable("keys expire as they are written: compare the clocks of the gateways")
 
     async def scan(self, wanted: ScanRange) -> FoundPage:
         end = _DATA_END if wanted.end is None else DATA + wanted.end
@@ -338,6 +343,14 @@ class ExternalRecords:
     async def _pause(self, attempt: int) -> None:
         seconds = backoff(attempt, PAUSE_SECONDS, PAUSE_SECONDS_MAX) * self._random()
         await deferLater(self._reactor, seconds, lambda: None)
+
+
+def _found(entries: Sequence[Entry | None], now_ms: int) -> list[FoundRecord | None]:
+    records = [entry and stored_record(entry) for entry in entries]
+    return [
+        with_time_left(record, now_ms) if record and record.expires_at_ms else record
+        for record in records
+    ]
 
 
 def _transaction(

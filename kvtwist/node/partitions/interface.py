@@ -69,7 +69,7 @@ class Watchable(Partitions, Protocol):
         """The latest changes of all partitions here."""
 
     def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
-        """The latest changes of partition *number*; ``None`` if this node keeps none.
+        """The latest changes of partition *number*.
 
         :param or_voter: whether any voter will do.
         :raises NotLeader: when this node does not lead it.

@@ -47,6 +47,7 @@ class MemoryPartition:
     def __init__(self, first_index: int, seconds: Callable[[], float]) -> None:
         contents = PartitionState(GENERATION, first_index)
         contents.applied_index = first_index
+        self._contents = contents
         self.machine = StateMachine(contents)
         self._clock = LogClock(0, seconds())
         self._seconds = seconds
@@ -77,6 +78,10 @@ class MemoryPartition:
     def get(self, key: bytes) -> FoundRecord | None:
         record = self.machine.get(key)
         return self.check_expiry(record) if record is not None and record[2] else record
+
+    def stored(self, key: bytes) -> RecordTuple | None:
+        """The record of *key*, also if it has expired."""
+        return self._contents.get_at(key, 0)
 
     def check_expiry(self, record: RecordTuple) -> FoundRecord | None:
         """The result of a read that has found *record*, which expires.

@@ -13,6 +13,7 @@ from kvtwist.core.state.changes import (
     EXPIRED,
     PUT,
     READ_BYTES_MAX,
+    REMOVALS_MIN,
     VALUE_BYTES_MAX,
     ChangeHistory,
     ChangeReader,
@@ -116,5 +117,23 @@ class NodeHistoryTests(SynchronousTestCase):
         self.assertEqual(node.size_bytes, 0)
 
     def test_off(self) -> None:
-        """With a limit of 0 there are no histories."""
-        self.assertIsNone(NodeHistory(0).begin(1, 0))
+        """With a limit of 0 a history has only removals."""
+        node = NodeHistory(0)
+        history = node.begin(1, 0)
+        history.note(1, PUT, b"a", b"1")
+        history.note(2, DELETED, b"a", b"")
+        self.assertEqual((node.size_bytes, history.forgotten, history.revision), (0, 2, 2))
+        self.assertEqual((history.removed_by(b"a"), history.removed_by(b"b")), (2, 0))
+
+    def test_removals(self) -> None:
+        """A removal that is forgotten, or in a snapshot, may have been that of any key."""
+        history, last = NodeHistory(0).begin(1, 7), 8 + 2 * REMOVALS_MIN
+        self.assertEqual(history.removed_by(b"never"), 7)
+        for revision in range(8, last + 1):
+            history.note(revision, DELETED, b"%d" % revision, b"")
+        self.assertEqual(
+            [history.removed_by(b"%d" % revision) for revision in range(8, last + 1)],
+            [max(revision, 7 + REMOVALS_MIN) for revision in range(8, last + 1)],
+        )
+        history.restart(9000)
+        self.assertEqual(history.removed_by(b"%d" % last), 9000)

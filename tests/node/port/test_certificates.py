@@ -106,6 +106,13 @@ class KeyTests(SecureCase):
         self.assertEqual([self.get("app:1"), self.get("user:42")], [None, b"alice"])
         self.result(web.transaction(*[Put(f"app:{at}", "x") for at in range(10)]))
 
+    def test_transactions_that_only_read(self) -> None:
+        keys = [f"shared:x{at}" for at in range(10)]
+        reading = self.web.transaction(*map(Get, keys), when=[Condition("shared:y", 0)])
+        self.assertEqual(self.result(reading), (None,) * 10)
+        self.assert_forbidden(self.web.transaction(Get("app:1"), Get("user:42")))
+        self.assert_forbidden(self.web.transaction(Get("app:1"), when=[Condition("user:42", 0)]))
+
     def test_steps_of_transactions(self) -> None:
         """Only nodes may send them."""
         arguments = {"partition": 0, "entry": encode(Resolve(0, 1, 1, ABORT))}

@@ -57,6 +57,7 @@ Batch             yes    -     -        -      -        no     yes     no     ye
 Transaction       yes    -     -        -      -        no     yes     no     yes    yes
 OpenSession       yes    -     -        -      -        no     yes     no     yes    yes
 GetMany           yes    -     -        -      -        yes    yes     no     yes    yes
+ObserveKeys       yes    -     -        -      -        yes    yes     no     yes    yes
 PutMany           yes    -     -        -      -        no     yes     no     yes    yes
 DeleteMany        yes    -     -        -      -        no     yes     no     yes    yes
 Scan              yes    -     -        -      -        yes    yes     no     yes    yes
@@ -110,6 +111,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.Transaction: {"key": KEY, "conditions": [], "operations": [operations.Get(KEY)]},
     commands.OpenSession: {"key": KEY, "idle_ms": 1000},
     commands.GetMany: {"keys": [KEY]},
+    commands.ObserveKeys: {"keys": [KEY], "wanted": 1},
     commands.PutMany: {"keys": [KEY], "values": [b"1"]},
     commands.DeleteMany: {"keys": [KEY]},
     commands.Scan: {"partition": 0, "start": b"a:", "end": b"a;"},

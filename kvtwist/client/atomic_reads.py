@@ -1,0 +1,122 @@
+"""Reads any keys at one moment, without a log entry, a lock or the right to write.
+
+It reads all keys, and when **all** have answered, reads them again. If the second round confirms
+the first (`kvtwist.wire.observations`), all keys were so in the gap between the rounds. Otherwise
+a further round is compared with the last. One round is enough if a node has read all keys from one
+state of one partition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from kvtwist.client.results import Record
+from kvtwist.client.sending.leaders import LeaderGuesses
+from kvtwist.client.sending.links import Links
+from kvtwist.client.sending.rounds import Round
+from kvtwist.client.sending.runner import RequestRunner
+from kvtwist.core.state.steps import BYTES_MAX
+from kvtwist.errors import KvtwistError, ManyFailed, TooLarge
+from kvtwist.wire.observations import Observation
+
+RESERVE_PART: Final = 0.1
+"""With so much of its time left, `AtomicReads.read_available` goes on without keys that fail."""
+
+Observations: TypeAlias = dict[bytes, Observation]
+
+
+@dataclass(frozen=True, slots=True)
+class AtomicReads:
+    """Those of one client. Each method raises `UnknownCommand` if a leader runs release 0.2.0 or
+    an earlier one."""
+
+    runner: RequestRunner
+    leaders: LeaderGuesses
+    links: Links
+
+    async def read(
+        self, wanted: Iterable[bytes], checked: Iterable[bytes], seconds: float
+    ) -> Observations:
+        """:param wanted: the keys whose values are needed.
+        :param checked: more keys. Their values may be missing.
+        """
+        found, errors = await self._rounds(dict.fromkeys(wanted), checked, seconds, 0.0)
+        _raise_any(errors)
+        return found
+
+    async def read_available(
+        self, keys: Sequence[bytes], seconds: float
+    ) -> dict[bytes, Record | None]:
+        """:raises ManyFailed: when some keys cannot be read. The others are of one moment."""
+        found, errors = await self._rounds(dict.fromkeys(keys), (), seconds, RESERVE_PART * seconds)
+        records = {key: record_of(found[key]) for key in keys if key in found}
+        for key, error in errors.items():
+            raise ManyFailed(
+                f"{len(errors)} of {len(keys)} keys failed, the first {key!r}: {error}",
+                results=records,
+                errors=errors,
+            )
+        return records
+
+    async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
+        """One round: each key at a moment of its own, and maybe without its value."""
+        deadline = self.runner.windows.seconds() + seconds
+        only = Round(self.runner, self.leaders, self.links, (), {}, deadline)
+        await only.run(keys)
+        _raise_any(only.final_errors(seconds))
+        return only.found
+
+    async def _rounds(
+        self,
+        wanted: Collection[bytes],
+        checked: Iterable[bytes],
+        seconds: float,
+        reserve_seconds: float,
+    ) -> tuple[Observations, dict[bytes, KvtwistError]]:
+        now, keys = self.runner.windows.seconds, [*dict.fromkeys((*wanted, *checked))]
+        deadline = now() + seconds
+        before: Observations = {}
+        errors: dict[bytes, KvtwistError] = {}
+        while True:  # at the deadline all keys fail
+            end = deadline - min(reserve_seconds, (deadline - now()) / 2)
+            latest = Round(self.runner, self.leaders, self.links, wanted, before, end)
+            await latest.run(keys)
+            found = latest.found
+            _check_size([each for key, each in found.items() if key in wanted])
+            if latest.errors:
+                errors |= latest.final_errors(seconds)
+                if not reserve_seconds:
+                    return {}, errors
+                keys = [key for key in keys if key in found]
+            if latest.is_atomic or len(found) <= 1 or _confirms(found, before):
+                return found, errors
+            before = found
+
+
+def record_of(found: Observation) -> Record | None:
+    """Of a key whose value was wanted."""
+    if found.value is None:
+        return None
+    return Record(found.value, found.version, found.ttl_ms / 1000 if found.ttl_ms else None)
+
+
+def _confirms(found: Observations, before: Observations) -> bool:
+    return bool(before) and all(each.confirms(before[key]) for key, each in found.items())
+
+
+def _check_size(wanted: Sequence[Observation]) -> None:
+    """A node leaves out the values that are over the limit."""
+    is_cut = any(each.version and each.value is None for each in wanted)
+    if is_cut or sum(len(each.value or b"") for each in wanted) > BYTES_MAX:
+        raise TooLarge(
+            f"a transaction that only reads gets at most {BYTES_MAX:,} bytes of values. Read long "
+            "values before, and add a condition with their versions",
+            limit=BYTES_MAX,
+        )
+
+
+def _raise_any(errors: Mapping[bytes, KvtwistError]) -> None:
+    for error in errors.values():
+        raise error

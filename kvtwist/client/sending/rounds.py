@@ -1,0 +1,181 @@
+"""One round of an atomic read: an `ObserveKeys` to each node that leads some of the keys.
+
+Nodes do not forward it, so no link between them matters. Keys that fail are sent again, and only
+their partitions get other guesses. A first attempt passes a window of its node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping, Sequence
+from functools import partial
+from itertools import count
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.client.sending.bulk_sender import for_each
+from kvtwist.client.sending.leaders import LeaderGuesses
+from kvtwist.client.sending.links import Links
+from kvtwist.client.sending.route import Route
+from kvtwist.client.sending.runner import CONGESTION_ERRORS, RequestRunner, attempt_timeout_ms
+from kvtwist.client.sending.window import Place, Window
+from kvtwist.errors import KeyLocked, KvtwistError, NotLeader, NotSent, TooLarge, Unavailable
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.commands import ObserveKeys
+from kvtwist.wire.observations import KEYS_MAX, Observation, Observed, results_of
+from kvtwist.wire.retry_policy import is_retryable
+
+KEYS_PER_WEIGHT: Final = 4
+
+
+class Round:
+    """:param wanted: the keys whose values are needed.
+    :param before: what the last round has found. Those values are not sent again.
+
+    :ivar errors: of the keys that were not found in time.
+    :ivar is_atomic: whether all keys were read at one moment.
+    """
+
+    def __init__(
+        self,
+        runner: RequestRunner,
+        leaders: LeaderGuesses,
+        links: Links,
+        wanted: Container[bytes],
+        before: Mapping[bytes, Observation],
+        deadline: float,
+    ) -> None:
+        self._runner = runner
+        self._leaders = leaders
+        self._links = links
+        self._wanted = wanted
+        self._before = before
+        self._deadline = deadline
+        self._seconds = runner.windows.seconds
+        self.found: dict[bytes, Observation] = {}
+        self.errors: dict[bytes, KvtwistError] = {}
+        self.is_atomic = False
+
+    async def run(self, keys: Sequence[bytes]) -> None:
+        """:param keys: the wanted ones first.
+        :raises Refused: when a node refuses one of them.
+        """
+        if len(keys) > KEYS_MAX:
+            raise TooLarge(
+                f"at most {KEYS_MAX:,} keys are read together, not {len(keys):,}",
+                limit=KEYS_MAX,
+                actual=len(keys),
+            )
+        for attempt in count():
+            try:
+                boxes = await self._boxes(keys)
+            except KvtwistError as error:
+                self._fail(keys, error)
+            else:
+                await for_each(boxes.items(), partial(self._begin, attempt))
+            if not self.errors:
+                return
+            keys = [key for key in keys if key in self.errors]
+            if attempt or not all(isinstance(each, NotLeader) for each in self.errors.values()):
+                await self._runner.pause(attempt, self._deadline)
+            if self._seconds() >= self._deadline or self._links.is_stopped:
+                return
+
+    def final_errors(self, timeout_seconds: float) -> dict[bytes, KvtwistError]:
+        """`errors`, for the caller."""
+        runner, partition_map = self._runner, self._leaders.partition_map
+        note, final = runner.timeout_note(timeout_seconds), {}
+        for key, error in self.errors.items():
+            if isinstance(error, NotLeader) and partition_map is not None:
+                number = partition_map.partition_of(key)
+                names = [each.name for each in partition_map.replicas[number]]
+                error = Unavailable(
+                    f"partition {number} of a key has no leader within reach: an election is under "
+                    f"way, or there is no majority of {', '.join(names)}",
+                    waiting_for=names,
+                )
+            final[key] = runner.timeout_error(error, timeout_seconds, note)
+        return final
+
+    async def _boxes(self, keys: Sequence[bytes]) -> dict[Route, list[bytes]]:
+        if self._links.is_stopped:
+            raise NotSent(self._links.why_stopped)
+        leaders, boxes = self._leaders, dict[Route, list[bytes]]()
+        for key in keys:
+            _, link = leaders.connected(key, False)
+            if link is None:
+                seconds = self._runner.attempt_seconds(self._deadline)
+                link = await leaders.link_for(key, False, seconds)
+            boxes.setdefault(link, []).append(key)
+        return boxes
+
+    def _begin(self, attempt: int, box: tuple[Route, list[bytes]]) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._pass_window(attempt, *box))
+
+    async def _pass_window(self, attempt: int, link: Route, keys: list[bytes]) -> None:
+        window = self._runner.windows.for_boxes((link.address, ObserveKeys))
+        weight = 0 if attempt else 1 + len(keys) // KEYS_PER_WEIGHT
+        if weight and not window.try_enter(weight):
+            place = Place()
+            window.wait(place, weight, self._seconds(), self._deadline)
+            await place
+        try:
+            results = await self._send(attempt, link, keys, window, weight)
+        finally:
+            window.leave(weight)
+        for key, result in zip(keys, results, strict=True):
+            if isinstance(result, Observation):
+                self._add(key, result)
+            else:
+                self._fail([key], result)
+                self._guess_again(key, link, result)
+
+    async def _send(
+        self, attempt: int, link: Route, keys: list[bytes], window: Window, weight: int
+    ) -> Sequence[Observed]:
+        arguments: Values = {"keys": keys, "wanted": sum(key in self._wanted for key in keys)}
+        if self._before:
+            arguments["versions"] = [self._before[key].version for key in keys]
+        sent_at = self._seconds()
+        seconds = max(
+            (attempt_timeout_ms(sum(map(len, keys)), attempt) + len(keys)) / 1000,
+            min(window.answer_seconds(), (self._deadline - sent_at) / 2),
+        )
+        try:
+            answer = await self._runner.call_once(
+                link, ObserveKeys, arguments, self._deadline, seconds
+            )
+            results = results_of(answer, len(keys))
+        except KvtwistError as error:
+            if isinstance(error, CONGESTION_ERRORS):
+                window.congested(error, weight)
+            return [error] * len(keys)
+        if weight and not answer["errors"]:  # an unavailable partition says nothing about the node
+            window.answered(sent_at, weight)
+        self.is_atomic = answer["is_atomic"] and not self.found
+        return results
+
+    def _add(self, key: bytes, found: Observation) -> None:
+        earlier = self._before.get(key)
+        if earlier is not None and earlier.version == found.version:
+            found = Observation(found.version, earlier.value, *found[2:])
+        self.found[key] = found
+        self.errors.pop(key, None)
+
+    def _fail(self, keys: Sequence[bytes], error: KvtwistError) -> None:
+        if not is_retryable(ObserveKeys, error):
+            raise error
+        is_cut_short = self._seconds() >= self._deadline
+        for key in keys:
+            if not (is_cut_short and isinstance(self.errors.get(key), KeyLocked)):
+                self.errors[key] = error
+
+    def _guess_again(self, key: bytes, link: Route, error: KvtwistError) -> None:
+        leaders = self._leaders
+        if not isinstance(error, NotLeader):
+            self._runner.reconsider_leader(key, link, error)
+        elif leaders.partition_map is not None and leaders.partition_map.member(error.leader):
+            leaders.set_leader(key, error.leader, False)
+        else:
+            leaders.guess_next(key, link)
+            leaders.look_for_changes()

@@ -1,0 +1,74 @@
+"""Observes keys in a replica, or in a partition in memory.
+
+Each key is an ordinary linearizable read, which waits for intents and for log time.
+"""
+
+from __future__ import annotations
+
+from kvtwist.core.state.changes import ChangeHistory
+from kvtwist.core.state.records import FoundRecord, RecordTuple
+from kvtwist.errors import KvtwistError
+from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.partitions.memory import MemoryPartitions
+from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.replica import Replica
+from kvtwist.wire.amp.arguments import NATURAL_MAX
+
+
+def observe_memory(partitions: MemoryPartitions, request: ObserveRequest, number: int) -> None:
+    history, partition = partitions.changes(number), partitions.partition(number)
+    machine = partition.machine
+    for position in request.positions[number]:
+        key = request.keys[position]
+        record = partition.get(key)
+        mark = _mark(key, record, partition.stored(key), history)
+        request.found(position, record, mark, machine.revision, machine.applied_index)
+
+
+def observe_replica(partitions: RaftPartitions, request: ObserveRequest, number: int) -> None:
+    replica = partitions.leading_replica(number)
+    for position in request.positions[number]:
+        if error := replica.submit_read(_KeyRead(replica, request, position)):
+            raise error
+
+
+class _KeyRead:
+    """A `kvtwist.node.partitions.callbacks.ReadCallback`."""
+
+    __slots__ = ("_position", "_replica", "_request", "key")
+
+    is_stale = False
+
+    def __init__(self, replica: Replica, request: ObserveRequest, position: int) -> None:
+        self._replica = replica
+        self._request = request
+        self._position = position
+        self.key = request.keys[position]
+
+    def found(self, record: FoundRecord | None) -> None:
+        replica, key = self._replica, self.key
+        mark = _mark(key, record, replica._state.records.get(key), replica.history)
+        self._request.found(self._position, record, mark, replica.revision, _moment(replica, key))
+
+    def lost(self, error: KvtwistError) -> None:
+        self._request.fail([self._position], error)
+
+
+def _moment(replica: Replica, key: bytes) -> int | None:
+    """A read passes an intent that came after it. But that transaction may be decided by now, and
+    other keys of this state may have later writes."""
+    return None if key in replica.transactions.locks else replica.applied_index
+
+
+def _mark(
+    key: bytes, found: FoundRecord | None, stored: RecordTuple | None, history: ChangeHistory | None
+) -> int:
+    """`kvtwist.wire.observations.Observation.mark`.
+
+    :param stored: also a record that has expired. Its removal is not in the history yet.
+    """
+    if stored is None:
+        assert history is not None, "only the meta group has none"
+        return history.removed_by(key)
+    _, version, expires_at_ms = stored
+    return version if found is None else min(expires_at_ms, NATURAL_MAX)

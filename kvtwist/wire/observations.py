@@ -1,0 +1,74 @@
+"""What one round of an atomic read finds in a key, and how two rounds are compared.
+
+1. **A version never comes back.** A key that has it at two linearizable reads had it in between.
+2. **A touch keeps the version**, so the expiry is compared too.
+3. **Absence does come back.** So the later read tells when the key has last existed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from kvtwist.core.state.steps import PARTS_MAX
+from kvtwist.errors import KvtwistError, OutcomeUnknown
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.codecs.error_codec import pack_error, unpack_error
+
+KEYS_MAX: Final = 2 * PARTS_MAX
+"""Those of all operations and conditions of a transaction."""
+
+
+class Observation(NamedTuple):
+    """A key at one linearizable read.
+
+    :ivar version: 0 if it does not exist.
+    :ivar value: ``None`` also if the node has left it out.
+    :ivar ttl_ms: the time that is left; 0 if it does not expire.
+    :ivar mark: the log time at which it expires. If it does not exist: a revision since which
+        nothing has written it.
+    :ivar revision: of its partition.
+    """
+
+    version: int
+    value: bytes | None
+    ttl_ms: int
+    mark: int
+    revision: int
+
+    def confirms(self, earlier: Observation) -> bool:
+        """Whether the key was the same all the time since *earlier*."""
+        if self.version != earlier.version:
+            return False
+        if self.version:
+            return self.mark == earlier.mark
+        # A partition in memory has other revisions after a restart, which can be lower.
+        return self.mark <= earlier.revision <= self.revision
+
+
+Observed: TypeAlias = Observation | KvtwistError
+
+_COLUMNS: Final = "versions", "values", "ttls", "marks", "revisions"
+_NOTHING: Final = Observation(0, None, 0, 0, 0)
+
+
+def answer_of(results: Sequence[Observed], is_atomic: bool) -> Values:
+    """The answer to `kvtwist.wire.commands.ObserveKeys`."""
+    errors = [None if isinstance(each, Observation) else pack_error(each) for each in results]
+    rows = [each if isinstance(each, Observation) else _NOTHING for each in results]
+    answer: Values = dict(zip(_COLUMNS, zip(*rows, strict=True), strict=True))
+    return answer | {"is_atomic": is_atomic, "errors": errors if any(errors) else None}
+
+
+def results_of(answer: Values, key_count: int) -> Sequence[Observed]:
+    """The reverse of `answer_of`.
+
+    :raises OutcomeUnknown: when it is for another number of keys.
+    """
+    columns, errors = [answer[name] for name in _COLUMNS], answer["errors"]
+    if {*map(len, columns)} != {key_count} or (errors and len(errors) != key_count):
+        raise OutcomeUnknown("the node's answer contradicts itself: another number of keys")
+    rows = [*map(Observation, *columns)]
+    if not errors:
+        return rows
+    return [unpack_error(error) if error else row for row, error in zip(rows, errors, strict=True)]

@@ -1,0 +1,71 @@
+"""Helps tests of atomic reads."""
+
+from twisted.internet.defer import Deferred, succeed
+
+from kvtwist.client import Get
+from kvtwist.client.sending.runner import RequestRunner
+from kvtwist.wire.commands import ObserveKeys
+from tests.durable import DurableCase
+
+
+class FromALaterRelease(ObserveKeys):
+    """No node has a responder for it."""
+
+
+def as_old_nodes(case, *names):
+    """These nodes, or all, answer `ObserveKeys` as 0.2.0 does."""
+    call_once = RequestRunner.call_once
+
+    def renamed(runner, link, command, *rest):
+        is_unknown = command is ObserveKeys and (not names or link.member in names)
+        return call_once(runner, link, FromALaterRelease if is_unknown else command, *rest)
+
+    case.patch(RequestRunner, "call_once", renamed)
+
+
+class AtomicReadCase(DurableCase):
+    """:ivar a, b, c: keys that node-1, node-2 and node-3 lead.
+    :ivar sent: the arguments of each `ObserveKeys`.
+    :ivar stopped: those that wait for `let_pass`, by their first key; ``None`` if none has to.
+    """
+
+    size = 3
+    partitions = 8
+
+    def setUp(self):
+        super().setUp()
+        self.cluster.run(2.0)
+        keys = (self.cluster.key_of(number, name) for number, name in enumerate("abc", 1))
+        self.a, self.b, self.c = map(str.encode, keys)
+        self.sent, self.stopped = [], None
+        call_once = RequestRunner.call_once
+
+        def gated(runner, link, command, arguments, *rest):
+            gate = succeed(None)
+            if command is ObserveKeys:
+                self.sent.append(arguments)
+                if self.stopped is not None:
+                    gate = self.stopped[arguments["keys"][0]] = Deferred()
+            return gate.addCallback(lambda _: call_once(runner, link, command, arguments, *rest))
+
+        self.patch(RequestRunner, "call_once", gated)
+        self.result(self.client.get_many([self.a, self.b, self.c]))
+
+    def now(self):
+        return self.cluster.network.clock.now
+
+    def read(self, *keys, **options):
+        return self.client.transaction(*map(Get, keys), **options)
+
+    def values(self, reading):
+        return [each and each.value for each in self.result(reading)]
+
+    def let_pass(self, *keys):
+        for key in keys:
+            self.stopped.pop(key).callback(None)
+            self.cluster.run(0.02)
+
+    def let_all_pass(self):
+        stopped, self.stopped = self.stopped, None
+        for gate in stopped.values():
+            gate.callback(None)

@@ -1,0 +1,152 @@
+"""Transactions that only read. `tests.serializability.test_atomic_reads` has their isolation."""
+
+from twisted.internet.defer import CancelledError, gatherResults
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Condition, Delete, Get, Increment, Put, Touch
+from kvtwist.client.transactions import _home
+from kvtwist.errors import ConditionsFailed, MalformedRequest, ManyFailed, TooLarge, Unavailable
+from kvtwist.node.limits import Limits
+from kvtwist.wire.commands import ObserveKeys
+from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
+from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
+
+
+class ReadTests(AtomicReadCase):
+    def log_ends(self):
+        return [each.raft.last_index for each in self.replicas().all().values()]
+
+    def test_cost(self):
+        """No entry, and a request for each node and round. One partition needs one round."""
+        keys = [f"k{number}" for number in range(10)]
+        self.result(self.client.put_many(dict.fromkeys(keys[1:], "v"), ttl_seconds=60))
+        ends = self.log_ends()
+        absent, *records = self.result(self.read(*keys))
+        self.assertEqual((absent, {round(each.ttl_seconds) for each in records}), (None, {60}))
+        self.assertEqual(len(self.sent), 6)
+        self.assertEqual(self.values(self.read("k1", "{k1}x", "k1")), [b"v", None, b"v"])
+        self.assertEqual((len(self.sent), self.log_ends()), (7, ends))
+
+    def test_size(self):
+        """The values of conditions do not count."""
+        a, b, beside = self.a, self.b, b"{%s}" % self.a
+        values = {a: bytes((4 << 20) - 1), b: b"1", beside: b"12", self.c: b"12"}
+        self.result(self.client.put_many(values))
+        found = self.values(self.read(a, b, when=[Condition(beside, None)]))
+        self.assertEqual([*map(len, found)], [(4 << 20) - 1, 1])
+        for other in (beside, self.c):
+            self.assertRaises(TooLarge, self.result, self.read(a, other))
+
+    def test_conditions(self):
+        a, b, c = self.a, self.b, self.c
+        version = self.put(a, "1")
+        when = [Condition(a, version), Condition(a, None), Condition(b, 0)]
+        self.assertEqual(self.result(self.read(c, when=when)), (None,))
+        reading = self.read(when=[*when, Condition(a, 0), Condition(b, None)])
+        error = self.assertRaises(ConditionsFailed, self.result, reading)
+        self.assertEqual(error.failures, ((a, version, b"1"), (b, 0, None)))
+
+    def test_touch_between_two_keys(self):
+        a, b = self.a, self.b
+        self.result(self.client.put_many({a: "1", b: "1"}))
+        self.stopped = {}
+        reading = self.read(a, b)
+        self.let_pass(a, b, a)
+        self.result(self.client.transaction(Touch(a, 60), Touch(b, 60)))
+        self.let_all_pass()
+        self.assertEqual([bool(each.ttl_seconds) for each in self.result(reading)], [True, True])
+
+    def test_other_keys_do_not_disturb(self):
+        self.stopped, beside = {}, b"{%s}" % self.a
+        reading = self.read(self.a, self.b)
+        self.let_pass(self.a, self.b)
+        self.result(self.client.batch(Put(beside, "1"), Delete(beside)))
+        self.let_pass(self.a, self.b)
+        self.assertEqual(self.successResultOf(reading), (None, None))
+
+    def test_an_old_leader(self):
+        as_old_nodes(self, "node-2")
+        self.put(self.b, "1")
+        self.assertEqual(self.values(self.read(self.a, self.b)), [None, b"1"])
+
+    def test_cut_links(self):
+        for one, seconds_max in (ip_of(1), 0.02), (CLIENT_IP, 5):
+            with self.cluster.network.cut(one, ip_of(2)):
+                began = self.now()
+                self.assertEqual(self.result(self.read(self.a, self.b)), (None, None))
+                self.assertLess(self.now() - began, seconds_max)
+            self.cluster.run(0.5)
+
+    def test_leader_dies_between_the_rounds(self):
+        self.stopped = {}
+        reading = self.read(self.a, self.b)
+        self.let_pass(self.a, self.b)
+        self.cluster.crash(2)
+        self.let_all_pass()
+        self.assertEqual(self.result(reading), (None, None))
+
+    def test_burst(self):
+        """More than a connection may have in flight."""
+        self.result(gatherResults([self.read(self.a) for _ in range(1100)]))
+        self.assertEqual(len(self.sent), 1100)
+
+    def test_cancel_and_close(self):
+        cancelled, closed = self.read(self.a, self.b), self.read(self.a, self.b)
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+        self.result(self.client.close())
+        self.failureResultOf(closed, Unavailable)
+        self.failureResultOf(self.read(self.a, self.b), Unavailable)
+
+    def test_bad_input(self):
+        for keys, versions in ([], None), ([None], None), ([b""] * 2049, None), ([b""], [1, 2]):
+            arguments = {"keys": keys, "versions": versions, "wanted": 0}
+            asking = self.client.ask(self.cluster.addresses[0], ObserveKeys, arguments)
+            self.assertRaises(MalformedRequest, self.result, asking)
+        for method in (self.client.observe, self.client.get_available):
+            self.assertRaises(TypeError, method, "key")
+            self.assertRaises(TypeError, method, [1])
+            self.assertEqual(self.result(method([])), {})
+            self.assertRaises(TooLarge, self.result, method(map(str, range(2049))))
+
+
+class OutageTests(AtomicReadCase):
+    copies = 1
+
+    def test_healthy_keys_go_on(self):
+        a, b, c = self.a, self.b, self.c
+        self.put(a, "1")
+        self.cluster.crash(3)
+        reading, available = self.read(a, c), self.client.get_available([a, b, c])
+        for _ in range(3):
+            self.cluster.run(0.3)
+            began = self.now()
+            self.put(a, "2")
+            self.assertEqual(self.values(self.read(a, b)), [b"2", None])
+            self.assertLess(self.now() - began, 0.02)
+        error = self.assertRaises(Unavailable, self.result, reading)
+        self.assertRegex(str(error), "partition . .* node-3")
+        failed = self.failureResultOf(available, ManyFailed).value
+        self.assertEqual((failed.results[a].value, [*failed.errors]), (b"2", [c]))
+
+
+class MemoryTests(SynchronousTestCase):
+    def test_without_a_history(self):
+        cluster = MemoryCluster(1, Limits(watch_bytes_max=0))
+        cluster.found()
+        client, result = cluster.client(), cluster.network.result_of
+        keys = b"a", b"{a}deleted", b"{a}expired"
+        before = result(client.observe(keys))
+        result(client.batch(Put(keys[1], ""), Delete(keys[1]), Put(keys[2], "", 0.001)))
+        after = result(client.observe(keys))
+        self.assertEqual([after[key].confirms(before[key]) for key in keys], [True, False, False])
+        self.assertEqual(result(client.transaction(*map(Get, "abc"))), (None,) * 3)
+        restarted = before[b"a"]._replace(mark=1, revision=1)
+        self.assertFalse(restarted.confirms(before[b"a"]))
+
+
+class HomeTests(SynchronousTestCase):
+    def test_the_most_contended_key(self):
+        operations = Get("b"), Put("d", ""), Delete("c"), Increment("f"), Increment("e")
+        parts, when = [each.checked() for each in operations], [Condition("a", 0).checked()]
+        self.assertEqual([_home(parts[:end], when) for end in (5, 3, 1)], [b"e", b"c", b"a"])

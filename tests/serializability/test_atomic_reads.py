@@ -1,0 +1,139 @@
+"""A mutant for each rule of atomic reads, with a schedule in which the checker finds it."""
+
+from itertools import count
+
+from twisted.internet.task import deferLater
+
+from kvtwist.client import Delete, Put, atomic_reads
+from kvtwist.node.observing import partitions
+from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.replication.reads import Reads
+from kvtwist.node.transactions.participant import Participants
+from kvtwist.wire.observations import Observation
+from tests.client.atomic_reads import AtomicReadCase
+from tests.cluster import ip_of
+from tests.serializability.history import History
+from tests.serializability.search import violation
+
+
+class MutantTests(AtomicReadCase):
+    def assert_finds(self, schedule, *mutant):
+        """:param schedule: takes keys of two nodes, and returns the read."""
+        self.new_values = (b"%d" % number for number in count())
+        self.assertIsNone(self.violation_of(schedule, b"sound"))
+        self.patch(*mutant)
+        self.assertIn("not strictly serializable", self.violation_of(schedule, b"mutant") or "")
+
+    def violation_of(self, schedule, name):
+        self.history, self.stopped = History(self.now), {}
+        reading = schedule(*(b"{%s}%s" % (key, name) for key in (self.a, self.b)))
+        self.let_all_pass()
+        self.result(reading)
+        return violation(self.history.transactions(), {})
+
+    def begin_read(self, *keys):
+        def answered(records):
+            found = {key: each and each.value for key, each in zip(keys, records, strict=True)}
+            self.history.answered(ticket, found, {})
+
+        ticket = self.history.begin("reader", {}, {})
+        return self.read(*keys).addCallback(answered)
+
+    def write(self, *keys, delete=(), ttl_seconds=None):
+        value = next(self.new_values)
+        writes = dict.fromkeys(keys, value) | dict.fromkeys(delete)
+        ticket = self.history.begin("writer", {}, writes)
+        if ttl_seconds:
+            self.history.may_expire(keys[0], value, ttl_seconds)
+        puts = [Put(key, value, ttl_seconds) for key in keys]
+        self.result(self.client.transaction(*puts, *map(Delete, delete)))
+        self.history.answered(ticket, {}, writes)
+
+    def resolve_late(self):
+        resolve = Participants.resolve
+
+        async def late(*arguments):
+            await deferLater(self.cluster.network.host(ip_of(1)), 0.2)
+            await resolve(*arguments)
+
+        self.patch(Participants, "resolve", late)
+
+    def write_between_two_keys(self, a, b):
+        reading = self.begin_read(a, b)
+        self.let_pass(a)
+        self.write(a, b)
+        return reading
+
+    def test_single_round(self):
+        self.assert_finds(self.write_between_two_keys, atomic_reads, "_confirms", lambda *_: True)
+
+    def test_versions_not_compared(self):
+        def schedule(a, b):
+            self.write(a, b)
+            reading = self.begin_read(a, b)
+            self.let_pass(a, b, a)
+            self.write(a, b)
+            return reading
+
+        self.assert_finds(schedule, Observation, "confirms", lambda new, old: new.mark == old.mark)
+
+    def one_of_two_exists(self, a, b, ttl_seconds=None):
+        """Both rounds find both absent."""
+        self.write(b)
+        reading = self.begin_read(a, b)
+        self.let_pass(a)
+        self.write(a, delete=[b], ttl_seconds=ttl_seconds)
+        self.let_pass(b, b)
+        self.write(b, delete=[] if ttl_seconds else [a])
+        self.cluster.run(ttl_seconds or 0)
+        return reading
+
+    def test_absent_twice(self):
+        self.assert_finds(self.one_of_two_exists, partitions, "_mark", lambda *_: 0)
+
+    def test_expired_and_not_yet_removed(self):
+        self.patch(Expiry, "tick", lambda *_: None)
+        mark = partitions._mark
+        self.assert_finds(
+            lambda a, b: self.one_of_two_exists(a, b, 0.2),
+            partitions,
+            "_mark",
+            lambda key, found, stored, history: mark(key, found, found and stored, history),
+        )
+
+    def test_stale_rounds_pass_intents(self):
+        def schedule(a, b):
+            self.write(a, b)
+            return self.begin_read(a, b)
+
+        self.resolve_late()
+        self.assert_finds(schedule, partitions._KeyRead, "is_stale", True)
+
+    def test_one_round_passes_a_later_intent(self):
+        def schedule(a, b):
+            slow_disk = self.patch(Reads, "answer", lambda *_: None)
+            reading = self.begin_read(b, b + b"2")
+            self.let_pass(b)
+            self.write(a, b)
+            self.write(b + b"2")
+            slow_disk.restore()
+            self.put(self.b, "wakes the replica")
+            return reading
+
+        self.resolve_late()
+        self.assert_finds(schedule, partitions, "_moment", lambda replica, _: replica.applied_index)
+
+    def test_one_round_of_two_states(self):
+        def schedule(a, b):
+            self.write(a, b)
+            reading = self.begin_read(b, b + b"2")
+            self.let_pass(b)
+            slow_disk = self.patch(Reads, "answer", lambda *_: None)
+            self.write(b, b + b"2")
+            slow_disk.restore()
+            self.put(self.b, "wakes the replica")
+            return reading
+
+        self.resolve_late()
+        self.assert_finds(schedule, ObserveRequest, "is_atomic", lambda _: True)
