@@ -4,6 +4,10 @@ It reads all keys, and when **all** have answered, reads them again. If the seco
 the first (`kvtwist.wire.observations`), all keys were so in the gap between the rounds. Otherwise
 a further round is compared with the last. One round is enough if a node has read all keys from one
 state of one partition.
+
+Over several partitions the first round is *tentative*: no quorum confirms its leaders, which saves
+most of its time. What it finds is committed. If that is old, the next round only has to confirm it
+for a longer time. The last round is always linearizable.
 """
 
 from __future__ import annotations
@@ -18,7 +22,8 @@ from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.rounds import Round
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.core.state.steps import BYTES_MAX
-from kvtwist.errors import KvtwistError, ManyFailed, TooLarge
+from kvtwist.errors import DifferentTags, KvtwistError, ManyFailed, TooLarge
+from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 
 RESERVE_PART: Final = 0.1
@@ -63,7 +68,7 @@ class AtomicReads:
     async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
         """One round: each key at a moment of its own, and maybe without its value."""
         deadline = self.runner.windows.seconds() + seconds
-        only = Round(self.runner, self.leaders, self.links, (), {}, deadline)
+        only = Round(self.runner, self.leaders, self.links, (), {}, deadline, {})
         await only.run(keys)
         _raise_any(only.final_errors(seconds))
         return only.found
@@ -81,8 +86,11 @@ class AtomicReads:
         errors: dict[bytes, KvtwistError] = {}
         while True:  # at the deadline all keys fail
             end = deadline - min(reserve_seconds, (deadline - now()) / 2)
-            latest = Round(self.runner, self.leaders, self.links, wanted, before, end)
+            is_tentative = not before and self._are_apart(keys)
+            options: Values = {"is_tentative": True} if is_tentative else {}
+            latest = Round(self.runner, self.leaders, self.links, wanted, before, end, options)
             await latest.run(keys)
+            self._check_cluster(keys)
             found = latest.found
             _check_size([each for key, each in found.items() if key in wanted])
             if latest.errors:
@@ -90,9 +98,27 @@ class AtomicReads:
                 if not reserve_seconds:
                     return {}, errors
                 keys = [key for key in keys if key in found]
-            if latest.is_atomic or len(found) <= 1 or _confirms(found, before):
+            is_single = len(found) == 1 and not is_tentative
+            if latest.is_atomic or is_single or not found or _confirms(found, before):
                 return found, errors
             before = found
+
+    def _check_cluster(self, keys: Sequence[bytes]) -> None:
+        """In memory nothing can make writers wait, so they could starve the read."""
+        partition_map = self.leaders.partition_map
+        if (
+            partition_map is not None
+            and not partition_map.settings.durable
+            and self._are_apart(keys)
+        ):
+            raise DifferentTags(
+                "a cluster in memory has no transactions across partitions: give all keys one hash "
+                "tag, also a lock in held=, or keep the data on disk"
+            )
+
+    def _are_apart(self, keys: Sequence[bytes]) -> bool:
+        partition_map = self.leaders.partition_map
+        return partition_map is not None and len({*map(partition_map.partition_of, keys)}) > 1
 
 
 def record_of(found: Observation) -> Record | None:

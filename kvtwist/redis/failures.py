@@ -26,7 +26,7 @@ def error_of(failure: Failure, warn: Callable[[str], None]) -> Error:
             return Error(f"NOPERM the proxy's certificate does not allow this: {error}")
         case DifferentTags():
             return Error(
-                "ERR nothing was changed: a cluster in memory has no writes on keys of several "
+                "ERR nothing was changed: a cluster in memory has no commands on keys of several "
                 "partitions: start the proxy with a hash tag in its prefix, as in --prefix={redis}:"
             )
         case Refused():

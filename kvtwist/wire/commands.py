@@ -787,6 +787,7 @@ class ObserveKeys(amp.Command):
     * ``wanted``: the first so many keys get up to 4 MiB of values, and the others 32 KiB. A value
       beyond that is left out.
     * ``versions`` (optional): for each key, a version whose value the answer leaves out.
+    * ``is_tentative`` (optional): no quorum confirms the leader, so a later round must.
 
     The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
     `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
@@ -796,6 +797,7 @@ class ObserveKeys(amp.Command):
         (b"keys", Blobs()),
         (b"wanted", Natural()),
         (b"versions", Numbers(optional=True)),
+        (b"is_tentative", amp.Boolean(optional=True)),
         (b"timeout_ms", Natural(optional=True)),
     ]
     response: ClassVar[_Pairs] = [

@@ -1,6 +1,6 @@
 """What one round of an atomic read finds in a key, and how two rounds are compared.
 
-1. **A version never comes back.** A key that has it at two linearizable reads had it in between.
+1. **A version never comes back.** A key that has it at two reads had it in between.
 2. **A touch keeps the version**, so the expiry is compared too.
 3. **Absence does come back.** So the later read tells when the key has last existed.
 """
@@ -20,7 +20,7 @@ KEYS_MAX: Final = 2 * PARTS_MAX
 
 
 class Observation(NamedTuple):
-    """A key at one linearizable read.
+    """A key at one read.
 
     :ivar version: 0 if it does not exist.
     :ivar value: ``None`` also if the node has left it out.

@@ -5,7 +5,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put, Touch
 from kvtwist.client.transactions import _home
-from kvtwist.errors import ConditionsFailed, MalformedRequest, ManyFailed, TooLarge, Unavailable
+from kvtwist.errors import (
+    ConditionsFailed,
+    DifferentTags,
+    MalformedRequest,
+    ManyFailed,
+    TooLarge,
+    Unavailable,
+)
 from kvtwist.node.limits import Limits
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
@@ -70,7 +77,7 @@ class ReadTests(AtomicReadCase):
         self.assertEqual(self.values(self.read(self.a, self.b)), [None, b"1"])
 
     def test_cut_links(self):
-        for one, seconds_max in (ip_of(1), 0.02), (CLIENT_IP, 5):
+        for one, seconds_max in (ip_of(1), 0.1), (CLIENT_IP, 5):
             with self.cluster.network.cut(one, ip_of(2)):
                 began = self.now()
                 self.assertEqual(self.result(self.read(self.a, self.b)), (None, None))
@@ -140,7 +147,8 @@ class MemoryTests(SynchronousTestCase):
         result(client.batch(Put(keys[1], ""), Delete(keys[1]), Put(keys[2], "", 0.001)))
         after = result(client.observe(keys))
         self.assertEqual([after[key].confirms(before[key]) for key in keys], [True, False, False])
-        self.assertEqual(result(client.transaction(*map(Get, "abc"))), (None,) * 3)
+        self.assertEqual(result(client.transaction(*map(Get, keys))), (None,) * 3)
+        self.assertRaises(DifferentTags, result, client.transaction(*map(Get, "abc")))
         restarted = before[b"a"]._replace(mark=1, revision=1)
         self.assertFalse(restarted.confirms(before[b"a"]))
 

@@ -2,13 +2,17 @@
 
 from itertools import count
 
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from kvtwist.client import Delete, Put, atomic_reads
+from kvtwist.client import Delete, Get, Put, atomic_reads
+from kvtwist.client.sending.rounds import Round
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.replication import reads
 from kvtwist.node.replication.reads import Reads
+from kvtwist.node.replication.replica import Replica
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire.observations import Observation
 from tests.client.atomic_reads import AtomicReadCase
@@ -45,7 +49,7 @@ class MutantTests(AtomicReadCase):
         writes = dict.fromkeys(keys, value) | dict.fromkeys(delete)
         ticket = self.history.begin("writer", {}, writes)
         if ttl_seconds:
-            self.history.may_expire(keys[0], value, ttl_seconds)
+            self.history.may_expire(keys[0], value, self.now() + ttl_seconds)
         puts = [Put(key, value, ttl_seconds) for key in keys]
         self.result(self.client.transaction(*puts, *map(Delete, delete)))
         self.history.answered(ticket, {}, writes)
@@ -102,13 +106,63 @@ class MutantTests(AtomicReadCase):
             lambda key, found, stored, history: mark(key, found, found and stored, history),
         )
 
-    def test_stale_rounds_pass_intents(self):
+    def test_intents_ignored(self):
         def schedule(a, b):
             self.write(a, b)
             return self.begin_read(a, b)
 
         self.resolve_late()
-        self.assert_finds(schedule, partitions._KeyRead, "is_stale", True)
+        self.assert_finds(schedule, reads, "_must_wait", lambda *_: False)
+
+    def test_last_round_tentative(self):
+        """Node-2 is cut off, and its clock stands still: it thinks that it leads."""
+
+        def schedule(a, b):
+            network, tick, stale = self.cluster.network, Replica.tick, self.replicas(2).all()
+            self.cluster.run(5)
+            reader = self.cluster.client()
+            self.result(reader.get_many([a, b]))
+            frozen = self.patch(
+                Replica, "tick", lambda each, *rest: each in stale.values() or tick(each, *rest)
+            )
+            with network.cut(ip_of(2), ip_of(1)), network.cut(ip_of(2), ip_of(3)):
+                self.write(b)
+                self.client = reader
+                reading = self.begin_read(a, b)
+                self.let_pass(a, b, a, b)
+            frozen.restore()
+            return reading
+
+        def tentative(*arguments):
+            return Round(*arguments[:-1], {"is_tentative": True})
+
+        self.assert_finds(schedule, atomic_reads, "Round", tentative)
+
+    def test_tentative_round_passes_a_lock(self):
+        """A transaction has found *b* alive, which expires before it has prepared *c*."""
+        prepare, gates = Participants.prepare, {}
+
+        async def late(participants, number, step, *rest):
+            await gates.pop(step.part.unique_keys()[0], succeed(None))
+            return await prepare(participants, number, step, *rest)
+
+        def schedule(a, b):
+            c = b"{%s}%s" % (self.c, a)
+            self.write(b, ttl_seconds=0.1)
+            gate = gates[c] = Deferred()
+            ticket = self.history.begin("writer", {}, {c: b"x"})
+            writing = self.client.transaction(Put(a, "x"), Get(b), Put(c, "x"))
+            self.cluster.run(0.1)
+            self.put(self.b, "advances log time")
+            reading = self.begin_read(b, c)
+            self.let_pass(b, c)
+            self.let_pass(*self.stopped)
+            gate.callback(None)
+            self.history.answered(ticket, {b: self.result(writing)[1].value}, {c: b"x"})
+            return reading
+
+        self.patch(Participants, "prepare", late)
+        self.assert_finds(schedule, partitions, "_moment", lambda replica, _: replica.applied_index)
 
     def test_one_round_passes_a_later_intent(self):
         def schedule(a, b):

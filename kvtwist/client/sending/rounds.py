@@ -31,6 +31,7 @@ KEYS_PER_WEIGHT: Final = 4
 class Round:
     """:param wanted: the keys whose values are needed.
     :param before: what the last round has found. Those values are not sent again.
+    :param options: further arguments of each request.
 
     :ivar errors: of the keys that were not found in time.
     :ivar is_atomic: whether all keys were read at one moment.
@@ -44,6 +45,7 @@ class Round:
         wanted: Container[bytes],
         before: Mapping[bytes, Observation],
         deadline: float,
+        options: Values,
     ) -> None:
         self._runner = runner
         self._leaders = leaders
@@ -51,6 +53,7 @@ class Round:
         self._wanted = wanted
         self._before = before
         self._deadline = deadline
+        self._options = options
         self._seconds = runner.windows.seconds
         self.found: dict[bytes, Observation] = {}
         self.errors: dict[bytes, KvtwistError] = {}
@@ -133,7 +136,10 @@ class Round:
     async def _send(
         self, attempt: int, link: Route, keys: list[bytes], window: Window, weight: int
     ) -> Sequence[Observed]:
-        arguments: Values = {"keys": keys, "wanted": sum(key in self._wanted for key in keys)}
+        arguments = self._options | {
+            "keys": keys,
+            "wanted": sum(key in self._wanted for key in keys),
+        }
         if self._before:
             arguments["versions"] = [self._before[key].version for key in keys]
         sent_at = self._seconds()

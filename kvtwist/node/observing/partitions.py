@@ -1,6 +1,8 @@
 """Observes keys in a replica, or in a partition in memory.
 
-Each key is an ordinary linearizable read, which waits for intents and for log time.
+Each key is an ordinary linearizable read, which waits for intents and for log time. In a
+tentative round only a locked key is: its record may look expired, while its transaction has found
+it alive.
 """
 
 from __future__ import annotations
@@ -35,20 +37,25 @@ def observe_replica(partitions: RaftPartitions, request: ObserveRequest, number:
 class _KeyRead:
     """A `kvtwist.node.partitions.callbacks.ReadCallback`."""
 
-    __slots__ = ("_position", "_replica", "_request", "key")
-
-    is_stale = False
+    __slots__ = ("_position", "_replica", "_request", "is_stale", "key")
 
     def __init__(self, replica: Replica, request: ObserveRequest, position: int) -> None:
         self._replica = replica
         self._request = request
         self._position = position
         self.key = request.keys[position]
+        self.is_stale = bool(request.arguments["is_tentative"])
 
     def found(self, record: FoundRecord | None) -> None:
         replica, key = self._replica, self.key
+        moment = _moment(replica, key)
+        if self.is_stale and moment is None:
+            self.is_stale = False
+            if error := replica.submit_read(self):
+                self.lost(error)
+            return
         mark = _mark(key, record, replica._state.records.get(key), replica.history)
-        self._request.found(self._position, record, mark, replica.revision, _moment(replica, key))
+        self._request.found(self._position, record, mark, replica.revision, moment)
 
     def lost(self, error: KvtwistError) -> None:
         self._request.fail([self._position], error)

@@ -69,6 +69,8 @@ class ObserveRequest:
             self.done.callback({})
 
     def is_atomic(self) -> bool:
+        if self.arguments["is_tentative"]:
+            return False
         return len(self.positions) == len(self._moments) == 1 and None not in self._moments
 
 
