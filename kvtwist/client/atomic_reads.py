@@ -68,7 +68,7 @@ class AtomicReads:
     async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
         """One round: each key at a moment of its own, and maybe without its value."""
         deadline = self.runner.windows.seconds() + seconds
-        only = Round(self.runner, self.leaders, self.links, (), {}, deadline, {})
+        only = Round(self.runner, self.leaders, self.links, (), None, deadline, {})
         await only.run(keys)
         _raise_any(only.final_errors(seconds))
         return only.found
@@ -82,7 +82,7 @@ class AtomicReads:
     ) -> tuple[Observations, dict[bytes, KvtwistError]]:
         now, keys = self.runner.windows.seconds, [*dict.fromkeys((*wanted, *checked))]
         deadline = now() + seconds
-        before: Observations = {}
+        before: Round | None = None
         errors: dict[bytes, KvtwistError] = {}
         while True:  # at the deadline all keys fail
             end = deadline - min(reserve_seconds, (deadline - now()) / 2)
@@ -101,7 +101,7 @@ class AtomicReads:
             is_single = len(found) == 1 and not is_tentative
             if latest.is_atomic or is_single or not found or _confirms(found, before):
                 return found, errors
-            before = found
+            before = latest
 
     def _check_cluster(self, keys: Sequence[bytes]) -> None:
         """In memory nothing can make writers wait, so they could starve the read."""
@@ -128,8 +128,10 @@ def record_of(found: Observation) -> Record | None:
     return Record(found.value, found.version, found.ttl_ms / 1000 if found.ttl_ms else None)
 
 
-def _confirms(found: Observations, before: Observations) -> bool:
-    return bool(before) and all(each.confirms(before[key]) for key, each in found.items())
+def _confirms(found: Observations, before: Round | None) -> bool:
+    return before is not None and all(
+        each.confirms(before.found[key]) for key, each in found.items()
+    )
 
 
 def _check_size(wanted: Sequence[Observation]) -> None:

@@ -782,12 +782,14 @@ class GetMany(amp.Command):
 
 
 class ObserveKeys(amp.Command):
-    """Read up to 2,048 ``keys`` at their leader: one round of an atomic read. It is not forwarded.
+    """Read up to 2,048 ``keys`` at their leader: one round of an atomic read.
 
     * ``wanted``: the first so many keys get up to 4 MiB of values, and the others 32 KiB. A value
       beyond that is left out.
     * ``versions`` (optional): for each key, a version whose value the answer leaves out.
     * ``is_tentative`` (optional): no quorum confirms the leader, so a later round must.
+    * ``may_forward`` (optional): only with it, and if all keys are in one partition, a node that
+      does not lead forwards the request.
 
     The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
     `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
@@ -798,7 +800,8 @@ class ObserveKeys(amp.Command):
         (b"wanted", Natural()),
         (b"versions", Numbers(optional=True)),
         (b"is_tentative", amp.Boolean(optional=True)),
-        (b"timeout_ms", Natural(optional=True)),
+        (b"may_forward", amp.Boolean(optional=True)),
+        *_DATA,
     ]
     response: ClassVar[_Pairs] = [
         (b"versions", Numbers()),

@@ -77,7 +77,7 @@ class ReadTests(AtomicReadCase):
         self.assertEqual(self.values(self.read(self.a, self.b)), [None, b"1"])
 
     def test_cut_links(self):
-        for one, seconds_max in (ip_of(1), 0.1), (CLIENT_IP, 5):
+        for one, seconds_max in (ip_of(1), 0.1), (CLIENT_IP, 1):
             with self.cluster.network.cut(one, ip_of(2)):
                 began = self.now()
                 self.assertEqual(self.result(self.read(self.a, self.b)), (None, None))
@@ -132,7 +132,7 @@ class OutageTests(AtomicReadCase):
             self.assertEqual(self.values(self.read(a, b)), [b"2", None])
             self.assertLess(self.now() - began, 0.02)
         error = self.assertRaises(Unavailable, self.result, reading)
-        self.assertRegex(str(error), "partition . .* node-3")
+        self.assertEqual([*error.waiting_for], ["node-3"], error)
         failed = self.failureResultOf(available, ManyFailed).value
         self.assertEqual((failed.results[a].value, [*failed.errors]), (b"2", [c]))
 

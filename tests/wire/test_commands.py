@@ -200,7 +200,10 @@ class CommandTests(SynchronousTestCase):
                 "ReadTransactions": ["partition", "timeout_ms", "forwarded"],
                 "OpenSession": ["key", "idle_ms"],
                 "GetMany": ["keys", "consistency"],
-                "ObserveKeys": ["keys", "wanted", "versions", "is_tentative", "timeout_ms"],
+                "ObserveKeys": [
+                    "keys", "wanted", "versions", "is_tentative", "may_forward", "timeout_ms",
+                    "forwarded",
+                ],
                 "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
                 "DeleteMany": ["keys", "request_ids"],
                 "Scan": [

@@ -1,12 +1,12 @@
 """One round of an atomic read: an `ObserveKeys` to each node that leads some of the keys.
 
-Nodes do not forward it, so no link between them matters. Keys that fail are sent again, and only
-their partitions get other guesses. A first attempt passes a window of its node.
+Keys that fail are sent again, and only their partitions get other guesses. A node forwards only
+those whose leader the client has not reached. A first attempt passes a window of its node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Sequence
 from functools import partial
 from itertools import count
 from typing import Final
@@ -19,7 +19,15 @@ from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import CONGESTION_ERRORS, RequestRunner, attempt_timeout_ms
 from kvtwist.client.sending.window import Place, Window
-from kvtwist.errors import KeyLocked, KvtwistError, NotLeader, NotSent, TooLarge, Unavailable
+from kvtwist.errors import (
+    KeyLocked,
+    KvtwistError,
+    NoAnswer,
+    NotLeader,
+    NotSent,
+    TooLarge,
+    Unavailable,
+)
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import ObserveKeys
 from kvtwist.wire.observations import KEYS_MAX, Observation, Observed, results_of
@@ -30,7 +38,7 @@ KEYS_PER_WEIGHT: Final = 4
 
 class Round:
     """:param wanted: the keys whose values are needed.
-    :param before: what the last round has found. Those values are not sent again.
+    :param before: the last round. Its values are not sent again.
     :param options: further arguments of each request.
 
     :ivar errors: of the keys that were not found in time.
@@ -43,7 +51,7 @@ class Round:
         leaders: LeaderGuesses,
         links: Links,
         wanted: Container[bytes],
-        before: Mapping[bytes, Observation],
+        before: Round | None,
         deadline: float,
         options: Values,
     ) -> None:
@@ -51,7 +59,8 @@ class Round:
         self._leaders = leaders
         self._links = links
         self._wanted = wanted
-        self._before = before
+        self._before: dict[bytes, Observation] = before.found if before else {}
+        self._unreached: set[bytes] = before._unreached if before else set()
         self._deadline = deadline
         self._options = options
         self._seconds = runner.windows.seconds
@@ -75,7 +84,7 @@ class Round:
             except KvtwistError as error:
                 self._fail(keys, error)
             else:
-                await for_each(boxes.items(), partial(self._begin, attempt))
+                await for_each(boxes, partial(self._begin, attempt))
             if not self.errors:
                 return
             keys = [key for key in keys if key in self.errors]
@@ -100,24 +109,27 @@ class Round:
             final[key] = runner.timeout_error(error, timeout_seconds, note)
         return final
 
-    async def _boxes(self, keys: Sequence[bytes]) -> dict[Route, list[bytes]]:
+    async def _boxes(self, keys: Sequence[bytes]) -> list[tuple[Route, list[bytes]]]:
+        """One for each node, and one for each partition that may be forwarded."""
         if self._links.is_stopped:
             raise NotSent(self._links.why_stopped)
-        leaders, boxes = self._leaders, dict[Route, list[bytes]]()
+        leaders, boxes = self._leaders, dict[tuple[Route, int | None], list[bytes]]()
         for key in keys:
-            _, link = leaders.connected(key, False)
+            partition, link = leaders.connected(key, False)
             if link is None:
                 seconds = self._runner.attempt_seconds(self._deadline)
                 link = await leaders.link_for(key, False, seconds)
-            boxes.setdefault(link, []).append(key)
-        return boxes
+            apart = partition if key in self._unreached else None
+            boxes.setdefault((link, apart), []).append(key)
+        return [(link, some) for (link, _), some in boxes.items()]
 
     def _begin(self, attempt: int, box: tuple[Route, list[bytes]]) -> Deferred[None]:
         return Deferred.fromCoroutine(self._pass_window(attempt, *box))
 
     async def _pass_window(self, attempt: int, link: Route, keys: list[bytes]) -> None:
         window = self._runner.windows.for_boxes((link.address, ObserveKeys))
-        weight = 0 if attempt else 1 + len(keys) // KEYS_PER_WEIGHT
+        is_first = not attempt and keys[0] not in self._unreached
+        weight = 1 + len(keys) // KEYS_PER_WEIGHT if is_first else 0
         if weight and not window.try_enter(weight):
             place = Place()
             window.wait(place, weight, self._seconds(), self._deadline)
@@ -132,6 +144,8 @@ class Round:
             else:
                 self._fail([key], result)
                 self._guess_again(key, link, result)
+                if attempt or isinstance(result, NoAnswer):
+                    self._unreached.add(key)
 
     async def _send(
         self, attempt: int, link: Route, keys: list[bytes], window: Window, weight: int
@@ -140,6 +154,8 @@ class Round:
             "keys": keys,
             "wanted": sum(key in self._wanted for key in keys),
         }
+        if keys[0] in self._unreached:
+            arguments["may_forward"] = True
         if self._before:
             arguments["versions"] = [self._before[key].version for key in keys]
         sent_at = self._seconds()
@@ -153,7 +169,7 @@ class Round:
             )
             results = results_of(answer, len(keys))
         except KvtwistError as error:
-            if isinstance(error, CONGESTION_ERRORS):
+            if weight and isinstance(error, CONGESTION_ERRORS):
                 window.congested(error, weight)
             return [error] * len(keys)
         if weight and not answer["errors"]:  # an unavailable partition says nothing about the node

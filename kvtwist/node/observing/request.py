@@ -95,6 +95,11 @@ class ObserveRequests:
             self._tally.at_once += 1
             self._tally.add_error(error)
             raise
+        may_forward = arguments["may_forward"] and not arguments["forwarded"]
+        if may_forward and len({*numbers}) == 1 and not router.partitions.leads(numbers[0]):
+            leader, deadline = router.leader_of(numbers[0]), router.deadline(arguments)
+            forwarding = router.forward(ObserveKeys, arguments, leader, numbers, deadline)
+            return Deferred.fromCoroutine(forwarding)
         request, began = ObserveRequest(arguments, numbers), router.seconds()
         for number, positions in request.positions.items():
             try:
