@@ -24,7 +24,7 @@ from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.core.state.scan import ScanPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import Session, Sessions
-from kvtwist.core.state.steps import Begin, Decide
+from kvtwist.core.state.steps import Begin, Commit, Decide
 from kvtwist.core.state.transactions import Item, Transactions, transactions_of
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage.engine import Batch, EngineView
@@ -108,7 +108,7 @@ class StoredState:
 
     def note(self, index: int, command: Command | SinglePut) -> None:
         """The machine has applied *command*, the log entry at *index*."""
-        if isinstance(command, (SinglePut, WriteCommand)):  # `match` is much slower
+        if isinstance(command, (SinglePut, WriteCommand, Commit)):  # `match` is much slower
             if command.session:
                 self._touched[command.session] = None
         elif isinstance(command, OpenSession):

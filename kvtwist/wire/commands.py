@@ -721,7 +721,7 @@ class Transaction(DataCommand):
     * Each list has at most 1,024 parts, and all keys and values at most 4 MiB.
     * ``key`` is one of the keys. Its partition coordinates, and has the session of ``request_id``.
     * Only changes in that partition have their versions. The others have 2^63 - 2.
-    * ``fails_early`` (optional): ``failures`` need only have those in the partition of ``key``.
+    * ``fails_early`` (optional): ``failures`` need only have those in one partition.
       That is cheaper for a caller who will try again.
     """
 
@@ -1082,30 +1082,59 @@ class BackupDone(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS
 
 
+_RELAY: _Pair = (b"relay", amp.Boolean(optional=True))
+_RELAYED: _Pair = (b"leader", amp.Unicode(optional=True))
+
+
 class TransactionStep(amp.Command):
     """Have the leader of a ``partition`` commit an ``entry``. It may be sent again.
 
     ``entry`` is a `Prepare` or a `Resolve` of `kvtwist.core.state.steps`. The answer to a `Prepare`
     has the index of its ``vote``, and its ``answer`` in the format of `kvtwist.core.state.answers`.
+
+    * ``age`` (optional): of a `Prepare`; the lowest gets a lock first. ``clock`` in the answer is
+      the age of a transaction that would begin now.
+    * ``relay`` (optional): a node that does not lead passes it on, once. The answer then names the
+      ``leader``.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), (b"entry", Blob()), *_DATA]
+    arguments: ClassVar[_Pairs] = [
+        (b"partition", Natural()),
+        (b"entry", Blob()),
+        *_DATA,
+        _RELAY,
+        (b"age", Natural(optional=True)),
+    ]
     response: ClassVar[_Pairs] = [
         (b"vote", Natural(optional=True)),
         (b"answer", Blob(optional=True)),
+        (b"clock", Natural(optional=True)),
+        _RELAYED,
     ]
     errors: ClassVar[_Errors] = _DATA_ERRORS
+
+
+class WoundTransaction(amp.Command):
+    """Tell the leader of a ``partition`` that an older request waits for its transaction ``index``.
+
+    Unless that is being committed, it releases its locks and begins again. ``relay`` is as in
+    `TransactionStep`.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), (b"index", Natural()), *_DATA, _RELAY]
+    response: ClassVar[_Pairs] = [_RELAYED]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
 class ReadTransactions(amp.Command):
     """Ask the leader of a ``partition`` which transactions it coordinates. It is linearizable.
 
-    ``open`` has the log indexes at which they began. Any other one that has begun there is aborted,
-    or carried out in all its partitions.
+    ``open`` has their indexes. Any other one that has begun there is aborted, or carried out in all
+    its partitions. ``relay`` is as in `TransactionStep`.
     """
 
-    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), *_DATA]
-    response: ClassVar[_Pairs] = [(b"open", Numbers())]
+    arguments: ClassVar[_Pairs] = [(b"partition", Natural()), *_DATA, _RELAY]
+    response: ClassVar[_Pairs] = [(b"open", Numbers()), _RELAYED]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, NotLeader)
 
 
@@ -1237,6 +1266,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     CloseBackup: Kind.CLIENT,
     BackupDone: Kind.CLIENT,
     TransactionStep: Kind.NODE,
+    WoundTransaction: Kind.NODE,
     ReadTransactions: Kind.CLIENT,
     RaftMessages: Kind.NODE,
     OfferSnapshot: Kind.NODE,

@@ -14,7 +14,7 @@ from kvtwist.client import Increment
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
 from kvtwist.core.status.doubts import Doubt, doubts
-from kvtwist.node.transactions.coordinator import _Attempt
+from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage.offline.check import check_view
 from tests.cli.files.test_backup_cut import ACCOUNTS, TransferCase
@@ -48,20 +48,20 @@ class SalvageTests(SalvageCase):
         self.assertEqual(self.restored(self.KEYS), dict.fromkeys(self.KEYS, b"2"))
 
     def test_an_undecided_one_is_dropped(self):
-        self.stop_during(_Attempt, "_decide")
+        self.stop_during(Attempt, "_decide")
         found = self.salvage(self.disk(1), self.disk(2))
         self.assertEqual((found.in_doubt, self.warnings), ([], []))
         self.assertEqual(self.restored(self.KEYS), dict.fromkeys(self.KEYS, b"1"))
 
     def test_a_minority_cannot_know(self):
-        self.stop_during(_Attempt, "_decide")
+        self.stop_during(Attempt, "_decide")
         found = self.salvage(self.disk(1))
         self.assertIn("transactions may be torn", self.warnings[0])
         self.assertEqual(self.restored(self.KEYS), dict.fromkeys(self.KEYS, b"1"))
         said = _as_object(Path("f"), 0, found)
-        self.assertEqual(said["in_doubt"], [{"key": key} for key in self.KEYS])
+        self.assertEqual(said["in_doubt"], [{"key": "key-c"}])  # the home has the other two
         self.assertTrue(said["may_be_torn"])
-        self.assertIn("committed.\n  key-a\n", "\n".join(_lines(Path("f"), 0, found, None)))
+        self.assertIn("committed.\n  key-c", "\n".join(_lines(Path("f"), 0, found, None)))
 
 
 class BusySalvageTests(TransferCase):
@@ -101,7 +101,7 @@ class StatusTests(TransferCase):
 
     def test_the_home_is_down(self):
         stuck = []
-        decide = self.patch(_Attempt, "_decide", lambda each: forever(stuck.append(each._home)))
+        decide = self.patch(Attempt, "_decide", lambda each: forever(stuck.append(each._home)))
         self.client.transaction(*map(Increment, self.keys)).addErrback(lambda _: None)
         self.cluster.run(0.2)
         decide.restore()

@@ -50,6 +50,7 @@ ReadBackup          Unavailable         Refused             Refused
 CloseBackup         Unavailable         Refused             Refused
 BackupDone          ok                  Refused             Refused
 TransactionStep     MalformedRequest    UnknownCommand      UnknownCommand
+WoundTransaction    ok                  UnknownCommand      UnknownCommand
 ReadTransactions    ok                  UnknownCommand      UnknownCommand
 OfferSnapshot       MalformedRequest    UnknownCommand      UnknownCommand
 SnapshotPiece       Unavailable         UnknownCommand      UnknownCommand

@@ -16,6 +16,7 @@ version release what it adds
 1       0.1.0
 2       0.2.0   each member keeps lineages, so each can reveal a rollback
 3       0.2.0   transactions: their entries, and their state in stores and snapshots
+4       0.3.0   transactions in two commits, and shared locks
 ======= ======= ===========================================================================
 """
 
@@ -28,7 +29,7 @@ from kvtwist.core.state import commands, operations, steps
 from kvtwist.core.words import joined
 
 FIRST_VERSION: Final = 1
-CLUSTER_VERSION: Final = 3
+CLUSTER_VERSION: Final = 4
 """The highest version that this release supports."""
 
 SINCE: Final[dict[type, int]] = {
@@ -43,6 +44,7 @@ SINCE: Final[dict[type, int]] = {
     steps.Decide: 3,
     steps.Resolve: 3,
     steps.Forget: 3,
+    steps.Commit: 4,
     operations.Put: 1,
     operations.Delete: 1,
     operations.Increment: 1,
@@ -85,6 +87,8 @@ class Support(NamedTuple):
 
 
 def needed_by(command: commands.Command | commands.SinglePut) -> int:
+    if isinstance(command, steps.Prepare) and command.shares:
+        return SINCE[steps.Commit]
     if not isinstance(command, commands.Write):
         return SINCE[type(command)]
     return max(SINCE[type(each)] for each in (command, *command.operations))

@@ -164,14 +164,14 @@ WriteAnswer: TypeAlias = Written | NotWritten
 """The answers that a session stores for retries."""
 
 TransactionId: TypeAlias = tuple[int, int]
-"""The home partition of a transaction, and the index of its first entry there."""
+"""The home partition of a transaction, and a number that no other one has there."""
 
 
 @dataclass(frozen=True, slots=True)
 class Voted:
     """The keys of a transaction in this partition are locked.
 
-    :ivar index: of the entry that has locked them.
+    :ivar index: of the entry that has locked them; 0 if it has failed early, and locks none.
     :ivar answer: what its part does if it commits.
     """
 

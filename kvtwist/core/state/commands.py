@@ -40,7 +40,7 @@ from kvtwist.core.state.operations import (
     read_operation,
 )
 from kvtwist.core.state.operations import VersionCondition as VersionCondition
-from kvtwist.core.state.steps import READ_STEP, Begin, Prepare, Step, encode_step
+from kvtwist.core.state.steps import READ_STEP, Begin, Commit, Prepare, Step, encode_step, key_uses
 
 NO_SESSION: Final = 0
 """The session of a write without one. If it is committed twice, it is applied twice."""
@@ -167,15 +167,24 @@ class SinglePut:
 Command: TypeAlias = Write | OpenSession | Expire | Advance | SetGeneration | Step
 
 
+def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
+    """For each key of a client's write, whether it may change."""
+    if isinstance(write, SinglePut):
+        return {write.key: True}
+    if isinstance(write, Write):
+        return key_uses(write.conditions, write.operations)
+    return write.part.uses() if isinstance(write, Commit) else {}
+
+
 def stored_bytes(command: Command | SinglePut) -> int:
     """About how many bytes *command* may add to the data. 0 only if it stores no value.
 
-    Nodes that lack room use this before they propose. The end of a transaction counts as 0: its
+    Nodes that lack room use this before they propose. A `Resolve` counts as 0: its
     values were counted when they were prepared.
     """
     if isinstance(command, SinglePut):
         return _RECORD_BYTES + len(command.key) + len(command.value)
-    if not isinstance(command, (Write, Begin, Prepare)):
+    if not isinstance(command, (Write, Prepare, Commit, Begin)):
         return 0
     size_bytes = 0
     for each in command.operations if isinstance(command, Write) else command.part.operations:

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TypeAlias
 
-from kvtwist.core.state.answers import Locked, NotWritten, WriteAnswer, Written
+from kvtwist.core.state.answers import (
+    Answer,
+    GenerationMismatch,
+    Locked,
+    NotWritten,
+    WriteAnswer,
+    Written,
+)
 from kvtwist.core.state.changes import DELETED, PUT, ChangeHistory
-from kvtwist.core.state.commands import Write
+from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.operations import mismatch, perform
 from kvtwist.core.state.outcomes import FAILURES, FOUND_BYTES_MAX, Found, FoundTooMuch, Result
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.records import REVISION_MAX, StateRecord
-from kvtwist.core.state.steps import Part
+from kvtwist.core.state.sessions import Session
+from kvtwist.core.state.steps import Begin, Commit, Part
 
 NotedChange: TypeAlias = tuple[int, bytes, StateRecord | None]
 """The version of a change, the key, and the new record; ``None``: the key is deleted."""
@@ -81,10 +89,21 @@ def store_changes(
                 history.note(version, PUT, key, record.value)
 
 
-def locked(state: PartitionState, keys: Iterable[bytes]) -> Locked | None:
-    """The refusal of a write of *keys*, if a transaction has one of them."""
-    locks = state.transactions.locks
-    for key in keys:
-        if key in locks:
-            return Locked(key, locks[key])
+def locked(state: PartitionState, uses: dict[bytes, bool]) -> Locked | None:
+    """The refusal of an entry, if a lock is in its way. *uses*: whether it may change each key."""
+    held = state.transactions
+    for key, may_change in uses.items():
+        if key in held.locks and (may_change or held.is_exclusive(key) or state.is_kept_alive(key)):
+            return Locked(key, held.holder(key))
     return None
+
+
+def admit(state: PartitionState, write: Write | Commit | Begin) -> Session | Answer | None:
+    """The session of a write that may be carried out, ``None`` if it has none, or its answer."""
+    if write.generation != state.generation:
+        return GenerationMismatch(write.generation, state.generation)
+    if write.session == NO_SESSION:
+        return None
+    return state.sessions.admit(
+        write.session, write.seq, write.lowest_unanswered, state.log_time_ms
+    )

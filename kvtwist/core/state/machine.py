@@ -31,6 +31,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from kvtwist.core.state import begin_decide, two_phase
 from kvtwist.core.state.answers import (
     Advanced,
     Answer,
@@ -54,7 +55,7 @@ from kvtwist.core.state.commands import (
     Write,
     decode_entry,
 )
-from kvtwist.core.state.execution import execute, locked, store_changes
+from kvtwist.core.state.execution import admit, execute, locked, store_changes
 from kvtwist.core.state.operations import expiry
 from kvtwist.core.state.outcomes import (
     Changed,
@@ -64,9 +65,8 @@ from kvtwist.core.state.records import KEEP_TTL, NEVER, REVISION_MAX, RecordTupl
 from kvtwist.core.state.scan import EVERYTHING, ScanPage, ScanRange, scan_page
 from kvtwist.core.state.sessions import Session
 from kvtwist.core.state.snapshot import Snapshot
-from kvtwist.core.state.steps import Begin, Decide, Forget, Prepare, Resolve, Step
+from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve, key_uses
 from kvtwist.core.state.transactions import Transactions
-from kvtwist.core.state.two_phase import apply_step, keys_of
 
 
 class StateMachine:
@@ -75,7 +75,7 @@ class StateMachine:
     :param state: the data to start with: new, or from a snapshot.
 
     :ivar history: gets each change; ``None`` if nobody can watch the partition here.
-    :ivar locks: the transaction that has each locked key.
+    :ivar locks: `Transactions.locks`.
     """
 
     __slots__ = ("_state", "history", "locks")
@@ -108,8 +108,12 @@ class StateMachine:
             case Expire():
                 # Log time may grow before this command is applied, but `until_ms` limits the keys.
                 return self._state.expired(command.until_ms, command.limit + 1)
-            case Begin() | Prepare() | Decide() | Resolve():
-                return keys_of(self._state, command)
+            case Prepare() | Commit() | Begin():
+                return command.part.unique_keys()
+            case Resolve():
+                return two_phase.keys_of(self._state, (command.home, command.index))
+            case Decide():
+                return begin_decide.keys_of(self._state, command)
             case _:
                 return []
 
@@ -131,17 +135,10 @@ class StateMachine:
 
     def _write(self, write: Write) -> Answer:
         state = self._state
-        if write.generation != state.generation:
-            return GenerationMismatch(write.generation, state.generation)
-        session = None
-        if write.session != NO_SESSION:
-            result = state.sessions.admit(
-                write.session, write.seq, write.lowest_unanswered, state.log_time_ms
-            )
-            if not isinstance(result, Session):
-                return result
-            session = result
-        if self.locks and (refusal := locked(state, self.needed_keys(write))):
+        session = admit(state, write)
+        if session is not None and not isinstance(session, Session):
+            return session
+        if self.locks and (refusal := locked(state, key_uses(write.conditions, write.operations))):
             return refusal
         answer = self._execute(write)
         if session is not None:
@@ -160,7 +157,7 @@ class StateMachine:
                 return result
             session = result
         if put.key in self.locks:
-            return Locked(put.key, self.locks[put.key])
+            return Locked(put.key, state.transactions.holder(put.key))
         version = state.revision + 1
         assert version <= REVISION_MAX, "the partition has no revisions left"
         state.revision = version
@@ -183,8 +180,11 @@ class StateMachine:
         store_changes(state, self.history, changes, noted)
         return answer
 
-    def _step(self, step: Step) -> Answer:
-        return apply_step(self._state, self.history, step)
+    def _step(self, step: Prepare | Commit | Resolve | Forget) -> Answer:
+        return two_phase.apply_step(self._state, self.history, step)
+
+    def _old_step(self, step: Begin | Decide) -> Answer:
+        return begin_decide.apply_step(self._state, self.history, step)
 
     def _open(self, command: OpenSession) -> Answer:
         state = self._state
@@ -275,6 +275,19 @@ class StateMachine:
     def get(self, key: bytes) -> RecordTuple | None:
         return self._state.find(key)
 
+    def is_in_doubt(self, key: bytes, index: int) -> bool:
+        """Whether a read must wait for the lock on *key*: for a change that was prepared up to
+        *index*, or because the record has expired under it."""
+        held = self._state.transactions
+        if held.is_exclusive(key) and held.intents[held.holder(key)].vote <= index:
+            return True
+        return self._state.is_kept_alive(key)
+
+    def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
+        """Of a write that was applied before."""
+        found = self._state.sessions.find(session)
+        return found.answers.get(seq) if found and generation == self.generation else None
+
     def scan(self, wanted: ScanRange = EVERYTHING) -> ScanPage:
         """The first page of the records in this range."""
         state = self._state
@@ -297,9 +310,10 @@ _APPLY: Mapping[type[Command], Callable[[StateMachine, Any], Answer]] = {
     Expire: StateMachine._expire,
     Advance: StateMachine._advance,
     SetGeneration: StateMachine._set_generation,
-    Begin: StateMachine._step,
+    Commit: StateMachine._step,
     Prepare: StateMachine._step,
-    Decide: StateMachine._step,
     Resolve: StateMachine._step,
     Forget: StateMachine._step,
+    Begin: StateMachine._old_step,
+    Decide: StateMachine._old_step,
 }

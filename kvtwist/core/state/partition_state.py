@@ -137,6 +137,14 @@ class PartitionState:
             return None
         return StateRecord._make(stored)
 
+    def is_kept_alive(self, key: bytes) -> bool:
+        """Whether the record of the locked *key* has expired since a holder found it. Nobody may
+        see that before the holder has ended: it would take place later, with the record alive."""
+        stored = self._records.get(key)
+        if stored is None or not NEVER != stored[2] <= self.log_time_ms:
+            return False
+        return self.transactions.has_found_alive(key, stored[2])
+
     def replace(self, key: bytes, record: StateRecord | None) -> None:
         """Store *record* under *key*. ``None`` deletes the key."""
         if record is not None:
@@ -171,8 +179,8 @@ class PartitionState:
         return ((key, StateRecord._make(stored)) for key, stored in self._records.items(start, end))
 
     def expired(self, until_ms: int, limit: int) -> list[bytes]:
-        """Keys of records that have expired at *until_ms*, and are not locked. Those that expired
-        first come first."""
+        """Keys of records that have expired at *until_ms*, and that no lock keeps. Those that
+        expired first come first."""
         end = (until_ms + 1).to_bytes(9, "big")
         return [index_key[9:] for index_key in islice(self._due(end), limit)]
 
@@ -183,9 +191,13 @@ class PartitionState:
         return min(times if session_ms is None else [*times, session_ms], default=None)
 
     def _due(self, end: bytes | None) -> Iterator[bytes]:
-        locks = self.transactions.locks
+        held = self.transactions
         for index_key, _ in self._expiries.items(end=end):
-            if index_key[9:] not in locks:
+            key = index_key[9:]
+            if key not in held.locks or not (
+                held.is_exclusive(key)
+                or held.has_found_alive(key, int.from_bytes(index_key[:9], "big"))
+            ):
                 yield index_key
 
     def freeze(self) -> StateView:

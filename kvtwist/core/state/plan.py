@@ -37,15 +37,17 @@ def split(
     }
 
 
-def join(votes: Iterable[tuple[Part, WriteAnswer]]) -> WriteAnswer:
-    """What a batch of all parts would answer."""
+def join(votes: Iterable[tuple[Sequence[int], WriteAnswer]], condition_count: int) -> WriteAnswer:
+    """What a batch of these parts would answer.
+
+    :param votes: of each part, the positions of its operations, and its answer.
+    :param condition_count: of the whole transaction.
+    """
     results: dict[int, Result] = {}
     failures: list[Failure] = []
-    condition_count = 0
-    for part, answer in votes:
-        condition_count += len(part.conditions)
+    for positions, answer in votes:
         if isinstance(answer, Written):
-            results.update(zip(part.positions[len(part.conditions) :], answer.results, strict=True))
+            results.update(zip(positions, answer.results, strict=False))
         else:
             failures += answer.failures
     found_bytes = 0

@@ -1,6 +1,7 @@
 """The log entries of a transaction, and their bytes. `kvtwist.core.state.two_phase` applies them.
 
-They follow the rules of `kvtwist.core.state.commands`, and need cluster version 3.
+They follow the rules of `kvtwist.core.state.commands`, and need cluster version 3. `Commit`, and a
+`Prepare` that shares, need version 4. They replace `Begin` and `Decide`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final, TypeAlias
 from kvtwist.core.state.answers import WriteAnswer, Written, decode_answer, encode_answer
 from kvtwist.core.state.fields import KIND, FieldReader, MalformedBytes, pack
 from kvtwist.core.state.operations import (
+    Get,
     Operation,
     Put,
     VersionCondition,
@@ -43,9 +45,58 @@ class Part:
     operations: tuple[Operation, ...]
     positions: tuple[int, ...]
 
+    def operation_positions(self) -> tuple[int, ...]:
+        return self.positions[len(self.conditions) :]
+
+    def uses(self) -> dict[bytes, bool]:
+        return key_uses(self.conditions, self.operations)
+
     def unique_keys(self) -> list[bytes]:
         keys = [each.key for each in self.conditions] + [each.key for each in self.operations]
         return [*dict.fromkeys(keys)]
+
+
+NO_PART: Final = Part((), (), ())
+NO_RESULTS: Final = Written(())
+
+
+def key_uses(
+    conditions: Sequence[VersionCondition], operations: Sequence[Operation]
+) -> dict[bytes, bool]:
+    """For each key, whether it may change. The others are only checked or read."""
+    uses = {each.key: False for each in conditions}
+    for each in operations:
+        uses[each.key] = not isinstance(each, Get) or uses.get(each.key, False)
+    return uses
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """Decide a transaction in its home partition: carry out *part*, unless it or *rest* fails.
+
+    The first five fields are as in `kvtwist.core.state.commands.Write`. A transaction in one
+    partition needs none after *condition_count*.
+
+    :ivar condition_count: of the whole transaction: the position of its first operation.
+    :ivar index: with *home*, its id (`kvtwist.core.state.transactions.attempt_index`).
+    :ivar votes: for each of the partitions *others*, the index of the `Prepare` that voted.
+    :ivar rest: their joined answers.
+    :ivar forgotten: earlier transactions, as in `Forget`. That saves an entry.
+    """
+
+    stamp_ms: int
+    generation: int
+    session: int
+    seq: int
+    lowest_unanswered: int
+    part: Part
+    condition_count: int
+    home: int = 0
+    index: int = 0
+    others: tuple[int, ...] = ()
+    votes: tuple[int, ...] = ()
+    rest: WriteAnswer = NO_RESULTS
+    forgotten: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,12 +124,18 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Lock the keys of *part*, and vote. It is proposed only after its `Begin` was committed."""
+    """Lock the keys of *part*, and vote.
+
+    :ivar shares: whether keys that it only checks or reads get shared locks.
+    :ivar fails_early: whether it locks nothing if a condition fails. Only with *shares*.
+    """
 
     stamp_ms: int
     home: int
     index: int
     part: Part
+    shares: bool = False
+    fails_early: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +167,13 @@ class Resolve:
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """All partitions have resolved the transactions that began at these indexes here."""
+    """All partitions have resolved the transactions with these indexes, whose home is here."""
 
     stamp_ms: int
     indexes: tuple[int, ...]
 
 
-Step: TypeAlias = Begin | Prepare | Decide | Resolve | Forget
+Step: TypeAlias = Prepare | Commit | Resolve | Forget | Begin | Decide
 
 
 def size_bytes(conditions: Sequence[VersionCondition], operations: Sequence[Operation]) -> int:
@@ -132,7 +189,11 @@ _PREPARE_KIND: Final = KIND.pack(8, 1)
 _DECIDE_KIND: Final = KIND.pack(9, 1)
 _RESOLVE_KIND: Final = KIND.pack(10, 1)
 _FORGET_KIND: Final = KIND.pack(11, 1)
+_SHARING_KIND: Final = KIND.pack(8, 2)
+_COMMIT_KIND: Final = KIND.pack(12, 1)
 
+_COMMIT: Final = Struct(">QQQQQHIQI")
+_SHARING: Final = Struct(">QIQB")
 _BEGIN: Final = Struct(">QQQQQIB")
 _PREPARE: Final = Struct(">QIQ")
 _DECIDE: Final = Struct(">QQHI")
@@ -144,6 +205,15 @@ _SHORT: Final = Struct(">H")
 
 def encode_step(step: Step) -> bytes:
     """:raises ValueError: when a field is out of bounds."""
+    if isinstance(step, Commit):
+        whose = step.generation, step.session, step.seq, step.lowest_unanswered
+        id, rest = (step.home, step.index), encode_answer(step.rest)
+        head = pack(_COMMIT, step.stamp_ms, *whose, step.condition_count, *id, len(rest))
+        lists = [encode_numbers(each) for each in (step.others, step.votes, step.forgotten)]
+        return b"".join([_COMMIT_KIND, head, rest, *lists, encode_part(step.part)])
+    if isinstance(step, Prepare) and step.shares:
+        head = pack(_SHARING, step.stamp_ms, step.home, step.index, int(step.fails_early))
+        return _SHARING_KIND + head + encode_part(step.part)
     if isinstance(step, Begin):
         whose = step.generation, step.session, step.seq, step.lowest_unanswered
         head = pack(_BEGIN, step.stamp_ms, *whose, step.home, int(step.fails_early))
@@ -194,12 +264,31 @@ def read_part(reader: FieldReader) -> Part:
     )
 
 
+def _flag(byte: int) -> bool:
+    if byte > 1:
+        raise MalformedBytes(f"a flag of {byte}")
+    return bool(byte)
+
+
+def _read_commit(reader: FieldReader) -> Commit:
+    stamp_ms, generation, session, seq, lowest, count, home, index, length = reader.fields(_COMMIT)
+    rest = decode_answer(reader.take(length))
+    others, votes, forgotten = read_numbers(reader), read_numbers(reader), read_numbers(reader)
+    if len(votes) != len(others):
+        raise MalformedBytes(f"{len(votes)} votes of {len(others)} partitions")
+    whose, part = (generation, session, seq, lowest), read_part(reader)
+    return Commit(stamp_ms, *whose, part, count, home, index, others, votes, rest, forgotten)
+
+
+def _read_sharing(reader: FieldReader) -> Prepare:
+    stamp_ms, home, index, fails_early = reader.fields(_SHARING)
+    return Prepare(stamp_ms, home, index, read_part(reader), True, _flag(fails_early))
+
+
 def _read_begin(reader: FieldReader) -> Begin:
     stamp_ms, generation, session, seq, lowest, home, fails_early = reader.fields(_BEGIN)
-    if fails_early > 1:
-        raise MalformedBytes(f"a flag of {fails_early}")
     others, part = read_numbers(reader), read_part(reader)
-    return Begin(stamp_ms, generation, session, seq, lowest, home, others, part, bool(fails_early))
+    return Begin(stamp_ms, generation, session, seq, lowest, home, others, part, _flag(fails_early))
 
 
 def _read_prepare(reader: FieldReader) -> Prepare:
@@ -217,6 +306,8 @@ def _read_decide(reader: FieldReader) -> Decide:
 
 
 READ_STEP: Final[Mapping[bytes, Callable[[FieldReader], Step]]] = {
+    _COMMIT_KIND: _read_commit,
+    _SHARING_KIND: _read_sharing,
     _BEGIN_KIND: _read_begin,
     _PREPARE_KIND: _read_prepare,
     _DECIDE_KIND: _read_decide,

@@ -2,19 +2,22 @@
 
 ::
 
-    home      Begin -------------> Decide ----------------> Forget
-                     \\           /        \\              /
-    others            +- Prepare +          +- Resolve --+
+    home                  Commit ----------------> Forget
+                         /      \\              /
+    others    Prepare --+        +- Resolve --+
 
-1. **A part locks all its keys**, also those that it only reads, that are absent, or whose condition
-   fails. All locks are held at `Decide`, which is the moment at which the transaction takes place.
-2. **Only `Decide` and `Resolve` unlock.** No time limit does, and a locked record is not removed
-   when it expires.
+1. **A prepared part locks all its keys**, also those that are absent, or whose condition fails.
+   Keys that it only checks or reads have shared locks. All locks are held at `Commit`, which is the
+   moment at which the transaction takes place. So the home partition locks nothing.
+2. **Only `Resolve` unlocks.** No time limit does, and a record does not expire for anybody while a
+   holder has found it alive.
 3. **The home partition keeps a committed transaction until all have resolved it.** So one that it
-   does not have, although it has begun, is aborted or over: its intents are discarded.
+   does not have, and that its leader does not run, is aborted or over: its intents are discarded.
 4. **A commit names the entry of each vote.** A `Prepare` that arrives again after `Resolve` makes
    another intent, which can only be discarded.
-5. **Nothing refuses `Decide`, `Resolve` or `Forget`.**
+5. **Each answer passes the session at `Commit`**, also a failure. A retry is prepared like a new
+   transaction, and may fail because of its own first attempt: the stored answer wins.
+6. **Nothing refuses `Resolve` or `Forget`.**
 """
 
 from __future__ import annotations
@@ -26,7 +29,6 @@ from typing import Any
 from kvtwist.core.state.answers import (
     Answer,
     Crowded,
-    GenerationMismatch,
     Locked,
     NotWritten,
     Settled,
@@ -36,102 +38,89 @@ from kvtwist.core.state.answers import (
     Written,
 )
 from kvtwist.core.state.changes import ChangeHistory
-from kvtwist.core.state.commands import NO_SESSION
-from kvtwist.core.state.execution import Execution, execute, locked, store_changes
+from kvtwist.core.state.execution import Execution, admit, execute, locked, store_changes
 from kvtwist.core.state.outcomes import Result, Unchanged, without_large_values
 from kvtwist.core.state.partition_state import PartitionState
+from kvtwist.core.state.plan import join
 from kvtwist.core.state.records import UNASSIGNED, StateRecord
 from kvtwist.core.state.sessions import Session
-from kvtwist.core.state.steps import Begin, Decide, Forget, Part, Prepare, Resolve, Step
+from kvtwist.core.state.steps import (
+    ABORT,
+    Commit,
+    Forget,
+    Part,
+    Prepare,
+    Resolve,
+)
 from kvtwist.core.state.transactions import Coordinated, Intent
 
 
-def keys_of(state: PartitionState, step: Step) -> list[bytes]:
-    """The keys whose records *step* reads or changes."""
-    transactions = state.transactions
-    if isinstance(step, (Begin, Prepare)):
-        return step.part.unique_keys()
-    intent = None
-    if isinstance(step, Resolve):
-        intent = transactions.intents.get((step.home, step.index))
-    elif isinstance(step, Decide) and (each := transactions.coordinated.get(step.index)):
-        intent = transactions.intents.get((each.home, step.index))
+def keys_of(state: PartitionState, id: TransactionId) -> list[bytes]:
+    """The keys that a transaction has locked."""
+    intent = state.transactions.intents.get(id)
     return [] if intent is None else intent.part.unique_keys()
 
 
-def apply_step(state: PartitionState, history: ChangeHistory | None, step: Step) -> Answer:
+def apply_step(
+    state: PartitionState, history: ChangeHistory | None, step: Prepare | Commit | Resolve | Forget
+) -> Answer:
     """Apply the entry at ``state.applied_index``."""
-    if isinstance(step, Begin):
-        return _begin(state, history, step)
     if isinstance(step, Prepare):
         return _prepare(state, step)
-    if isinstance(step, Decide):
-        return _decide(state, history, step)
+    if isinstance(step, Commit):
+        _forget(state, step.forgotten)
+        return _commit(state, history, step)
     if isinstance(step, Resolve):
         return _resolve(state, history, (step.home, step.index), step.vote)
-    return _forget(state, step)
-
-
-def _begin(state: PartitionState, history: ChangeHistory | None, begin: Begin) -> Answer:
-    """A retry of an undecided transaction meets the locks of its own first attempt. When they go,
-    the session has its answer, or it was aborted."""
-    if begin.generation != state.generation:
-        return GenerationMismatch(begin.generation, state.generation)
-    session = None
-    if begin.session != NO_SESSION:
-        admitted = state.sessions.admit(
-            begin.session, begin.seq, begin.lowest_unanswered, state.log_time_ms
-        )
-        if not isinstance(admitted, Session):
-            return admitted
-        session = admitted
-    if refusal := _refusal(state, begin.part, needs_room=bool(begin.others)):
-        return refusal
-    index, intent = state.applied_index, _intent(state, begin.part)
-    executed = _execute(state, intent)
-    answer = _answer(intent, executed[0])
-    if begin.others and not (begin.fails_early and isinstance(answer, NotWritten)):
-        state.transactions.lock((begin.home, index), intent)
-        coordinated = Coordinated(begin.home, begin.session, begin.seq, begin.others)
-        state.transactions.coordinate(index, coordinated)
-        return Voted(index, answer)
-    if isinstance(answer, Written):
-        answer = executed[0]
-    store_changes(state, history, executed[1], executed[2])
-    if session is not None:
-        state.sessions.store_answer(session, begin.seq, answer)
-    return answer
+    _forget(state, step.indexes)
+    return Settled(True)
 
 
 def _prepare(state: PartitionState, prepare: Prepare) -> Answer:
-    id = prepare.home, prepare.index
+    id, part = (prepare.home, prepare.index), prepare.part
     intent = state.transactions.intents.get(id)
-    if intent is None:
-        if refusal := _refusal(state, prepare.part, needs_room=True):
-            return refusal
-        intent = _intent(state, prepare.part)
-        state.transactions.lock(id, intent)
-    elif intent.part != prepare.part:  # its records were not loaded; no correct node sends this
-        return Settled(False)
-    return Voted(intent.vote, _answer(intent, _execute(state, intent)[0]))
+    if intent is not None:
+        if intent.part != part:  # its records were not loaded; no correct node sends this
+            return Settled(False)
+        return Voted(intent.vote, vote_of(intent, execute_intent(state, intent)[0]))
+    intent = Intent(state.applied_index, state.revision, state.log_time_ms, part, prepare.shares)
+    if refused := refusal(state, intent.locks(), needs_room=True):
+        return refused
+    answer = execute_intent(state, intent)[0]
+    is_false = isinstance(answer, NotWritten) and answer.failures[0].index < len(part.conditions)
+    if is_false and prepare.fails_early:
+        return Voted(ABORT, vote_of(intent, answer))
+    state.transactions.lock(id, intent)
+    return Voted(intent.vote, vote_of(intent, answer))
 
 
-def _decide(state: PartitionState, history: ChangeHistory | None, decide: Decide) -> Answer:
-    transactions, index = state.transactions, decide.index
-    pending = transactions.coordinated.get(index)
-    if pending is None or pending.votes:
-        return Settled(False)
-    transactions.coordinate(index, pending._replace(votes=decide.votes) if decide.votes else None)
-    answer, intent = decide.answer, transactions.intents[pending.home, index]
-    transactions.unlock((pending.home, index))
+def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit) -> Answer:
+    """The answer may be that of an earlier attempt. This one is committed only if the partition
+    coordinates it afterwards."""
+    session = admit(state, commit)
+    if session is not None and not isinstance(session, Session):
+        return session
+    if refused := refusal(state, commit.part.uses(), needs_room=bool(commit.others)):
+        return refused
+    own, changes, noted = execute(commit.part, state.get, state.revision, state.log_time_ms)
+    answer = _joined(commit, own if isinstance(own, Written) else _placed(commit.part, own))
     if isinstance(answer, Written):
-        part, results = intent.part, dict(enumerate(answer.results, decide.condition_count))
-        own = _carry_out(state, history, intent)
-        results.update(zip(part.positions[len(part.conditions) :], own, strict=False))
-        answer = Written(tuple(results.values()))
-    if answer is not None:
-        state.sessions.store_late_answer(pending.session, pending.seq, answer)
-    return Settled(True, answer)
+        store_changes(state, history, changes, noted)
+        if commit.others:
+            kept = Coordinated(commit.home, commit.session, commit.seq, commit.others, commit.votes)
+            state.transactions.coordinate(commit.index, kept)
+            state.transactions.raise_latest(state.applied_index)
+    if session is not None:
+        state.sessions.store_answer(session, commit.seq, answer)
+    return answer
+
+
+def _joined(commit: Commit, own: WriteAnswer) -> WriteAnswer:
+    first, rest, here = commit.condition_count, commit.rest, commit.part.operation_positions()
+    count = len(here) + len(rest.results) if isinstance(rest, Written) else 0
+    taken = {*here}
+    elsewhere = [at for at in range(first, first + count) if at not in taken]
+    return join([(here, own), (elsewhere, rest)], first)
 
 
 def _resolve(
@@ -142,40 +131,39 @@ def _resolve(
         return Settled(False)
     state.transactions.unlock(id)
     if vote == intent.vote:
-        _carry_out(state, history, intent)
+        carry_out(state, history, intent)
+        if intent.shares:  # a backup may have seen its `Prepare`, and nothing yet at its home
+            state.transactions.raise_latest(state.applied_index)
     return Settled(True)
 
 
-def _forget(state: PartitionState, forget: Forget) -> Answer:
+def _forget(state: PartitionState, indexes: tuple[int, ...]) -> None:
     transactions = state.transactions
-    for index in forget.indexes:
+    for index in indexes:
         if (each := transactions.coordinated.get(index)) and each.votes:
             transactions.coordinate(index, None)
-    return Settled(True)
 
 
-def _refusal(state: PartitionState, part: Part, needs_room: bool) -> Locked | Crowded | None:
+def refusal(
+    state: PartitionState, uses: dict[bytes, bool], needs_room: bool
+) -> Locked | Crowded | None:
     if needs_room and state.transactions.is_crowded:
         return Crowded()
-    return locked(state, part.unique_keys())
+    return locked(state, uses)
 
 
-def _intent(state: PartitionState, part: Part) -> Intent:
-    return Intent(state.applied_index, state.revision, state.log_time_ms, part)
-
-
-def _execute(state: PartitionState, intent: Intent) -> Execution:
+def execute_intent(state: PartitionState, intent: Intent) -> Execution:
     def get(key: bytes) -> StateRecord | None:
         return state.get_at(key, intent.log_time_ms)
 
     return execute(intent.part, get, intent.revision, intent.log_time_ms)
 
 
-def _carry_out(
+def carry_out(
     state: PartitionState, history: ChangeHistory | None, intent: Intent
 ) -> tuple[Result, ...]:
     """Other keys may have changed since it was prepared, so its changes get later versions."""
-    answer, changes, noted = _execute(state, intent)
+    answer, changes, noted = execute_intent(state, intent)
     later = state.revision - intent.revision
     for key, record in changes.items():
         if record is not None and record.version > intent.revision:
@@ -185,12 +173,15 @@ def _carry_out(
     return _renumbered(results, intent, lambda version: version + later)
 
 
-def _answer(intent: Intent, answer: WriteAnswer) -> WriteAnswer:
+def vote_of(intent: Intent, answer: WriteAnswer) -> WriteAnswer:
     """With the positions of the whole transaction, and without versions that are not final."""
     if isinstance(answer, Written):
         return Written(_renumbered(answer.results, intent, lambda _: UNASSIGNED))
-    positions = intent.part.positions
-    failures = [replace(each, index=positions[each.index]) for each in answer.failures]
+    return _placed(intent.part, answer)
+
+
+def _placed(part: Part, answer: NotWritten) -> NotWritten:
+    failures = [replace(each, index=part.positions[each.index]) for each in answer.failures]
     return NotWritten(without_large_values(tuple(failures)))
 
 

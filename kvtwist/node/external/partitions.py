@@ -16,7 +16,7 @@ from kvtwist.core.raft import Role
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import OpenSession, SinglePut, Write
 from kvtwist.core.state.scan import FoundPage, ScanRange
-from kvtwist.core.state.steps import Begin
+from kvtwist.core.state.steps import Commit
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Unavailable
 from kvtwist.node.external.feed import ChangeFeed
@@ -109,7 +109,7 @@ class ExternalPartitions:
             self._read(request)
             return
         command = request.entry(0, GENERATION)
-        if isinstance(command, Begin):  # it has no other part, because there is one partition
+        if isinstance(command, Commit):  # it has no other part, because there is one partition
             whose = command.generation, command.session, command.seq, command.lowest_unanswered
             command = Write(0, *whose, command.part.operations, command.part.conditions)
         if isinstance(command, OpenSession):

@@ -64,7 +64,7 @@ class ParkedReads:
         :param stamp_ms: returns the current log time.
         """
         for key in keys:
-            if key in machine.locks:
+            if key in machine.locks and machine.is_in_doubt(key, machine.applied_index):
                 continue  # the transaction may keep it from expiring
             record = machine.get(key)
             found = with_time_left(record, stamp_ms()) if record and record[2] else record

@@ -1,4 +1,7 @@
-"""The requests of one replica that wait until a transaction unlocks their key."""
+"""The requests of one replica that wait until a transaction unlocks their key.
+
+These are reads, and the few entries that meet a lock in spite of the `lock_queue`.
+"""
 
 from __future__ import annotations
 

@@ -16,7 +16,9 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
+from kvtwist.core.state.commands import Command, SinglePut, Write, uses_of
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
+from kvtwist.core.state.steps import Commit
 from kvtwist.errors import DiskFull, NotLeader, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
@@ -76,6 +78,7 @@ class RaftPartitions:
         """Propose a write, or start a read. *request* is called back.
 
         :raises NotLeader: when another node leads the partition.
+        :raises KeyLocked: when a write must wait in the `Replica.lock_queue`.
         :raises KvtwistError: when nothing was done for another reason.
         """
         replica = self.leading_replica(number, request.is_stale)
@@ -85,6 +88,8 @@ class RaftPartitions:
             if self._store.condition is not _OPEN:
                 raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
             entry = request.entry(replica.stamp_ms(), replica.generation)
+            if replica.lock_queue.held:
+                _check_turn(replica, entry)
             error = replica.submit_write(entry, request)
         if error is not None:
             raise error
@@ -173,3 +178,11 @@ class RaftPartitions:
         if error is not None:
             raise error
         return read
+
+
+def _check_turn(replica: Replica, entry: Command | SinglePut) -> None:
+    """A retry that only fetches its stored answer needs no key."""
+    if isinstance(entry, (SinglePut, Write, Commit)):
+        error = replica.lock_queue.refusal(uses_of(entry))
+        if error and not replica.stored_answer(entry.generation, entry.session, entry.seq):
+            raise error

@@ -15,7 +15,7 @@ leader proposes an `Advance` entry, and the read waits until it is applied (`Exp
 
 **A locked key.** Its transaction may be decided, and seen elsewhere, so the read waits. It need not
 wait for a lock that came after its index: that transaction was undecided when the read began. So
-a busy key starves no reader.
+a busy key starves no reader. A shared lock holds it up only if the record has expired under it.
 
 Reads that arrive before the next `Ready` share one round of confirmation, and its *context* (an
 id). That is correct because the round begins with the `Ready`, after all these reads (R5).
@@ -171,7 +171,7 @@ class Reads:
             for callback in callbacks:
                 record = state.read(callback.key)
                 if locks and callback.key in locks and _must_wait(callback, index, state):
-                    locked = Locked(callback.key, locks[callback.key])
+                    locked = Locked(callback.key, state.machine.transactions.holder(callback.key))
                     self._lock_waits.wait(locked, partial(self._resume, callback))
                 elif record is not None and record[2]:
                     self.expired.answer(callback, record)
@@ -208,13 +208,7 @@ class Reads:
 
 
 def _must_wait(callback: ReadCallback, index: int, state: StoredState) -> bool:
-    """Whether a read that was confirmed at *index* waits for the lock on its key.
-
-    It always does if the record has expired, because the transaction may have found it alive.
-    """
+    """Whether a read that was confirmed at *index* waits for the lock on its key."""
     if callback.is_stale or isinstance(callback, Barrier):
         return False
-    key, transactions = callback.key, state.machine.transactions
-    if transactions.intents[transactions.locks[key]].vote <= index:
-        return True
-    return state.read(key) is None and state.records.get(key) is not None
+    return state.machine.is_in_doubt(callback.key, index)

@@ -12,7 +12,7 @@ A write ends in one of three ways:
 
 The parts of a replica:
 
-* `proposals`, `reads` and `lock_waits`: the requests that wait.
+* `proposals`, `reads`, `lock_queue` and `lock_waits`: the requests that wait.
 * `persistence` and `compaction`: its log in the store.
 * `snapshot_install`: a snapshot that replaces its state.
 * `lagging_followers`: the followers that need a snapshot from it.
@@ -41,7 +41,7 @@ from kvtwist.core.raft import (
 )
 from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES
 from kvtwist.core.raft.messages import AppendRequest, InstallSnapshot, TimeoutNow
-from kvtwist.core.state.answers import Answer
+from kvtwist.core.state.answers import Answer, WriteAnswer
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.commands import (
     GENERATION_KIND,
@@ -64,6 +64,7 @@ from kvtwist.node.partitions.parked_reads import ParkedReads
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
+from kvtwist.node.replication.lock_queue import LockQueue
 from kvtwist.node.replication.lock_waits import LockWaits
 from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import LogTimestamps, Proposals
@@ -101,6 +102,7 @@ class Replica:
 
     :ivar followers: the leader's view of followers that need a snapshot.
     :ivar parked_reads: the leader's reads that wait until their keys change.
+    :ivar lock_queue: whose turn it is to propose an entry for a key.
     :ivar lock_waits: the requests whose keys a transaction has locked.
     :ivar on_transactions: called at each tick at which it leads, and has open transactions.
     :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
@@ -135,6 +137,7 @@ class Replica:
             group, raft, self._compaction, last_written, state.machine.applied_index
         )
         self._proposals = Proposals(group, raft)
+        self.lock_queue = LockQueue()
         self.lock_waits = LockWaits()
         self._reads = Reads(group, raft, lambda: on_change(self), self, self.lock_waits)
         self._timestamps = LogTimestamps(raft, seconds)
@@ -253,6 +256,10 @@ class Replica:
         """As far as it has applied them."""
         return self._state.machine.transactions
 
+    def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
+        """Of a write that it has applied."""
+        return self._state.machine.stored_answer(generation, session, seq)
+
     @property
     def applied_index(self) -> int:
         return self._state.machine.applied_index
@@ -347,6 +354,8 @@ class Replica:
         if may_write:
             self._expiry.tick(number + self.group)
         transactions = self.transactions
+        if self.lock_queue.held:
+            self.lock_queue.tick(transactions.intents)
         if self.lock_waits.waiting:
             self.lock_waits.wake(transactions.intents)  # a snapshot may have ended them
             self.lock_waits.tick()
@@ -670,6 +679,7 @@ class Replica:
         self._snapshot_install.give_up(why)
         self.lose_proposals(OutcomeUnknown(str(why)))
         self._reads.give_up(why)
+        self.lock_queue.give_up(Unavailable(str(why)))
         self.lock_waits.give_up(Unavailable(str(why)))
         self.parked_reads.end()
         self._persistence.give_up(why)

@@ -43,6 +43,13 @@ class LeaderCache:
             return None  # this node will soon know another leader
         return self._topology.member(name) if name else None
 
+    def relay_for(self, number: int, excluded: Container[str]) -> Member | None:
+        """Another member that may know and reach the leader of partition *number*."""
+        for each in (*self._topology.replicas(number), *self._topology.members):
+            if each.name != self._me and each.name not in excluded and self._is_alive(each.name):
+                return each
+        return None
+
     def learn(self, number: int, name: str) -> None:
         """Another node has answered that *name* leads the partition. Any member can: the other node
         may have a later map."""

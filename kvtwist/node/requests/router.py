@@ -129,7 +129,7 @@ class Router:
         self._topology: Topology | None = None
         self._leaders: LeaderCache
         self._is_owned: list[bool] = []
-        self._forwarded: dict[Call, tuple[set[int], str]] = {}
+        self._forwarded: dict[Call, tuple[set[int], str, bool]] = {}
         counted: tuple[type[amp.Command], ...] = (*DATA_COMMANDS, GetMany, PutMany, DeleteMany)
         self.tallies = {command: RequestTally() for command in counted}
         self.forwarded_count = 0
@@ -165,8 +165,12 @@ class Router:
         """
         request.is_sent = request.is_proposed = False
         is_final = isinstance(error, EngineUnavailable)  # no other node can do better
-        if isinstance(error, KeyLocked):
-            self._resume(request, error)
+        if isinstance(error, KeyLocked) and request.is_read:
+            self.resume(request, error)
+        elif isinstance(error, KeyLocked):
+            assert self.transactions is not None
+            request.last_error = error
+            self.transactions.when_its_turn(request, partial(self.resume, request))
         elif is_final or not isinstance(error, (NotLeader, Unavailable)):
             request.fail(error)
         elif request.arguments["forwarded"]:
@@ -180,9 +184,10 @@ class Router:
         """Nothing was done. Begin *request* again when the key is free."""
         assert self.transactions is not None
         request.is_sent, request.last_error = False, error_of(locked)
-        self.transactions.when_released(request.partition, locked, partial(self._resume, request))
+        self.transactions.when_released(request.partition, locked, partial(self.resume, request))
 
-    def _resume(self, request: DataRequest, error: KvtwistError | None) -> None:
+    def resume(self, request: DataRequest, error: KvtwistError | None) -> None:
+        """A wait for a lock is over, with *error* if in vain. Begin again if there is time."""
         if request.incoming is None:
             return
         if error is not None and request.deadline - self.seconds() < LOCK_WAIT_SECONDS:
@@ -419,7 +424,10 @@ class Router:
         """Have *leader* carry out *request*. *leader* may be this node."""
         request.target, request.last_error = leader, ""
         if leader.name == self._cluster.me.name:
-            request.submit()
+            try:
+                request.submit()
+            except KeyLocked as error:
+                self.retry_or_fail(request, error)
             return
         request.is_sent = True
         answer = await self.forward(
@@ -450,7 +458,7 @@ class Router:
         call = self._peers.bulk(leader.address).call(command, forwarded_arguments, left_seconds)
         has_request_id = bool(arguments.get("request_id") or arguments.get("request_ids"))
         if is_retryable(command, OutcomeUnknown(), has_request_id):
-            self._watch_leader(call, {*numbers}, leader)
+            self._watch_leader(call, {*numbers}, leader, "relay" in arguments)
         try:
             return await call
         except OutcomeUnknown as error:
@@ -460,9 +468,11 @@ class Router:
         except NotSent as error:
             raise NotSent(str(error), waiting_for=[leader.name]) from error
 
-    def _watch_leader(self, call: Deferred[Arguments], numbers: set[int], leader: Member) -> None:
+    def _watch_leader(
+        self, call: Deferred[Arguments], numbers: set[int], leader: Member, has_detour: bool
+    ) -> None:
         """Stop waiting for *call* as soon as nodes other than *leader* lead all these
-        partitions."""
+        partitions. If it *has_detour* through another member, also when *leader* is silent."""
         if not isinstance(call, Call):
             return  # the link had no connection: the call has failed already
 
@@ -472,7 +482,7 @@ class Router:
                 self._timeouts.forget(self)
             return result
 
-        self._forwarded[call] = numbers, leader.name
+        self._forwarded[call] = numbers, leader.name, has_detour
         self._timeouts.watch(self)
         call.addBoth(ended)
 
@@ -482,9 +492,13 @@ class Router:
         :returns: whether other forwarded requests are left
             (`kvtwist.wire.connection.timeouts.Expiring`).
         """
-        for call, (numbers, target) in [*self._forwarded.items()]:
+        for call, (numbers, target, has_detour) in [*self._forwarded.items()]:
             leaders = (self._leaders.leader_of(number) for number in numbers)
-            if all(leader is not None and leader.name != target for leader in leaders):
+            if has_detour and not self.is_alive(target):
+                call.give_up(OutcomeUnknown(f"{target} is silent"))
+            elif numbers and all(
+                leader is not None and leader.name != target for leader in leaders
+            ):
                 call.give_up(OutcomeUnknown("another node leads now"))
         return bool(self._forwarded)
 
@@ -520,6 +534,9 @@ class Router:
     def learn(self, key: bytes, error: NotLeader) -> None:
         """Another node has answered with the leader of the partition of *key*."""
         self._leaders.learn(partition_of(key, len(self._is_owned)), error.leader)
+
+    async def next_turn(self) -> None:
+        await deferLater(self._reactor, 0, lambda: None)
 
     async def pause(self, number: int) -> None:
         """Wait before the next attempt: longer each time, with jitter."""

@@ -1,15 +1,16 @@
-"""The request of a transaction. Up to the answer to its first entry it is like any write."""
+"""The request of a transaction. In one partition it is like any write."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.core.state.answers import Answer, Locked, Voted
+from kvtwist.core.state.answers import Locked
 from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.core.state.records import FoundRecord
-from kvtwist.core.state.steps import Begin, Part
+from kvtwist.core.state.steps import Commit, Part
 from kvtwist.errors import DifferentTags, KvtwistError
 from kvtwist.node.replication.lock_waits import Resume
 from kvtwist.node.requests.request import DataRequest, Routing
@@ -24,11 +25,14 @@ class Coordinating(Protocol):
     def check_version(self) -> None:
         """:raises KvtwistError: when the cluster version allows no transactions."""
 
-    def check_not_paused(self) -> None:
-        """:raises Unavailable: while none may begin."""
+    def take_over(self, request: TransactionRequest) -> bool:
+        """Bring *request* to an end, unless its `entry` is all that it needs.
 
-    def coordinate(self, request: TransactionRequest, voted: Voted) -> None:
-        """Its `Begin` is committed: bring it to an end."""
+        :raises KvtwistError: when nothing was done.
+        """
+
+    def when_its_turn(self, request: DataRequest, resume: Resume) -> None:
+        """Queue a write that the replica here has just refused with `KeyLocked`."""
 
     def when_released(self, number: int, locked: Locked, resume: Resume) -> None:
         """Wait for a lock that the replica of partition *number* has just reported."""
@@ -45,10 +49,12 @@ class TransactionRequest(DataRequest):
     :param coordinator: ``None`` on a node without Raft.
     :raises DifferentTags: when it would need one.
 
+    :ivar age: its place in lock queues; 0 before its first attempt.
     :ivar conflicts: how often it was aborted, because another one had a key.
+    :ivar on_abandon: aborts the attempt that is running.
     """
 
-    __slots__ = ("_coordinator", "conflicts", "parts")
+    __slots__ = ("_coordinator", "age", "conflicts", "on_abandon", "parts")
 
     def __init__(
         self,
@@ -61,7 +67,8 @@ class TransactionRequest(DataRequest):
     ) -> None:
         super().__init__(router, partition, Transaction, arguments, tally)
         self.parts = parts
-        self.conflicts = 0
+        self.age = self.conflicts = 0
+        self.on_abandon: Callable[[], None] | None = None
         self._coordinator = coordinator
         if coordinator is not None:
             coordinator.check_version()
@@ -72,17 +79,24 @@ class TransactionRequest(DataRequest):
                 "keep the data on disk"
             )
 
-    def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
-        if self._coordinator is not None and len(self.parts) > 1:
-            self._coordinator.check_not_paused()
-        whose, home = whose_write(self.arguments["request_id"], generation), self.partition
-        others = tuple([number for number in self.parts if number != home])
-        fails_early = bool(self.arguments["fails_early"])
-        return Begin(stamp_ms, *whose, home, others, self.parts[home], fails_early)
+    def whose(self, generation: int) -> tuple[int, int, int, int]:
+        return whose_write(self.arguments["request_id"], generation)
 
-    def conclude(self, answer: Answer) -> None:
-        if not isinstance(answer, Voted):
-            super().conclude(answer)
-        elif self.incoming is not None:  # otherwise nobody waits for it, and it is aborted
-            assert self._coordinator is not None
-            self._coordinator.coordinate(self, answer)
+    def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
+        (part,) = self.parts.values()
+        return Commit(stamp_ms, *self.whose(generation), part, len(part.conditions))
+
+    def begin(self) -> None:
+        try:
+            self.submit()
+        except KvtwistError as error:
+            self.router.retry_or_fail(self, error)
+
+    def submit(self) -> None:
+        if self._coordinator is None or not self._coordinator.take_over(self):
+            super().submit()
+
+    def abandon(self) -> None:
+        super().abandon()
+        if self.on_abandon is not None:
+            self.on_abandon()

@@ -1,39 +1,48 @@
-"""Carries the steps of transactions to the leaders of their partitions, and answers them there.
-
-A `Prepare` that meets a lock waits only if the holder has a lower id. Otherwise its transaction
-begins again. So no transactions wait for each other in a cycle.
-"""
+"""What a coordinator asks of other partitions, and what their leaders do about it."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from itertools import count
+from typing import Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.protocols import amp
 
-from kvtwist.core.state.answers import Answer, Locked, Settled, Voted, decode_answer, encode_answer
+from kvtwist.core.state.answers import (
+    Answer,
+    Locked,
+    TransactionId,
+    Voted,
+    decode_answer,
+    encode_answer,
+)
 from kvtwist.core.state.commands import decode, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.steps import Prepare, Resolve, Step
-from kvtwist.errors import (
-    DiskFull,
-    KeyLocked,
-    KvtwistError,
-    MalformedRequest,
-    NotLeader,
-    NotSent,
-    OutcomeUnknown,
-    Refused,
-    Unavailable,
-)
+from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step
+from kvtwist.errors import KvtwistError, MalformedRequest, Refused, Unavailable
+from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.router import Router
+from kvtwist.node.ticks import TICK_SECONDS
+from kvtwist.node.transactions.ages import Ages
+from kvtwist.node.transactions.leaderships import Leaderships
+from kvtwist.node.transactions.messenger import Messenger
+from kvtwist.node.transactions.work import Work
 from kvtwist.wire.answer_shapes import error_of
-from kvtwist.wire.commands import ReadTransactions, TransactionStep
-from kvtwist.wire.connection.connection import Arguments, Connection, Responder
+from kvtwist.wire.commands import ReadTransactions, TransactionStep, WoundTransaction
+from kvtwist.wire.connection.connection import Arguments, Responder
+
+PREPARE_ATTEMPTS: Final = 3
+"""Then the transaction unlocks its other keys, and waits for the partition without them."""
+QUEUE_SECONDS_MAX: Final = 2.0
+"""After so long in a lock queue, a transaction begins again, with the same age."""
+QUEUE_PART: Final = 0.7
+"""It waits for this part of its time at most. The rest is for its commit, or for its error."""
+
+
+def queue_ticks(left_seconds: float) -> int:
+    return max(1, int(min(QUEUE_SECONDS_MAX, QUEUE_PART * left_seconds) / TICK_SECONDS))
 
 
 class Participants:
@@ -42,10 +51,22 @@ class Participants:
     :param name: of this node.
     """
 
-    def __init__(self, name: str, router: Router, partitions: RaftPartitions) -> None:
+    def __init__(
+        self,
+        name: str,
+        router: Router,
+        partitions: RaftPartitions,
+        leaderships: Leaderships,
+        work: Work,
+    ) -> None:
         self._name = name
         self._router = router
         self._partitions = partitions
+        self._leaderships = leaderships
+        self._work = work
+        self._wounding: set[TransactionId] = set()
+        self.messenger = Messenger(name, router)
+        self.ages = Ages(router.seconds)
 
     def propose(self, number: int, step: Step) -> Deferred[Answer]:
         """Propose *step* in a partition that this node leads."""
@@ -53,9 +74,10 @@ class Participants:
 
     # -- asking ---------------------------------------------------------------------------------
 
-    async def prepare(self, number: int, prepare: Prepare, deadline: float) -> Voted:
-        """:raises KeyLocked: when the transaction must give way to another one."""
-        answer = await self._send(number, prepare, deadline)
+    async def prepare(self, number: int, prepare: Prepare, deadline: float, age: int) -> Voted:
+        """:raises KeyLocked: when it has waited in vain."""
+        answer = await self._send(number, prepare, deadline, age)
+        self.ages.observe(answer["clock"])
         return Voted(answer["vote"], decode_answer(answer["answer"]))
 
     async def resolve(self, number: int, resolve: Resolve, deadline: float) -> None:
@@ -63,95 +85,135 @@ class Participants:
 
     async def open_in(self, number: int, deadline: float) -> set[int]:
         """The indexes of the transactions that partition *number* coordinates."""
-        answer = await self._ask(number, ReadTransactions, {}, deadline, lambda: self._read(number))
-        return {*answer["open"]}
+        here = partial(self._read, number)
+        return {*(await self.messenger.ask(number, ReadTransactions, {}, deadline, here))["open"]}
 
-    async def _send(self, number: int, step: Prepare | Resolve, deadline: float) -> Arguments:
-        arguments = {"entry": encode(step)}
-        here = partial(self._step, number, step, deadline)
-        # While a `Prepare` waited for room, the other parts would keep their keys locked.
-        final = (KeyLocked, DiskFull) if isinstance(step, Prepare) else (KeyLocked,)
-        return await self._ask(number, TransactionStep, arguments, deadline, here, final)
-
-    async def _ask(
-        self,
-        number: int,
-        command: type[amp.Command],
-        arguments: Arguments,
-        deadline: float,
-        here: Callable[[], Awaitable[Arguments]],
-        final: tuple[type[KvtwistError], ...] = (KeyLocked,),
+    async def _send(
+        self, number: int, step: Prepare | Resolve, deadline: float, age: int | None = None
     ) -> Arguments:
-        """Try one leader after the other, also if the outcome is unknown. *final* errors end it."""
-        router, arguments = self._router, {"partition": number, **arguments}
-        refused: set[str] = set()
-        why = "it has no leader"
-        for attempt in count():
-            leader = router.leaders().leader_of(number, refused)
-            try:
-                if leader is not None and leader.name == self._name:
-                    return await here()
-                if leader is not None:
-                    return await router.forward(command, arguments, leader, (number,), deadline)
-            except final:
-                raise
-            except (Unavailable, NotLeader, OutcomeUnknown, DiskFull) as error:
-                why = str(error)
-                if leader is not None and isinstance(error, NotLeader | NotSent):
-                    refused.add(leader.name)
-                if isinstance(error, NotLeader):
-                    router.leaders().learn(number, error.leader)
-            await router.pause(attempt)
-            if router.is_expired(deadline):
-                break
-            if attempt % 2:
-                refused.clear()
-        raise Unavailable(f"partition {number} of the transaction is unavailable: {why}")
+        arguments = {"entry": encode(step), "age": age}
+        here = partial(self._step, number, step, deadline, age)
+        attempts = PREPARE_ATTEMPTS if isinstance(step, Prepare) else None
+        return await self.messenger.ask(
+            number, TransactionStep, arguments, deadline, here, attempts
+        )
+
+    def _wound(self, claim: Claim) -> None:
+        """Not before its vote: most transactions need no more than that to commit."""
+        if claim.is_prepared and claim.id not in self._wounding:
+            self._wounding.add(claim.id)
+            self._work.run(self._tell_of_wound(*claim.id))
+
+    async def _tell_of_wound(self, home: int, index: int) -> None:
+        arguments, deadline = {"index": index}, self._router.seconds() + QUEUE_SECONDS_MAX
+        here = partial(self._wound_asked, home, arguments)
+        try:
+            await self._router.next_turn()  # the vote leaves first
+            await self.messenger.ask(home, WoundTransaction, arguments, deadline, here)
+        finally:
+            self._wounding.remove((home, index))
 
     # -- answering ------------------------------------------------------------------------------
 
     def responders(self) -> dict[type[amp.Command], Responder]:
-        return {TransactionStep: self._step_asked, ReadTransactions: self._read_asked}
+        responder = self.messenger.responder
+        return {
+            TransactionStep: responder(TransactionStep, self._step_asked),
+            ReadTransactions: responder(ReadTransactions, self._read_asked),
+            WoundTransaction: responder(WoundTransaction, self._wound_asked),
+        }
 
-    def _step_asked(self, _: Connection, arguments: Arguments) -> Deferred[Arguments]:
-        number, deadline = self._partition(arguments), self._router.deadline(arguments)
+    def _step_asked(self, number: int, arguments: Arguments) -> Deferred[Arguments]:
         try:
             step = decode(arguments["entry"])
         except (MalformedBytes, UnknownKind) as error:
             raise MalformedRequest(f"TransactionStep: {error}") from None
-        if not isinstance(step, Prepare | Resolve) or step.home == number:
+        if not isinstance(step, (Prepare, Resolve)) or step.home == number:
             raise MalformedRequest("TransactionStep: entry is no step of another partition")
-        self._partition({"partition": step.home})
-        return Deferred.fromCoroutine(self._step(number, step, deadline))
+        self.messenger.checked(step.home)
+        self.ages.observe(arguments["age"])
+        deadline = self._router.deadline(arguments)
+        return Deferred.fromCoroutine(self._step(number, step, deadline, arguments["age"]))
 
-    def _read_asked(self, _: Connection, arguments: Arguments) -> Deferred[Arguments]:
-        reading = Deferred.fromCoroutine(self._read(self._partition(arguments)))
+    def _read_asked(self, number: int, arguments: Arguments) -> Deferred[Arguments]:
+        reading = Deferred.fromCoroutine(self._read(number))
         return self._router.with_deadline(
             reading, ReadTransactions, self._router.deadline(arguments)
         )
 
-    def _partition(self, arguments: Arguments) -> int:
-        number: int = arguments["partition"]
-        if number >= len(self._router.ownership()):
-            raise Refused(f"there is no partition {number}")
-        return number
+    def _wound_asked(self, number: int, arguments: Arguments) -> Deferred[Arguments]:
+        led = self._leaderships.of(self._partitions.leading_replica(number))
+        if attempt := led.running.get(arguments["index"]):
+            attempt.wound()
+        return succeed({})
 
-    async def _step(self, number: int, step: Prepare | Resolve, deadline: float) -> Arguments:
+    async def _read(self, number: int) -> Arguments:
+        led = self._leaderships.of(self._partitions.leading_replica(number))
+        await led.replica.catch_up()
+        led.check_current()
+        return {"open": led.open()}
+
+    async def _step(
+        self, number: int, step: Prepare | Resolve, deadline: float, age: int | None
+    ) -> Arguments:
+        if isinstance(step, Resolve):
+            await self._resolve(number, step)
+            return {}
+        if step.shares:
+            voted = await self._vote_in_turn(number, step, deadline, age or self.ages.new())
+        else:
+            voted = await self._vote(number, step, deadline)
+        answer = encode_answer(voted.answer)
+        return {"vote": voted.index, "answer": answer, "clock": self.ages.new()}
+
+    async def _resolve(self, number: int, resolve: Resolve) -> None:
+        replica, id = self._partitions.leading_replica(number), (resolve.home, resolve.index)
+        queue = replica.lock_queue
+        claim = queue.of_transactions.get(id)
+        is_proposed = claim is not None and not queue.refuse(claim)
+        if resolve.vote == ABORT and not is_proposed and id not in replica.transactions.intents:
+            return
+        resolving = self.propose(number, resolve)
+        if claim is not None:
+            queue.release(claim)
+        await resolving
+
+    async def _vote_in_turn(self, number: int, step: Prepare, deadline: float, age: int) -> Voted:
+        replica, id = self._partitions.leading_replica(number), (step.home, step.index)
+        queue = replica.lock_queue
+        earlier = queue.of_transactions.get(id)
+        if (earlier and not queue.refuse(earlier)) or id in replica.transactions.intents:
+            return await self._vote(number, step, deadline)  # a copy of it has had its turn
+        turn: Deferred[KvtwistError | None] = Deferred()
+        claim = Claim(step.part.uses(), age, id, turn.callback, self._wound)
+        queue.of_transactions[id] = claim
+        try:
+            queue.add(claim, queue_ticks(deadline - self._router.seconds()))
+            if error := await turn:
+                raise error
+            voted = await self._vote(number, step, deadline)
+            claim.is_prepared = voted.index != ABORT
+        finally:
+            if not claim.is_prepared:
+                queue.release(claim)
+        if claim.is_wounded:
+            self._wound(claim)
+        return voted
+
+    async def _vote(self, number: int, step: Prepare, deadline: float) -> Voted:
+        """A lock that the queue does not know has no age. So ids decide, as in wait-die."""
         while True:
-            answer = await self.propose(number, step)
+            try:
+                answer = await self.propose(number, step)
+            except Refused as error:
+                if type(error) is Refused:  # the coordinator has a later cluster version
+                    raise Unavailable(str(error)) from error
+                raise
             if isinstance(answer, Voted):
-                return {"vote": answer.index, "answer": encode_answer(answer.answer)}
-            if isinstance(answer, Settled) and isinstance(step, Resolve):
-                return {}
-            may_wait = isinstance(answer, Locked) and answer.holder < (step.home, step.index)
-            if not isinstance(answer, Locked) or not may_wait:
+                return answer
+            if not isinstance(answer, Locked) or answer.holder > (step.home, step.index):
                 raise error_of(answer)
             released: Deferred[KvtwistError | None] = Deferred()
             self._partitions.leading_replica(number).lock_waits.wait(answer, released.callback)
             if await released is not None or self._router.is_expired(deadline):
                 raise error_of(answer)
-
-    async def _read(self, number: int) -> Arguments:
-        replica = self._partitions.leading_replica(number)
-        await replica.catch_up()
-        return {"open": [*replica.transactions.coordinated]}

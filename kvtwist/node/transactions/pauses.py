@@ -43,7 +43,8 @@ class Pauses:
         if now >= until:
             if now - until < until - self._began:
                 return {}
-            self._began, self._coordinator.paused_until = now, now + PAUSE_SECONDS_MAX
+            self._began = now
+            self._coordinator.pause(now + PAUSE_SECONDS_MAX)
             self._holders.clear()
         self._holders.add(connection)
         if connection not in self._watched:
@@ -66,7 +67,7 @@ class Pauses:
             "terms": [each.raft.term for each in replicas],
             "indexes": [each.transactions.latest for each in replicas],
             "applied": [each.applied_index for each in replicas],
-            "counts": [len(each.transactions.coordinated) for each in replicas],
+            "counts": [len(self._coordinator.open_in(each)) for each in replicas],
         }
         rounds = [each.catch_up() for each in replicas if arguments["confirmed"]]
         return gatherResults(rounds, consumeErrors=True).addCallbacks(

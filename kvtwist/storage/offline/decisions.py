@@ -29,10 +29,10 @@ def settle(
     """The entries that end the committed intents of *partition*, and the keys that are in doubt.
 
     All other intents are dropped. That is certainly right if their home is complete, and has them
-    undecided. If it does not have them, they are aborted or forgotten. Only an incomplete replica
-    can have the intent of a forgotten one.
+    undecided. If it does not have them, they are not committed, or forgotten. Only an incomplete
+    replica can have the intent of a forgotten one.
 
-    :param homes: of the partitions that are left, and have ever been in a transaction.
+    :param homes: of the partitions that are left.
     """
     resolves, in_doubt = [], []
     own = homes.get(partition, _MISSING)

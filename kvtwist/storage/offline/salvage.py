@@ -317,6 +317,7 @@ class Salvage:
         self._watch = watch
         self._read_bytes = 0
         self._decisions: dict[int, Decisions] = {}
+        self._unused: dict[int, Decisions] = {}  # they have committed no transaction
         self._in_doubt: list[bytes] = []
 
     def write(self, stream: BinaryIO, created_ms: int, without_missing: bool) -> Salvaged:
@@ -369,6 +370,7 @@ class Salvage:
             try:
                 machine = _last_state(disk.engine, group_of(partition)).machine
                 if not machine.transactions.latest:
+                    self._unused[partition] = Decisions({}, is_complete)
                     return ranked[at:]
                 machine.digest()  # damage must show now
             except _DAMAGE as error:
@@ -382,7 +384,8 @@ class Salvage:
     def _settled(self, partition: int, engine: Engine) -> tuple[StateView, list[bytes]]:
         """Return the last state with its committed intents carried out, and the keys in doubt."""
         state = _last_state(engine, group_of(partition))
-        resolves, in_doubt = settle(partition, state.machine.transactions, self._decisions)
+        homes = self._unused | self._decisions
+        resolves, in_doubt = settle(partition, state.machine.transactions, homes)
         numbered = enumerate(resolves, state.machine.applied_index + 1)
         catch_up(
             state, engine, [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered]

@@ -25,6 +25,7 @@ from kvtwist.client import Get, Increment, Put
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import DiskFull, KvtwistError, Overloaded, Refused, Unavailable
+from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.partitions import reader
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
@@ -390,7 +391,9 @@ class LostNodeTests(TransferCase):
         self.assertNotEqual(self.total_with_lagging_followers(), 2400)
 
     def total_with_lagging_followers(self):
-        """They have applied `Prepare`, so they have the right ``latest``, but not `Resolve`."""
+        """They have applied `Prepare`, but not `Resolve`. At cluster version 3, they then have the
+        right ``latest``."""
+        self.patch(MemberVersions, "has", lambda *_: False)
         apply, is_lagging = Replica.apply, [True]
 
         def until_resolve(replica):

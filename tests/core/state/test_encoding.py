@@ -42,7 +42,7 @@ from kvtwist.core.state.outcomes import (
     Unchanged,
 )
 from kvtwist.core.state.records import StateRecord, decode_record, encode_record
-from kvtwist.core.state.steps import Begin, Decide, Forget, Part, Prepare, Resolve
+from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Part, Prepare, Resolve
 from tests.core.state import strategies
 from tests.wire.properties import examples
 
@@ -75,6 +75,12 @@ COMMANDS = {
     "0000000000000003 0000000000000005 0000000000000004 00000006 01 0001 0000000000000007"
     + PART_TEXT,
     Prepare(1, 6, 2, PART): "0801 0000000000000001 00000006 0000000000000002" + PART_TEXT,
+    Prepare(1, 6, 2, PART, True, True): "0802 0000000000000001 00000006 0000000000000002 01"
+    + PART_TEXT,
+    Commit(1, 2, 3, 5, 4, PART, 9, 6, 10, (7,), (8,), Written(()), (11,)): "0c01 0000000000000001"
+    "0000000000000002 0000000000000003 0000000000000005 0000000000000004 0009 00000006"
+    "000000000000000a 00000003 010100 0001 0000000000000007 0001 0000000000000008"
+    "0001 000000000000000b" + PART_TEXT,
     Decide(1, 2): "0901 0000000000000001 0000000000000002 0000 00000000 0000",
     Decide(1, 2, Written(()), (3,), 7): "0901 0000000000000001 0000000000000002 0007"
     "00000003 010100 0001 0000000000000003",
@@ -184,7 +190,7 @@ class EncodingTests(SynchronousTestCase):
 
     def test_unknown_kind(self) -> None:
         """An entry of another release stops the replica. The error names its kind and version."""
-        others = [b"\x0c\x01", b"\x00\x01", b"\xff\xff", b"\x01\x01", b"\x01\x03", b"\x05\xff"]
+        others = [b"\x0d\x01", b"\x00\x01", b"\xff\xff", b"\x01\x01", b"\x01\x03", b"\x05\xff"]
         for data in others:
             with self.assertRaises(UnknownKind) as raised:
                 decode(data + b"whatever follows")

@@ -41,6 +41,11 @@ def begin(own, session=NO_SESSION, others=(1,), home=0, **more):
     return Begin(0, GENERATION, session, 0, 0, home, others, own, **more)
 
 
+def joined(parts, votes, conditions):
+    answers = [(parts[each].operation_positions(), vote.answer) for each, vote in votes.items()]
+    return join(answers, len(conditions))
+
+
 def run(machines, conditions, operations):
     """A whole transaction. Each entry meets a machine that came from a snapshot."""
 
@@ -54,7 +59,7 @@ def run(machines, conditions, operations):
     if not others:
         return first
     votes = {each: apply(each, Prepare(0, home, first.index, parts[each])) for each in others}
-    answer = join((parts[each], vote.answer) for each, vote in ({home: first} | votes).items())
+    answer = joined(parts, {home: first} | votes, conditions)
     indexes = {each: votes[each].index for each in others if isinstance(answer, Written)}
     decide = Decide(0, first.index, answer, (*indexes.values(),), len(conditions))
     answer = apply(home, decide).answer
@@ -105,8 +110,7 @@ class LikeABatchTests(SynchronousTestCase):
 
     def test_the_read_limit_is_for_all_parts(self):
         found = Written((Found(3, bytes(20_000)),))
-        parts = [Part((), (Get(b"key"),), (position,)) for position in (1, 0)]
-        self.assertEqual(join((each, found) for each in parts), NotWritten((FoundTooMuch(1, 3),)))
+        self.assertEqual(join([([1], found), ([0], found)], 0), NotWritten((FoundTooMuch(1, 3),)))
 
 
 class ParticipantTests(SynchronousTestCase):

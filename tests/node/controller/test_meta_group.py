@@ -183,7 +183,7 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=4)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=5)))
         leader = self.leader(cluster)
         self.result(
             cluster,
@@ -192,7 +192,7 @@ class LaterReleaseTests(MetaCase):
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 4, and this release knows 3: use a later kvtwist", str(error))
+            self.assertIn("version 5, and this release knows 4: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):

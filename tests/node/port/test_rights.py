@@ -72,6 +72,7 @@ ReadBackup        yes    -     -        -      -        no     no      no     ye
 CloseBackup       yes    -     -        -      -        no     no      no     yes    yes
 BackupDone        yes    -     -        -      -        no     no      no     yes    yes
 TransactionStep   yes    -     -        -      -        no     no      no     no     yes
+WoundTransaction  yes    -     -        -      -        no     no      no     no     yes
 ReadTransactions  yes    -     -        -      -        yes    yes     yes    yes    yes
 RaftMessages      yes    -     -        -      -        no     no      no     no     yes
 OfferSnapshot     yes    -     -        -      -        no     no      no     no     yes
@@ -126,6 +127,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.CloseBackup: {"backup": 1},
     commands.BackupDone: {"key_count": 1},
     commands.TransactionStep: {"partition": 0, "entry": b""},
+    commands.WoundTransaction: {"partition": 0, "index": 1},
     commands.ReadTransactions: {"partition": 0},
     commands.RaftMessages: {"cluster": b"", "messages": b""},
     commands.OfferSnapshot: {

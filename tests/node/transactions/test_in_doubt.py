@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Get, Increment, Put
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
-from kvtwist.core.state.steps import Decide, Forget, Prepare, Resolve
+from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.replication.reads import _must_wait
@@ -113,8 +113,8 @@ class LockedKeyTests(TransactionCase):
 
     def test_a_barrier_is_no_read_of_the_empty_key(self):
         self.finish(self.client.transaction(Put("", "1"), Put("zz", "1")))
-        self.kinds = Decide
-        stuck = self.client.transaction(Put("", "2"), Put("c", "1"))
+        self.kinds = Commit
+        stuck = self.client.transaction(Put("", "2"), Increment("c"))
         self.cluster.advance(0.1)
         node = self.cluster._machines[self.cluster.leader("").name].node
         replica = partitions_of(node).replicas.replica(group_of(partition_of(b"", 16)))
@@ -128,10 +128,10 @@ class RecoveryTests(TransactionCase):
     def test_all_nodes_die_before_each_entry(self):
         """The client sends it again, and it is carried out once."""
         client = self.cluster.client(timeout_seconds=30)
-        for count, kind in enumerate((Prepare, Decide, Resolve, Forget), 1):
+        for count, kind in enumerate((Prepare, Commit, Resolve, Forget), 1):
             self.kinds = kind
             transfer = self.transfer(client)
-            self.cluster.advance(0.3)
+            self.cluster.advance(0.45)
             self.assertTrue(self.held)
             self.kinds, self.held = (), []
             for node in self.cluster.nodes:
@@ -143,7 +143,7 @@ class RecoveryTests(TransactionCase):
             self.assertEqual(self.values(), [b"%d" % (10 - count), b"%d" % count])
 
     def test_the_coordinator_and_its_client_die(self):
-        self.kinds, client = Decide, self.cluster.client()
+        self.kinds, client = Commit, self.cluster.client()
         transfer = self.transfer(client)
         self.cluster.advance(0.2)
         self.kinds = ()

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import product
 from typing import Any
 
 from twisted.internet.task import deferLater
 
-from kvtwist.core.state.steps import Begin, Decide, Forget, Prepare, Resolve
+from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError
+from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.transactions.participant import Participants
 from tests.simulation.nodes.faults import Nemesis
@@ -19,11 +21,11 @@ from tests.simulation.nodes.supervised import SupervisedMachine
 from tests.simulation.planting import Patch
 from tests.simulation.raft.network import between
 
-TARGETS = (
-    (Begin, "applied"),
-    *product((Prepare, Decide, Resolve, Forget), ("proposed", "applied")),
-)
+TARGETS = (*product((Prepare, Commit, Resolve, Forget), ("proposed", "applied")),)
 """An entry is applied first by its leader, which has not told anybody yet."""
+OLD_TARGETS = ((Begin, "applied"), (Decide, "proposed"), (Decide, "applied"))
+OLD_EVERY = 4
+"""In one of so many runs, each node coordinates as at cluster version 3 for a time of its own."""
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
 REPEATED_TRANSACTIONS = 4
 """At each fault, because the copies of most can change nothing."""
@@ -38,9 +40,14 @@ class Saboteur(Nemesis):
         self._holding: Counter[type] = Counter()
         self._repeating = 0
         self._prepares: dict[tuple[int, int, int], Prepare] = {}
+        is_old = self._plan.seed % OLD_EVERY == OLD_EVERY - 1
+        self._old = {each.name for each in self._machines if is_old}
 
     def begin(self) -> None:
         super().begin()
+        for name in sorted(self._old):
+            seconds = 2 * self._plan.chaos_seconds * self._random.random()
+            self._in(seconds, partial(self._old.discard, name))
         self._in(0.7 * self._plan.chaos_seconds * self._random.random(), self._aimed_fault)
         if "repeated_steps" in self._plan.faults:
             self._repeated_steps()
@@ -65,20 +72,24 @@ class Saboteur(Nemesis):
             return _carry_out
 
         def made_send(before: Any) -> Any:
-            async def _send(participants: Participants, number: int, step: Any, end: float) -> Any:
+            async def _send(participants: Participants, number: int, step: Any, *more: Any) -> Any:
                 host = self._machine(participants._name).host
                 if self._holding[type(step)] and not self._is_over:
                     self._holding[type(step)] -= 1
                     self._note("held_up_step", participants._name, step)
                     await deferLater(host, 1.2 * self._random.random())
-                answer = await before(participants, number, step, end)
+                answer = await before(participants, number, step, *more)
                 self._sent(participants, before, number, step)
                 return answer
 
             return _send
 
+        def made_has(before: Any) -> Any:
+            return lambda own, at: own._cluster.me.name not in self._old and before(own, at)
+
         patch = Patch()
         try:
+            patch.replace(MemberVersions, "has", made_has)
             patch.replace(Participants, "propose", made_propose)
             patch.replace(Participants, "_send", made_send)
             patch.replace(Replica, "_carry_out", made_carry_out)
@@ -123,7 +134,7 @@ class Saboteur(Nemesis):
 
     def _aimed_fault(self) -> None:
         """Hit the leader at an entry: before anything has left its memory, or soon after."""
-        self._targets.add(self._random.choice(TARGETS))
+        self._targets.add(self._random.choice(TARGETS + 3 * OLD_TARGETS * bool(self._old)))
 
     def _reached(self, name: str, step: object, moment: str) -> None:
         if (type(step), moment) not in self._targets or self._is_over:

@@ -8,15 +8,21 @@ from typing import Any
 from kvtwist.cli.files.backup_cut import Cut
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.machine import StateMachine
-from kvtwist.core.state.steps import ABORT, Part
-from kvtwist.core.state.transactions import Transactions
+from kvtwist.core.state.steps import ABORT, Forget
+from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.node.replication import reads
+from kvtwist.node.replication.lock_queue import LockQueue
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage import snapshots
-from tests.simulation.planting import Mutants, Patch, instead, planted
+from tests.simulation.planting import Mutants, Patch, instead
 
 MUTANTS = Mutants()
+
+
+def _without_queue(patch: Patch) -> None:
+    """Safety must not depend on the lock queue, which hides most bugs in the locks."""
+    patch.replace(LockQueue, "_holder_before", instead(lambda *_: None))
 
 
 @MUTANTS.add
@@ -39,6 +45,7 @@ def put_ignores_locks(patch: Patch) -> None:
         return _single_put
 
     patch.replace(StateMachine, "_single_put", made)
+    _without_queue(patch)
 
 
 @MUTANTS.add
@@ -46,17 +53,10 @@ def conditions_unlocked(patch: Patch) -> None:
     """A key that has only a condition is not locked."""
 
     def made(before: Any) -> Any:
-        def without_conditions(*arguments: Any) -> None:
-            with planted(lambda inner: inner.replace(Part, "unique_keys", of_operations)):
-                before(*arguments)
+        return lambda intent: before(intent._replace(part=replace(intent.part, conditions=())))
 
-        return without_conditions
-
-    def of_operations(keys: Any) -> Any:
-        return lambda part: keys(replace(part, conditions=()))
-
-    for method in ("lock", "unlock", "add"):
-        patch.replace(Transactions, method, made)
+    patch.replace(Intent, "locks", made)
+    _without_queue(patch)
 
 
 @MUTANTS.add
@@ -78,15 +78,17 @@ def early_forget(patch: Patch) -> None:
     """The home partition forgets a commit without waiting for the others."""
 
     def made(before: Any) -> Any:
-        def _decide(state: Any, history: Any, decide: Any) -> Any:
-            answer = before(state, history, decide)
-            if decide.index in state.transactions.coordinated:
-                state.transactions.coordinate(decide.index, None)
-            return answer
+        def look(recovery: Recovery, led: Any, _: bool) -> None:
+            if indexes := tuple(led.replica.transactions.coordinated):
+                recovery.run(forget(recovery, led.number, indexes))
+            before(recovery, led, True)
 
-        return _decide
+        return look
 
-    patch.replace(two_phase, "_decide", made)
+    async def forget(recovery: Recovery, number: int, indexes: tuple[int, ...]) -> None:
+        await recovery._participants.propose(number, Forget(0, indexes))
+
+    patch.replace(Recovery, "look", made)
 
 
 @MUTANTS.add

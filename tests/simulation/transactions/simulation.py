@@ -13,9 +13,13 @@ from twisted.internet.task import deferLater
 
 from kvtwist.core.cluster.cluster_version import SINCE
 from kvtwist.core.cluster.groups import META
-from kvtwist.core.state.answers import Locked, Settled, Voted, Written
+from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Written
 from kvtwist.core.state.commands import decode_entry
-from kvtwist.core.state.steps import ABORT, Begin, Decide, Prepare, Resolve
+from kvtwist.core.state.steps import ABORT, Commit, Decide, Resolve, Step
+from kvtwist.node.transactions import begin_decide
+from kvtwist.node.transactions.coordinator import Coordinator
+from kvtwist.node.transactions.messenger import Messenger
+from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.testing.connections import REPEAT_SECONDS
 from tests.serializability.banks import Banks, unbalanced
@@ -48,7 +52,9 @@ class TransactionSimulation(Simulation):
 
     def _is_founded(self) -> bool:
         topology = self.inspector.topology
-        return bool(super()._is_founded() and topology and topology.cluster_version >= SINCE[Begin])
+        return bool(
+            super()._is_founded() and topology and topology.cluster_version >= SINCE[Commit]
+        )
 
     def _start_programs(self) -> None:
         self.watcher.start()
@@ -80,6 +86,8 @@ class TransactionSimulation(Simulation):
             held = replica.transactions
             if held.locks or held.intents or held.coordinated:
                 yield f"{name}: group {replica.group}: {held.locks}, {held.coordinated}"
+            if replica.lock_queue.held:
+                yield f"{name}: group {replica.group}: claims on {[*replica.lock_queue.held]}"
 
     def _must_read_banks(self) -> None:
         """Until all leases have expired, which a lock may have put off."""
@@ -125,18 +133,20 @@ class TransactionSimulation(Simulation):
             return made
 
         def made_look(before: Any) -> Any:
-            def look(recovery: Recovery, replica: Any) -> None:
-                busy = recovery.leadership(replica).busy
-                for index, each in replica.transactions.coordinated.items():
-                    if each.votes and index not in busy:
+            def look(recovery: Recovery, led: Any, is_urgent: bool) -> None:
+                for index, each in led.replica.transactions.coordinated.items():
+                    if each.votes and index not in led.busy:
                         self._recovered["recovery: commits taken over"] += 1
-                before(recovery, replica)
+                before(recovery, led, is_urgent)
 
             return look
 
         patch = Patch()
         try:
-            patch.replace(Recovery, "_abort", counted("undecided ones aborted"))
+            patch.replace(Participants, "_tell_of_wound", counted("wounds"))
+            patch.replace(Coordinator, "when_its_turn", counted("plain writes queued"))
+            patch.replace(Messenger, "_relay", counted("steps relayed"))
+            patch.replace(begin_decide, "_abort", counted("undecided ones aborted"))
             patch.replace(Recovery, "_ask_home", counted("questions about old intents"))
             patch.replace(Recovery, "look", made_look)
             with super()._listening(), self.nemesis.watching():
@@ -149,18 +159,22 @@ class TransactionSimulation(Simulation):
         counts.update({f"request: {name}": count for name, count in self.banks.counts.items()})
         for id, group in self.ledger.groups.items():
             for index, answer in group.answers.items():
-                if id != META and isinstance(answer, Voted | Settled | Locked):
-                    counts[f"log: {_told(decode_entry(group.committed[index].data), answer)}"] += 1
+                if id != META and isinstance(answer, Voted | Settled | Locked | WriteAnswer):
+                    entry = decode_entry(group.committed[index].data)
+                    if isinstance(entry, Step) or isinstance(answer, Locked):
+                        counts[f"log: {_told(entry, answer)}"] += 1
         return counts
 
 
-def _told(entry: object, answer: Voted | Settled | Locked) -> str:
+def _told(entry: object, answer: object) -> str:
     """What an entry has done."""
     kind = type(entry).__name__
     if isinstance(answer, Locked):
-        return f"{kind if isinstance(entry, Begin | Prepare) else 'plain write'} met a lock"
+        return f"{kind if isinstance(entry, Step) else 'plain write'} met a lock"
     if answer == Settled(False):
         return f"{kind} came too late"
+    if isinstance(entry, Commit) and entry.others:
+        return f"Commit {'committed' if isinstance(answer, Written) else 'failed'}"
     if isinstance(entry, Decide):
         return f"Decide {'committed' if isinstance(entry.answer, Written) else 'aborted'}"
     return "Resolve discarded" if isinstance(entry, Resolve) and entry.vote == ABORT else kind

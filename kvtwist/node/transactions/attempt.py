@@ -1,0 +1,223 @@
+"""One try of a transaction, at the leader of its home partition: it collects votes, and decides.
+
+Only this object ever proposes a commit with its id. So until it does, each error means that nothing
+was done. `kvtwist.node.transactions.recovery` does all that follows.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+
+from kvtwist.core.state.answers import Answer, Voted, WriteAnswer
+from kvtwist.core.state.plan import join
+from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare, Step
+from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
+from kvtwist.node.replication.lock_queue import Claim
+from kvtwist.node.requests.router import Router
+from kvtwist.node.requests.transaction_request import TransactionRequest
+from kvtwist.node.transactions.leaderships import Leadership
+from kvtwist.node.transactions.participant import Participants, queue_ticks
+from kvtwist.node.transactions.recovery import STEP_SECONDS, Recovery
+
+
+class Tools(NamedTuple):
+    """What all attempts of a node use."""
+
+    router: Router
+    participants: Participants
+    recovery: Recovery
+
+
+class _Wounded(Unavailable):
+    """The attempt gives way. No caller gets this error."""
+
+
+class Attempt:
+    """:param index: of its id."""
+
+    def __init__(
+        self, tools: Tools, led: Leadership, request: TransactionRequest, index: int
+    ) -> None:
+        self._router, self._participants, self._recovery = tools
+        self._led = led
+        self._request = request
+        self._home, self._index = led.number, index
+        self._others = tuple([number for number in request.parts if number != self._home])
+        self._condition_count = len(request.arguments["conditions"])
+        self._votes: dict[int, Voted] = {}
+        self._missing = {*self._others}
+        self._may_lock: dict[int, None] = {}
+        self._waiting: Deferred[KvtwistError | None] | None = None
+        self._is_proposed = self._is_aborted = False
+        self.began = self._router.seconds()
+        self._deadline = min(request.deadline, self.began + STEP_SECONDS)
+
+    def wound(self) -> None:
+        self._go_on(_Wounded())
+
+    async def run(self) -> None:
+        request, led, index = self._request, self._led, self._index
+        led.running[index], led.busy[index] = self, self._missing
+        request.on_abandon = self.wound
+        try:
+            await self._collect_votes()
+            answer = await self._decide()
+        except KvtwistError as error:
+            self._end()
+            if self._is_proposed:
+                led.lose_track_of(index)
+                request.lost(error)
+            else:
+                self._abort()
+                await self._begin_again(error)
+        else:
+            self._end()
+            if index in led.replica.transactions.coordinated:
+                self._recovery.finish(led, index)
+            else:
+                self._abort()
+            request.conclude(answer)
+
+    def _end(self) -> None:
+        self._request.on_abandon = None
+        del self._led.running[self._index], self._led.busy[self._index]
+
+    def _go_on(self, error: KvtwistError | None) -> None:
+        """End the wait for the votes, or for the keys at home."""
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            waiting.callback(error)
+
+    # -- votes ----------------------------------------------------------------------------------
+
+    async def _collect_votes(self) -> None:
+        voting = self._waiting = Deferred()
+        is_doubtful = self._participants.messenger.is_doubtful
+        if len(self._others) > 1 and (doubtful := [*filter(is_doubtful, self._others)]):
+            self._recovery.run(self._prepare_after(doubtful))
+        else:
+            self._prepare_all()
+        if error := await voting:
+            raise error
+
+    async def _prepare_after(self, doubtful: list[int]) -> None:
+        """Lock no healthy key while waiting for a partition that is down."""
+        self._request.last_error = f"partition {doubtful[0]} of the transaction is unavailable"
+        asking = [self._participants.open_in(number, self._deadline) for number in doubtful]
+        try:
+            await gatherResults(map(Deferred.fromCoroutine, asking), consumeErrors=True)
+        except FirstError as first:
+            first.subFailure.trap(KvtwistError)
+            self._go_on(Unavailable(str(first.subFailure.value)))
+        self._prepare_all()
+
+    def _prepare_all(self) -> None:
+        for number in self._others:
+            if self._waiting is not None:
+                self._may_lock[number] = None
+                self._recovery.run(self._prepare(number))
+        if self._waiting is not None:
+            self._note_missing()
+
+    def _step_for(self, number: int) -> Prepare:
+        request = self._request
+        fails_early = bool(request.arguments["fails_early"])
+        return Prepare(0, self._home, self._index, request.parts[number], True, fails_early)
+
+    async def _prepare(self, number: int) -> None:
+        step, age, voted, error = self._step_for(number), self._request.age, None, None
+        try:
+            voted = await self._participants.prepare(number, step, self._deadline, age)
+        except KvtwistError as failed:
+            error = failed
+        if isinstance(error, KeyLocked) or (voted is not None and voted.index == ABORT):
+            del self._may_lock[number]
+        elif self._is_aborted:  # the first `Resolve` may have come before the `Prepare`
+            self._recovery.discard(number, self._home, self._index)
+        if self._waiting is None or number not in self._missing:
+            return
+        self._missing.remove(number)
+        if voted is not None:
+            self._votes[number] = voted
+        if voted is None or voted.index == ABORT or not self._missing:
+            self._missing.clear()
+            self._go_on(error)
+        else:
+            self._note_missing()
+
+    def _note_missing(self) -> None:
+        """For the error at the deadline."""
+        self._request.last_error = (
+            f"partition {min(self._missing)} of the transaction has not voted"
+        )
+
+    def _joined(self) -> WriteAnswer:
+        parts, votes = self._request.parts, self._votes.items()
+        answers = [(parts[number].operation_positions(), each.answer) for number, each in votes]
+        return join(answers, self._condition_count)
+
+    # -- the decision ---------------------------------------------------------------------------
+
+    async def _decide(self) -> Answer:
+        request, led, count = self._request, self._led, self._condition_count
+        for voted in self._votes.values():
+            if voted.index == ABORT:  # it has failed early, so only the session is asked
+                whose = request.whose(led.replica.generation)
+                return await self._propose(Commit(0, *whose, NO_PART, count, rest=voted.answer))
+        part = request.parts[self._home]
+        if led.replica.lock_queue.held:
+            await self._wait_for(part.uses())
+        whose, id = request.whose(led.replica.generation), (self._home, self._index)
+        votes = tuple([self._votes[number].index for number in self._others])
+        rest, forgotten = self._joined(), led.take_resolved()
+        try:
+            commit = Commit(0, *whose, part, count, *id, self._others, votes, rest, forgotten)
+            return await self._propose(commit)
+        finally:
+            led.drop(forgotten)
+
+    async def _wait_for(self, keys: dict[bytes, bool]) -> None:
+        queue = self._led.replica.lock_queue
+        locked = queue.refusal(keys)
+        if locked is None:
+            return
+        self._request.last_error = locked
+        turn = self._waiting = Deferred()
+        claim = Claim(keys, self._request.age, (self._home, self._index), self._go_on)
+        queue.add(claim, queue_ticks(self._deadline - self._router.seconds()))
+        if error := await turn:
+            queue.release(claim)
+            raise error
+
+    def _propose(self, decision: Step) -> Deferred[Answer]:
+        request = self._request
+        if request.incoming is None:  # its client may have heard that nothing was done
+            raise _Wounded
+        self._led.check_current()
+        request.is_sent, request.last_error = True, ""
+        deciding = self._participants.propose(self._home, decision)
+        self._is_proposed = not deciding.called  # only a refusal comes at once
+        return deciding
+
+    def _abort(self) -> None:
+        self._is_aborted = True
+        for number in [*self._may_lock]:
+            self._recovery.discard(number, self._home, self._index)
+
+    async def _begin_again(self, error: KvtwistError) -> None:
+        request, router = self._request, self._router
+        request.is_sent = False
+        self._participants.ages.remember(request.write_id, request.age)
+        if isinstance(error, _Wounded):
+            router.resume(request, None)
+        elif isinstance(error, KeyLocked):
+            request.last_error = error
+            request.conflicts += 1
+            await router.pause(request.conflicts - 2)
+            router.resume(request, error)
+        else:
+            request.last_error = str(error)
+            await router.pause(0)
+            request.lost(error)

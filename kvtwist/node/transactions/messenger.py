@@ -1,0 +1,108 @@
+"""Carries a command of transactions to the leader of a partition. All of them may be repeated.
+
+If this node knows no leader, or does not hear from it, another member relays the command. So one
+cut link stops no transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from itertools import count
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+
+from kvtwist.errors import KeyLocked, NotLeader, OutcomeUnknown, Refused, Unavailable
+from kvtwist.node.requests.router import Router
+from kvtwist.wire.connection.connection import Arguments, Connection, Responder
+
+
+class Messenger:
+    """:param name: of this node."""
+
+    def __init__(self, name: str, router: Router) -> None:
+        self._name = name
+        self._router = router
+        self._failed: set[int] = set()
+
+    def is_doubtful(self, number: int) -> bool:
+        """Whether the partition may well be unavailable."""
+        return number in self._failed or self._router.leaders().leader_of(number) is None
+
+    async def ask(
+        self,
+        number: int,
+        command: type[amp.Command],
+        arguments: Arguments,
+        deadline: float,
+        here: Callable[[], Awaitable[Arguments]],
+        attempts_max: int | None = None,
+    ) -> Arguments:
+        """Try one member after the other, also if the outcome is unknown.
+
+        :param here: does the work if this node leads.
+        """
+        router, arguments = self._router, {"partition": number, "relay": True, **arguments}
+        refused: set[str] = set()
+        why = "it has no leader"
+        for attempt in count():
+            leaders = router.leaders()
+            leader = leaders.leader_of(number, refused)
+            target = leader or leaders.relay_for(number, refused)
+            if target is None:
+                refused.clear()
+            else:
+                try:
+                    if target.name == self._name:
+                        answer = await here()
+                    else:
+                        led = (number,) if leader and not refused else ()
+                        answer = await router.forward(command, arguments, target, led, deadline)
+                except KeyLocked:
+                    raise
+                except (Unavailable, NotLeader, OutcomeUnknown) as error:
+                    why = str(error)
+                    refused.add(target.name)
+                    if isinstance(error, NotLeader):
+                        leaders.learn(number, error.leader)
+                else:
+                    self._failed.discard(number)
+                    if answer.get("leader"):
+                        leaders.learn(number, answer["leader"])
+                    return answer
+            await router.pause(attempt)
+            if router.is_expired(deadline) or attempt + 1 == attempts_max:
+                break
+        self._failed.add(number)
+        raise Unavailable(f"partition {number} of the transaction is unavailable: {why}")
+
+    def responder(
+        self, command: type[amp.Command], here: Callable[[int, Arguments], Deferred[Arguments]]
+    ) -> Responder:
+        """:param here: gets the partition, unless the command is relayed."""
+
+        def respond(_: Connection, arguments: Arguments) -> Deferred[Arguments]:
+            number = self.checked(arguments["partition"])
+            if arguments["relay"] and not self._router.partitions.leads(number):
+                return Deferred.fromCoroutine(self._relay(number, command, arguments))
+            return here(number, arguments)
+
+        return respond
+
+    def checked(self, number: int) -> int:
+        if number >= len(self._router.ownership()):
+            raise Refused(f"there is no partition {number}")
+        return number
+
+    async def _relay(
+        self, number: int, command: type[amp.Command], arguments: Arguments
+    ) -> Arguments:
+        router = self._router
+        leader, deadline = router.leader_of(number), router.deadline(arguments)
+        last_hop = arguments | {"relay": False}
+        try:
+            answer = await router.forward(command, last_hop, leader, (number,), deadline)
+        except NotLeader as error:
+            router.leaders().learn(number, error.leader)
+            raise
+        return answer | {"leader": leader.name}
