@@ -30,7 +30,7 @@ COMPILED = {
     "core/raft": "candidate configuration elections follower leader log message_check messages "
     "progress quorum raft reads replication settings state",
     "core/state": "answers changes commands execution fields logtime machine operations outcomes "
-    "partition_state records sessions snapshot sorted_map steps transactions",
+    "partition_state plan records sessions snapshot sorted_map steps transactions two_phase",
     "storage": "engine frames layout logs record_cache records states store",
     "wire": "rate_limited_log request_id",
     "wire/codecs": "fast_codec raft_codec",
@@ -40,7 +40,7 @@ COMPILED = {
     "node/partitions": "callbacks expiry memory_bulk",
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
-    "node/replication": "batches compaction host lagging_followers leader_balancer "
+    "node/replication": "batches compaction host lagging_followers leader_balancer lock_queue "
     "multiraft persistence proposals raft_partitions reads replica snapshot_install transport",
     "client": "results",
     "client/sending": "bulk_sender sessions",

@@ -27,7 +27,17 @@ from kvtwist.core.state.operations import Delete, Get, Increment, Put, Touch
 from kvtwist.core.state.outcomes import Changed, Counted, Found, FoundTooMuch, Mismatch
 from kvtwist.core.state.plan import join, split
 from kvtwist.core.state.records import ABSENT, EXISTS, KEEP_TTL, UNASSIGNED
-from kvtwist.core.state.steps import ABORT, PARTS_MAX, Begin, Decide, Forget, Part, Prepare, Resolve
+from kvtwist.core.state.steps import (
+    ABORT,
+    PARTS_MAX,
+    Begin,
+    Commit,
+    Decide,
+    Forget,
+    Part,
+    Prepare,
+    Resolve,
+)
 from tests.core.state.machines import GENERATION, new
 
 DONE = Written((Changed(UNASSIGNED),))
@@ -54,6 +64,30 @@ def run(machines, conditions, operations):
         return machines[number].apply_next(step)
 
     parts = split(conditions, operations, len(machines))
+    *others, home = parts
+    votes = {each: apply(each, Prepare(0, home, 9, parts[each], True)) for each in others}
+    voted = (
+        (*others,),
+        tuple(each.index for each in votes.values()),
+        joined(parts, votes, conditions),
+    )
+    whose = GENERATION, NO_SESSION, 0, 0
+    answer = apply(home, Commit(0, *whose, parts[home], len(conditions), home, 9, *voted))
+    is_committed = 9 in machines[home].transactions.coordinated
+    for each in others:
+        apply(each, Resolve(0, home, 9, votes[each].index if is_committed else ABORT))
+    apply(home, Forget(0, (9,)))
+    return answer
+
+
+def run_at_version_3(machines, conditions, operations):
+    """A whole transaction. Each entry meets a machine that came from a snapshot."""
+
+    def apply(number, step):
+        machines[number] = machines[number].restored()
+        return machines[number].apply_next(step)
+
+    parts = split(conditions, operations, len(machines))
     home, *others = parts
     first = apply(home, begin(parts[home], others=tuple(others), home=home))
     if not others:
@@ -70,7 +104,10 @@ def run(machines, conditions, operations):
 
 
 class LikeABatchTests(SynchronousTestCase):
-    def test_random(self):
+    def test_version_3(self):
+        self.test_random(run_at_version_3)
+
+    def test_random(self, run=run):
         """Three partitions do what one does with a batch. Only the versions differ."""
         random, keys = Random(1), [b"%d" % number for number in range(6)]
         machines, one, outcomes = [new() for _ in range(3)], new(), set()
@@ -187,7 +224,80 @@ class ParticipantTests(SynchronousTestCase):
             patch.restore()
 
 
+class SharingTests(SynchronousTestCase):
+    def setUp(self):
+        self.machine = new()
+        self.machine.write_once(Put(b"n", b"5", ttl_ms=100))
+
+    def check(self, index, *operations, stamp_ms=0, version=EXISTS, fails_early=False):
+        own = part(*operations, conditions=[VersionCondition(b"n", version)])
+        self.machine = self.machine.restored()
+        return self.machine.apply_next(Prepare(stamp_ms, 3, index, own, True, fails_early))
+
+    def test_only_writers_are_refused(self):
+        self.assertEqual([self.check(9).index, self.check(8, Get(b"n")).index], [2, 3])
+        self.assertIsInstance(self.machine.write_once(Get(b"n"), Put(b"m", b"")), Written)
+        self.assertFalse(self.machine.is_in_doubt(b"n", 9))
+        for index in (8, 9):
+            self.assertEqual(self.check(7, Touch(b"n", 1)), Locked(b"n", (3, index)))
+            self.assertEqual(self.machine.write_once(Put(b"n", b"")), Locked(b"n", (3, index)))
+            self.machine.apply_next(Resolve(0, 3, index, ABORT))
+        self.assertIsInstance(self.check(7, Touch(b"n", 1), Get(b"n")), Voted)
+        self.assertEqual(self.check(6), Locked(b"n", (3, 7)))
+
+    def test_no_expiry_for_anybody_while_a_holder_has_found_it(self):
+        self.check(9)
+        self.assertEqual(self.check(8, stamp_ms=100), Locked(b"n", (3, 9)))
+        self.assertTrue(self.machine.is_in_doubt(b"n", 0))
+        self.assertEqual(self.machine.apply_next(Expire(500, 500)), Expired(0, 0, False))
+
+    def test_later_sharers_do_not_keep_it(self):
+        voted = [self.check(index, stamp_ms=100, version=ABSENT) for index in (8, 9)]
+        self.assertEqual(self.machine.apply_next(Expire(500, 500)), Expired(0, 1, False))
+        self.assertEqual([self.check(index, version=ABSENT) for index in (8, 9)], voted)
+
+    def test_only_a_condition_fails_early(self):
+        """A failed operation counts only if the conditions in all partitions hold."""
+        self.assertEqual(self.check(9, version=7, fails_early=True).index, ABORT)
+        self.assertEqual(self.machine.locks, {})
+        self.assertEqual(self.check(9, Delete(b"n", 7), fails_early=True).index, 3)
+
+    def test_resolve_raises_latest(self):
+        """Otherwise this state could stand in for a backup's view from before the commit."""
+        vote = self.check(9, Put(b"m", b"")).index
+        self.machine.apply_next(Resolve(0, 3, 9, vote))
+        self.assertEqual(self.machine.restored().transactions.latest, vote + 1)
+
+
+class CommitTests(SynchronousTestCase):
+    def setUp(self):
+        self.machine = new()
+        whose = GENERATION, self.machine.open(), 0, 0
+        self.commit = Commit(0, *whose, part(Put(b"a", b"1")), 0, 0, 9, (1,), (4,), DONE)
+        self.failed = replace(self.commit, index=8, rest=NotWritten((Mismatch(1, 0, None),)))
+
+    def test_a_retry_gets_the_first_answer_and_is_not_committed(self):
+        for each in (self.commit, replace(self.commit, index=10), self.failed):
+            self.assertEqual(self.machine.apply_next(each), Written((Changed(1), *DONE.results)))
+        held = self.machine.restored().transactions
+        self.assertEqual(([*held.coordinated], held.locks, held.latest), ([9], {}, 2))
+
+    def test_a_failure_is_final(self):
+        for each in (self.failed, self.commit):
+            self.assertEqual(self.machine.apply_next(each), self.failed.rest)
+        self.assertEqual((self.machine.revision, self.machine.transactions.items()), (0, []))
+
+    def test_it_forgets_even_if_it_is_refused(self):
+        self.machine.apply_next(self.commit)
+        self.machine.apply_next(Prepare(0, 3, 1, part(Get(b"a")), True))
+        later = replace(self.commit, seq=1, index=10, forgotten=(9,))
+        self.assertEqual(self.machine.apply_next(later), Locked(b"a", (3, 1)))
+        self.assertEqual(self.machine.transactions.coordinated, {})
+
+
 class HomeTests(SynchronousTestCase):
+    """At cluster version 3."""
+
     def setUp(self):
         self.machine = new()
         self.session = self.machine.open()

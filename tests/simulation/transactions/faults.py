@@ -11,10 +11,12 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
-from kvtwist.errors import KvtwistError
+from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.transactions import recovery
 from kvtwist.node.transactions.participant import Participants
 from tests.simulation.nodes.faults import Nemesis
 from tests.simulation.nodes.supervised import SupervisedMachine
@@ -26,7 +28,11 @@ TARGETS = (*product((Prepare, Commit, Resolve, Forget), ("proposed", "applied"))
 OLD_TARGETS = ((Begin, "applied"), (Decide, "proposed"), (Decide, "applied"))
 OLD_EVERY = 4
 """In one of so many runs, each node coordinates as at cluster version 3 for a time of its own."""
+HASTY_EVERY = 3
+"""In one of so many runs, participants ask about each intent at once: safety needs no clock."""
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
+LATE_VOTES = 8
+LOST_COMMITS = 4
 REPEATED_TRANSACTIONS = 4
 """At each fault, because the copies of most can change nothing."""
 
@@ -38,7 +44,7 @@ class Saboteur(Nemesis):
         super().__init__(*arguments)
         self._targets: set[tuple[type, str]] = set()
         self._holding: Counter[type] = Counter()
-        self._repeating = 0
+        self._repeating = self._returning = self._losing = self._delaying = 0
         self._prepares: dict[tuple[int, int, int], Prepare] = {}
         is_old = self._plan.seed % OLD_EVERY == OLD_EVERY - 1
         self._old = {each.name for each in self._machines if is_old}
@@ -49,6 +55,8 @@ class Saboteur(Nemesis):
             seconds = 2 * self._plan.chaos_seconds * self._random.random()
             self._in(seconds, partial(self._old.discard, name))
         self._in(0.7 * self._plan.chaos_seconds * self._random.random(), self._aimed_fault)
+        for fault in (self._late_votes, self._returning_leader, self._lost_commits):
+            self._in(2 * self._plan.chaos_seconds * self._random.random(), fault)
         if "repeated_steps" in self._plan.faults:
             self._repeated_steps()
 
@@ -59,7 +67,10 @@ class Saboteur(Nemesis):
         def made_propose(before: Any) -> Any:
             def propose(participants: Participants, number: int, step: Any) -> Any:
                 self._reached(participants._name, step, "proposed")
-                return before(participants, number, step)
+                proposed = before(participants, number, step)
+                if isinstance(step, Commit) and self._losing and not proposed.called:
+                    self._lose(participants, number)
+                return proposed
 
             return propose
 
@@ -79,23 +90,27 @@ class Saboteur(Nemesis):
                     self._note("held_up_step", participants._name, step)
                     await deferLater(host, 1.2 * self._random.random())
                 answer = await before(participants, number, step, *more)
+                await self._delay_vote(participants._name, step)
+                await self._leave_and_return(participants._name, step)
                 self._sent(participants, before, number, step)
                 return answer
 
             return _send
 
-        def made_has(before: Any) -> Any:
-            return lambda own, at: own._cluster.me.name not in self._old and before(own, at)
-
         patch = Patch()
         try:
-            patch.replace(MemberVersions, "has", made_has)
+            is_hasty = self._plan.seed % HASTY_EVERY == 0
+            patch.replace(recovery, "ORPHAN_SECONDS", lambda seconds: 0 if is_hasty else seconds)
+            patch.replace(MemberVersions, "has", self._made_has)
             patch.replace(Participants, "propose", made_propose)
             patch.replace(Participants, "_send", made_send)
             patch.replace(Replica, "_carry_out", made_carry_out)
             yield
         finally:
             patch.undo()
+
+    def _made_has(self, before: Any) -> Any:
+        return lambda own, at: own._cluster.me.name not in self._old and before(own, at)
 
     def _machine(self, name: str) -> SupervisedMachine:
         return next(each for each in self._machines if each.name == name)
@@ -129,6 +144,51 @@ class Saboteur(Nemesis):
                     await send(participants, number, each, participants._router.seconds() + 0.5)
 
         participants._router.transactions._recovery.run(repeat())  # type: ignore[union-attr]
+
+    # -- the home's leader ----------------------------------------------------------------------
+
+    def _late_votes(self) -> None:
+        """Keys stay locked for long before the commit, and may expire meanwhile."""
+        self._delaying += LATE_VOTES
+
+    async def _delay_vote(self, name: str, step: Any) -> None:
+        if isinstance(step, Prepare) and self._delaying and not self._is_over:
+            self._delaying -= 1
+            self._note("late_votes", name, step)
+            await deferLater(self._machine(name).host, 0.3 * self._random.random())
+
+    def _returning_leader(self) -> None:
+        """A vote is late. Meanwhile its home has another leader, and then the first one again."""
+        self._returning += 1
+
+    async def _leave_and_return(self, name: str, step: Any) -> None:
+        if not isinstance(step, Prepare) or not self._returning or self._is_over:
+            return
+        self._returning -= 1
+
+        def replicas(member: str) -> list[Replica]:
+            return [r for r in self._inspector.present(member) if r.group == group_of(step.home)]
+
+        for first in replicas(name):
+            if first.leads and any(map(first.hand_over, first.closest_followers())):
+                self._note("returning_leader", name, step)
+                await deferLater(self._machine(name).host, 0.15)
+                for machine in self._machines:
+                    if machine.is_up and machine.name != name:
+                        for each in replicas(machine.name):
+                            machine.host.callLater(0, each.hand_over, first.raft.replica)
+                await deferLater(self._machine(name).host, 0.1)
+
+    def _lost_commits(self) -> None:
+        """A leader reports unknown outcomes, but goes on, as soon after a re-election."""
+        self._losing += LOST_COMMITS
+
+    def _lose(self, participants: Participants, number: int) -> None:
+        if not self._is_over:
+            self._losing -= 1
+            self._note("lost_commits", participants._name)
+            lose = participants._partitions.leading_replica(number).lose_proposals
+            self._machine(participants._name).host.callLater(0, lose, OutcomeUnknown("lost"))
 
     # -- nodes ----------------------------------------------------------------------------------
 

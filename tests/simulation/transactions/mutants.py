@@ -7,15 +7,20 @@ from typing import Any
 
 from kvtwist.cli.files.backup_cut import Cut
 from kvtwist.core.state import two_phase
+from kvtwist.core.state.answers import NotWritten
 from kvtwist.core.state.machine import StateMachine
+from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.node.replication import reads
 from kvtwist.node.replication.lock_queue import LockQueue
+from kvtwist.node.replication.replica import Replica
+from kvtwist.node.transactions.attempt import Attempt
+from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import Recovery
 from kvtwist.storage import snapshots
-from tests.simulation.planting import Mutants, Patch, instead
+from tests.simulation.planting import Mutants, Patch, instead, planted
 
 MUTANTS = Mutants()
 
@@ -135,3 +140,74 @@ def backup_of_any_moment(patch: Patch) -> None:
 
     patch.replace(Cut, "_survey", instead(_survey))
     patch.replace(Cut, "_pause", instead(lambda *_: None))
+
+
+@MUTANTS.add
+def commit_ignores_locks(patch: Patch) -> None:
+    """The home partition carries out its part on keys that another transaction has locked."""
+
+    def made(before: Any) -> Any:
+        def _commit(*arguments: Any) -> Any:
+            with planted(
+                lambda inner: inner.replace(two_phase, "locked", instead(lambda *_: None))
+            ):
+                return before(*arguments)
+
+        return _commit
+
+    patch.replace(two_phase, "_commit", made)
+    _without_queue(patch)
+
+
+@MUTANTS.add
+def writers_share(patch: Patch) -> None:
+    """All locks are shared."""
+    patch.replace(Intent, "locks", lambda locks: lambda each: dict.fromkeys(locks(each), False))
+
+
+@MUTANTS.add
+def shared_keys_expire(patch: Patch) -> None:
+    """A record expires although a holder of its lock has found it alive."""
+    patch.replace(PartitionState, "is_kept_alive", instead(lambda *_: False))
+
+
+@MUTANTS.add
+def running_is_not_open(patch: Patch) -> None:
+    """The home partition tells only of committed transactions."""
+    patch.replace(Leadership, "open", instead(lambda led: [*led.replica.transactions.coordinated]))
+
+
+@MUTANTS.add
+def commit_in_a_later_term(patch: Patch) -> None:
+    """A leader that was elected again finishes the attempts of its earlier term."""
+    patch.replace(Leadership, "check_current", instead(lambda _: None))
+
+
+@MUTANTS.add
+def unknown_is_aborted(patch: Patch) -> None:
+    """A `Commit` with an unknown outcome counts as lost."""
+
+    def made(before: Any) -> Any:
+        def _propose(attempt: Attempt, decision: Any) -> Any:
+            deciding = before(attempt, decision)
+            attempt._is_proposed = False
+            return deciding
+
+        return _propose
+
+    patch.replace(Attempt, "_propose", made)
+
+
+@MUTANTS.add
+def failure_skips_the_session(patch: Patch) -> None:
+    """A retry reports a condition that its own first attempt has made false."""
+
+    def made(before: Any) -> Any:
+        def _commit(state: Any, history: Any, commit: Any) -> Any:
+            is_failure = isinstance(commit.rest, NotWritten)
+            return before(state, history, replace(commit, session=0) if is_failure else commit)
+
+        return _commit
+
+    patch.replace(two_phase, "_commit", made)
+    patch.replace(Replica, "stored_answer", instead(lambda *_: None))  # it is only a short cut

@@ -27,6 +27,9 @@ MINIMUM_PER_RUN = {
     "recovery: commits taken over": 0.2,
     "recovery: undecided ones aborted": 0.2,
     "recovery: questions about old intents": 0.2,
+    "fault: returning_leader": 0.1,
+    "fault: lost_commits": 0.3,
+    "fault: late_votes": 0.3,
     "fault: held_up_step": 0.3,
     "fault: repeated_steps": 0.3,
     **{

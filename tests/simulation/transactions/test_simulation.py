@@ -24,6 +24,13 @@ FOUND_BY = {
     "no_index_check": "strict_serializability",
     "early_forget": "strict_serializability",
     "participant_times_out": "strict_serializability",
+    "commit_ignores_locks": "strict_serializability",
+    "writers_share": "strict_serializability",
+    "shared_keys_expire": "strict_serializability",
+    "running_is_not_open": "strict_serializability",
+    "commit_in_a_later_term": "strict_serializability",
+    "unknown_is_aborted": "strict_serializability",
+    "failure_skips_the_session": "strict_serializability",
     "snapshot_omits_intents": "same_",
     "orphans_stay": "no_key_stays_locked",
     "backup_of_any_moment": "backups_are_whole",
@@ -32,12 +39,28 @@ FOUND_BY = {
 from a mistake in the planted code."""
 RACES = {
     "get_ignores_locks": (),
-    "put_ignores_locks": (),
+    "put_ignores_locks": ("late_votes",),
     "conditions_unlocked": (),
     "no_index_check": ("repeated_steps",),
     "backup_of_any_moment": (),
+    "commit_ignores_locks": (),
+    "writers_share": (),
+    "shared_keys_expire": ("late_votes",),
+    "running_is_not_open": (),
+    "commit_in_a_later_term": ("returning_leader",),
+    "unknown_is_aborted": ("lost_commits",),
+    "failure_skips_the_session": ("lost_commits",),
 }
 """The only faults of the runs with these mutants, which many requests find sooner than outages."""
+ACTIONS = {
+    "put_ignores_locks": ("plain_write", "write_skew", "overwrite"),
+    "backup_of_any_moment": ("blind_transfer",),
+    "conditions_unlocked": ("write_skew",),
+    "shared_keys_expire": ("hold",),
+    "commit_in_a_later_term": ("blind_transfer",),
+    "failure_skips_the_session": ("transfer",),
+}
+"""All that the clients do in the runs with these."""
 
 
 class SimulationTests(RunCase):
@@ -67,7 +90,9 @@ class SimulationTests(RunCase):
 
 
 def broken_by(mutant: str, seed: int) -> str:
-    plan = replace(draw(seed), backups="backup" in mutant)
+    plan = replace(
+        draw(seed), backups="backup" in mutant, slow_reads=False, actions=ACTIONS.get(mutant, ())
+    )
     if mutant in RACES:
         busy = {"think_seconds": 0.02, "lanes": 3, "chaos_seconds": 1.0, "partitions": 4}
         links = replace(plan.links, late=0.0)

@@ -1,0 +1,123 @@
+"""The work that transactions cost when they compete, or when a link or a partition is down."""
+
+from collections import Counter
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Increment, Put
+from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
+from kvtwist.errors import Unavailable
+from kvtwist.node.replication.replica import Replica
+from kvtwist.node.transactions.ages import Ages
+from kvtwist.testing import SimulatedCluster
+
+
+class Case(SynchronousTestCase):
+    size = 3
+
+    def setUp(self):
+        self.cluster = SimulatedCluster(self.size)
+        self.addCleanup(self.cluster.close)
+        self.cluster.advance(3)
+        self.kv, self.entries, submit = self.cluster.client(), Counter(), Replica.submit_write
+
+        def counted(replica, command, callback):
+            self.entries[type(command)] += 1
+            return submit(replica, command, callback)
+
+        self.patch(Replica, "submit_write", counted)
+
+    def all_of(self, calls, **limit):
+        return self.cluster.run(gatherResults([*calls], consumeErrors=True), **limit)
+
+    def keys_of(self, name, count):
+        return [key for key in map(str, range(99)) if self.cluster.leader(key).name == name][:count]
+
+
+class ContentionTests(Case):
+    def test_three_entries(self):
+        for _ in range(10):
+            self.cluster.run(self.kv.transaction(Put("a", ""), Put("b", "")))
+        self.cluster.advance(1)
+        counts = [self.entries[kind] for kind in (Prepare, Commit, Resolve, Forget)]
+        self.assertEqual(counts, [10, 10, 10, 1])
+
+    def test_a_hot_key_away_from_home(self):
+        """All get their turn, whatever their home, and no entry is refused."""
+        turns = Counter()
+
+        async def order(kv, key):
+            while turns.total() < 128:
+                await kv.transaction(Put(key, ""), Put("stock", ""))
+                turns[key] += 1
+
+        home_of = self.cluster.run(self.kv.topology()).partition_of
+        keys = [key for key in (b"%d" % n for n in range(32)) if home_of(key) != home_of(b"stock")]
+        self.all_of(Deferred.fromCoroutine(order(self.cluster.client(), key)) for key in keys)
+        self.assertLessEqual(max(turns.values()) - min(turns.values()), 1)
+        self.assertEqual(self.entries[Prepare], turns.total())
+
+    def test_a_deadlock_ends_by_a_wound(self):
+        """Each locks the home key of the other. No wait has to run out."""
+        pairs = [(Increment("a"), Put("b", "0")), (Increment("b"), Put("a", "0"))]
+        self.all_of(self.kv.put(key, "0") for key in "ab")
+        self.all_of((self.kv.transaction(*each) for each in pairs), seconds_max=0.1)
+        self.assertEqual((self.entries[Prepare], self.entries[Commit]), (3, 2))
+
+    def test_fenced_puts_share_the_lock(self):
+        held = self.cluster.run(self.kv.lock("lock").take())
+        self.all_of((self.kv.put(str(n), "", held=held) for n in range(500)), seconds_max=0.5)
+        self.assertEqual(self.entries[Commit], 500)
+
+    def test_a_cut_link(self):
+        """It is cut while transactions are at each of their steps."""
+        pairs = [*zip(self.keys_of("node-1", 10), self.keys_of("node-2", 10), strict=True)]
+        calls = []
+        for keys in pairs:
+            calls.append(self.kv.transaction(*map(Increment, keys)))
+            self.cluster.advance(0.002)
+        self.cluster.cut("node-1", "node-2")
+        self.assertEqual(self.all_of(calls), [(1, 1)] * 10)
+        for count in (2, 3):
+            again = self.all_of(self.kv.transaction(*map(Increment, keys)) for keys in pairs)
+            self.assertEqual(again, [(count, count)] * 10)
+            self.cluster.advance(8)
+
+
+class OutageTests(Case):
+    size = 5
+
+    def test_no_healthy_key_is_locked_for_a_lost_partition(self):
+        table, dead = self.cluster.run(self.kv.topology()), self.cluster.nodes[:2]
+        healthy, lost = {}, {}
+        for key in (b"%d" % n for n in range(99)):
+            number = table.partition_of(key)
+            is_lost = {each.name for each in dead} < {each.name for each in table.replicas[number]}
+            (lost if is_lost else healthy)[number] = key
+        for node in dead:
+            node.kill()
+        self.cluster.advance(3)
+        home, other, *_ = healthy.values()
+        call = self.kv.transaction(Increment(home), Put(other, ""), Put(lost[min(lost)], ""))
+        error = self.assertRaises(Unavailable, self.cluster.run, call)
+        self.assertIn(f"partition {min(lost)} of the transaction", str(error))
+        self.assertLessEqual(self.entries[Prepare], 1)
+
+
+class AgesTests(SynchronousTestCase):
+    def test_a_clock_that_is_behind_catches_up(self):
+        now = [0.0]
+        early = Ages(lambda: now[0])
+        now[0] = 100.0
+        late, first = Ages(lambda: now[0]), early.new()
+        late.observe(first)
+        now[0] += 0.001
+        self.assertGreater(late.new(), first)
+
+    def test_a_retry_keeps_its_age(self):
+        ages = Ages(lambda: 0.0)
+        first = ages.of("write", 3)
+        ages.remember("write", first)
+        self.assertGreater(ages.of("other", 3), first)
+        self.assertEqual(ages.of("write", 3), first)
