@@ -8,11 +8,14 @@ state of one partition.
 Over several partitions the first round is *tentative*: no quorum confirms its leaders, which saves
 most of its time. What it finds is committed. If that is old, the next round only has to confirm it
 for a longer time. The last round is always linearizable.
+
+After `PLAIN_ROUNDS` they come in pairs, between which the leaders make writers wait
+(`kvtwist.node.observing.holds`). All pairs have the age of the first round, so it gets its turn.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -26,8 +29,10 @@ from kvtwist.errors import DifferentTags, KvtwistError, ManyFailed, TooLarge
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 
+PLAIN_ROUNDS: Final = 3
 RESERVE_PART: Final = 0.1
 """With so much of its time left, `AtomicReads.read_available` goes on without keys that fail."""
+DISTURBED: Final = ", after writers have kept changing the keys of this read"
 
 Observations: TypeAlias = dict[bytes, Observation]
 
@@ -40,6 +45,7 @@ class AtomicReads:
     runner: RequestRunner
     leaders: LeaderGuesses
     links: Links
+    random: Callable[[], float]
 
     async def read(
         self, wanted: Iterable[bytes], checked: Iterable[bytes], seconds: float
@@ -84,24 +90,36 @@ class AtomicReads:
         deadline = now() + seconds
         before: Round | None = None
         errors: dict[bytes, KvtwistError] = {}
-        while True:  # at the deadline all keys fail
+        age = 0
+        for number, options in enumerate(self._options(keys)):
             end = deadline - min(reserve_seconds, (deadline - now()) / 2)
-            is_tentative = not before and self._are_apart(keys)
-            options: Values = {"is_tentative": True} if is_tentative else {}
+            if "hold" in options:
+                options["age"] = age
             latest = Round(self.runner, self.leaders, self.links, wanted, before, end, options)
             await latest.run(keys)
             self._check_cluster(keys)
-            found = latest.found
+            found, age = latest.found, age or latest.age
             _check_size([each for key, each in found.items() if key in wanted])
             if latest.errors:
-                errors |= latest.final_errors(seconds)
+                errors |= latest.final_errors(seconds, DISTURBED if number > PLAIN_ROUNDS else "")
                 if not reserve_seconds:
                     return {}, errors
                 keys = [key for key in keys if key in found]
-            is_single = len(found) == 1 and not is_tentative
-            if latest.is_atomic or is_single or not found or _confirms(found, before):
+            agrees = latest.is_atomic or len(found) == 1 or _confirms(found, before)
+            if not found or (agrees and not options.get("is_tentative")):
                 return found, errors
             before = latest
+        raise AssertionError("unreachable: at the deadline all keys fail")
+
+    def _options(self, keys: Sequence[bytes]) -> Iterator[Values]:
+        """Of each round."""
+        yield {"is_tentative": self._are_apart(keys)}
+        for _ in range(PLAIN_ROUNDS - 1):
+            yield {}
+        while True:
+            hold = 1 + int(self.random() * 2**53)
+            yield {"is_tentative": True, "hold": hold}
+            yield {"release": hold}
 
     def _check_cluster(self, keys: Sequence[bytes]) -> None:
         """In memory nothing can make writers wait, so they could starve the read."""

@@ -180,7 +180,7 @@ class Client:
         )
         self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
         self._pages = ScanPages(self._calls.read_page, seconds)
-        reads = AtomicReads(self._runner, self._leaders, self._links)
+        reads = AtomicReads(self._runner, self._leaders, self._links, random)
         self._transactions = Transactions(self._runner, self._calls, reads, self._timeout_seconds)
         self._turns = Turns(reactor)
         self._waits = KeyWaits(self._runner, self._leaders, seconds)

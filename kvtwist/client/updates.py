@@ -120,8 +120,8 @@ class Update:
         for attempt in count():
             began = self.seconds()
             if attempt and keys:
-                # The home is locked first. Without this wait for it, the other keys would be read
-                # before a commit and the home after it: that attempt would lock them all in vain.
+                # Below cluster version 4 the home is locked first. Without this wait for it, the
+                # other keys would be read before a commit and the home after it, all in vain.
                 await self._request(commands.Get, {"key": min(keys.values())})
             try:
                 records = await read()

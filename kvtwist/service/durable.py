@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from functools import partial
 
 from twisted.internet.defer import Deferred
 
@@ -21,7 +20,7 @@ from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.responders import Reports
-from kvtwist.node.observing.partitions import observe_replica
+from kvtwist.node.observing.holds import Holds
 from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.hello import MemberGreeter
 from kvtwist.node.replication.host import ReplicaHost
@@ -119,12 +118,14 @@ def assemble(
     coordinator = Coordinator(config.name, router, partitions, versions)
     router.transactions = coordinator
     host.on_transactions = coordinator.look
+    holds = Holds(reactor, partitions, coordinator.ages)
     backups = BackupServer(reactor, router, partitions, limits.backups_max, seconds)
     store.on_full(backups.stop)
 
     def stop_data(why: KvtwistError) -> Deferred[None]:
         controller.stop()
         coordinator.stop()
+        holds.stop()
         return host.stop(why)
 
     admission = shared.admission(peers)
@@ -145,7 +146,7 @@ def assemble(
             **controller.responders(),
             **coordinator.responders(),
             **BulkRequests(router, partitions, limits).responders(),
-            **ObserveRequests(router, partial(observe_replica, partitions)).responders(),
+            **ObserveRequests(router, holds.observe).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
             **Pauses(router, coordinator).responders(),
             **backups.responders(),

@@ -790,6 +790,8 @@ class ObserveKeys(amp.Command):
     * ``is_tentative`` (optional): no quorum confirms the leader, so a later round must.
     * ``may_forward`` (optional): only with it, and if all keys are in one partition, a node that
       does not lead forwards the request.
+    * ``hold`` (optional): a random number. Writers of the keys wait for a request that has it as
+      ``release``, for 0.5 s at most. ``age``, from an earlier answer, is its place in their queue.
 
     The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
     `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
@@ -801,6 +803,9 @@ class ObserveKeys(amp.Command):
         (b"versions", Numbers(optional=True)),
         (b"is_tentative", amp.Boolean(optional=True)),
         (b"may_forward", amp.Boolean(optional=True)),
+        (b"hold", Natural(optional=True)),
+        (b"age", Natural(optional=True)),
+        (b"release", Natural(optional=True)),
         *_DATA,
     ]
     response: ClassVar[_Pairs] = [
@@ -810,6 +815,7 @@ class ObserveKeys(amp.Command):
         (b"marks", Numbers()),
         (b"revisions", Numbers()),
         (b"is_atomic", amp.Boolean()),
+        (b"age", Natural()),
         (b"errors", Blobs(optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)

@@ -65,7 +65,7 @@ class MutantTests(AtomicReadCase):
 
     def write_between_two_keys(self, a, b):
         reading = self.begin_read(a, b)
-        self.let_pass(a)
+        self.let_pass(a, b, a)
         self.write(a, b)
         return reading
 
@@ -75,10 +75,7 @@ class MutantTests(AtomicReadCase):
     def test_versions_not_compared(self):
         def schedule(a, b):
             self.write(a, b)
-            reading = self.begin_read(a, b)
-            self.let_pass(a, b, a)
-            self.write(a, b)
-            return reading
+            return self.write_between_two_keys(a, b)
 
         self.assert_finds(schedule, Observation, "confirms", lambda new, old: new.mark == old.mark)
 

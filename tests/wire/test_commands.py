@@ -203,8 +203,8 @@ class CommandTests(SynchronousTestCase):
                 "OpenSession": ["key", "idle_ms"],
                 "GetMany": ["keys", "consistency"],
                 "ObserveKeys": [
-                    "keys", "wanted", "versions", "is_tentative", "may_forward", "timeout_ms",
-                    "forwarded",
+                    "keys", "wanted", "versions", "is_tentative", "may_forward", "hold", "age",
+                    "release", "timeout_ms", "forwarded",
                 ],
                 "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
                 "DeleteMany": ["keys", "request_ids"],
@@ -283,7 +283,8 @@ class CommandTests(SynchronousTestCase):
                 "OpenSession": ["session", "generation", "leader?"],
                 "GetMany": ["versions", "values", "errors?", "ttls?"],
                 "ObserveKeys": [
-                    "versions", "values", "ttls", "marks", "revisions", "is_atomic", "errors?",
+                    "versions", "values", "ttls", "marks", "revisions", "is_atomic", "age",
+                    "errors?",
                 ],
                 "PutMany": ["versions", "errors?"],
                 "DeleteMany": ["versions", "errors?"],

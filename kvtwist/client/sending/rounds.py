@@ -1,7 +1,8 @@
 """One round of an atomic read: an `ObserveKeys` to each node that leads some of the keys.
 
 Keys that fail are sent again, and only their partitions get other guesses. A node forwards only
-those whose leader the client has not reached. A first attempt passes a window of its node.
+those whose leader the client has not reached. A first attempt passes a window of its node,
+unless writers wait for it.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ class Round:
 
     :ivar errors: of the keys that were not found in time.
     :ivar is_atomic: whether all keys were read at one moment.
+    :ivar age: the latest one that a node has told.
     """
 
     def __init__(
@@ -67,6 +69,7 @@ class Round:
         self.found: dict[bytes, Observation] = {}
         self.errors: dict[bytes, KvtwistError] = {}
         self.is_atomic = False
+        self.age = 0
 
     async def run(self, keys: Sequence[bytes]) -> None:
         """:param keys: the wanted ones first.
@@ -93,7 +96,7 @@ class Round:
             if self._seconds() >= self._deadline or self._links.is_stopped:
                 return
 
-    def final_errors(self, timeout_seconds: float) -> dict[bytes, KvtwistError]:
+    def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
         """`errors`, for the caller."""
         runner, partition_map = self._runner, self._leaders.partition_map
         note, final = runner.timeout_note(timeout_seconds), {}
@@ -106,7 +109,9 @@ class Round:
                     f"way, or there is no majority of {', '.join(names)}",
                     waiting_for=names,
                 )
-            final[key] = runner.timeout_error(error, timeout_seconds, note)
+            if remark and isinstance(error, NoAnswer | NotSent):
+                error = Unavailable(str(error))
+            final[key] = runner.timeout_error(error, timeout_seconds, remark + note)
         return final
 
     async def _boxes(self, keys: Sequence[bytes]) -> list[tuple[Route, list[bytes]]]:
@@ -128,7 +133,8 @@ class Round:
 
     async def _pass_window(self, attempt: int, link: Route, keys: list[bytes]) -> None:
         window = self._runner.windows.for_boxes((link.address, ObserveKeys))
-        is_first = not attempt and keys[0] not in self._unreached
+        is_holding = "hold" in self._options or "release" in self._options
+        is_first = not (attempt or is_holding or keys[0] in self._unreached)
         weight = 1 + len(keys) // KEYS_PER_WEIGHT if is_first else 0
         if weight and not window.try_enter(weight):
             place = Place()
@@ -175,6 +181,7 @@ class Round:
         if weight and not answer["errors"]:  # an unavailable partition says nothing about the node
             window.answered(sent_at, weight)
         self.is_atomic = answer["is_atomic"] and not self.found
+        self.age = max(self.age, answer["age"])
         return results
 
     def _add(self, key: bytes, found: Observation) -> None:
