@@ -236,7 +236,8 @@ class OutageTests(ProxyTestCase):
         for node in self.cluster.nodes:
             if node.name != leader.name:
                 node.freeze()
-        commands = ["SET k 2", "INCR k", "GET k", "MGET k j", "WATCH k", "DBSIZE", "FLUSHDB"]
+        # In one lane, the ``SET`` would not be sent if the ``INCR`` arrived first.
+        commands = ["SET k 2", "INCR j", "GET k", "MGET k j", "WATCH k", "DBSIZE", "FLUSHDB"]
         callers = [self.connect() for _ in commands]
         began = self.cluster.reactor.seconds()
 

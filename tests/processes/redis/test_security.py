@@ -51,6 +51,7 @@ class SecurityTests(SynchronousTestCase):
         self.assertRaises(redis.ConnectionError, self.client(port, ssl=False).get, "k")
         reader = self.client(port, password="secret", db=1)
         self.assertEqual(reader.get("k"), None)
+        self.assertEqual(reader.mget("k", "j"), [None, None])
         for call in (lambda: reader.set("k", 1), self.client(port, password="secret", db=2).keys):
             self.assertRaises(redis.exceptions.NoPermissionError, call)
         self.assertNotIn("Traceback", proxy.output)
