@@ -6,6 +6,7 @@ from contextlib import closing
 
 from twisted.trial.unittest import SkipTest
 
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, free_ports
 from tests.redis.replies import request, take_replies
 
@@ -22,7 +23,7 @@ class Servers(Processes):
     def found(self):
         super().found()
         for node in self.nodes.values():
-            node.wait_for("cluster version is 3")
+            node.wait_for(f"cluster version is {CLUSTER_VERSION}")
 
     def proxy(self, *options):
         """Start a proxy. Returns its port and its process."""
