@@ -91,7 +91,14 @@ class Program:
             time.sleep(0.02)
 
     def signal(self, number: signal.Signals) -> None:
+        """Send a signal. On Linux, SIGSTOP has stopped all threads when this returns.
+
+        The kernel tells only one thread. Until that one runs, the others still answer requests.
+        """
         self._process.send_signal(number)
+        if sys.platform == "linux" and number == signal.SIGSTOP and self.status is None:
+            with contextlib.suppress(ChildProcessError):  # another thread has seen it end
+                os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def wait(self) -> int:
         """Wait until the process ends, and return its exit code."""

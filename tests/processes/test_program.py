@@ -1,0 +1,43 @@
+"""What tests may assume of a `Program`."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.processes.nodes import Processes
+
+THREADS = """
+import threading
+for _ in range(50):
+    threading.Thread(target=threading.Event().wait).start()
+print("ready")
+"""
+
+
+class FreezeTests(SynchronousTestCase):
+    skip = None if sys.platform == "linux" else "it needs /proc"
+
+    def setUp(self):
+        processes = Processes(nodes=0)
+        self.addCleanup(processes.close)
+        self.program = processes.run((sys.executable, "-c", THREADS), "threads")
+        self.program.wait_for("ready")
+
+    def test_all_threads_have_stopped(self):
+        threads = [*Path(f"/proc/{self.program.pid}/task").glob("*/stat")]
+        for _ in range(20):
+            for _ in ("running", "frozen already"):
+                self.program.signal(signal.SIGSTOP)
+                states = {each.read_text().rpartition(") ")[2][0] for each in threads}
+                self.assertEqual(states, {"T"})
+            self.program.signal(signal.SIGCONT)
+
+    def test_the_exit_code_stays(self):
+        self.program.signal(signal.SIGKILL)
+        for _ in ("ending", "ended"):
+            self.program.signal(signal.SIGSTOP)
+            self.assertEqual(self.program.wait(), -signal.SIGKILL)
