@@ -30,8 +30,10 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.storage.external import DATA, Forgotten, NewEntry, Transaction, open_engine
+from kvtwist.storage.external.etcd.connection import Response
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import FRESH_SECONDS
+from kvtwist.storage.external.etcd.members import Members
 from tests import releases
 from tests.processes.databases import EtcdMembers, Gateways, until
 from tests.processes.nodes import Processes, free_ports
@@ -293,6 +295,52 @@ class ChangesTests(EtcdCase):
         with self.assertRaises(EngineUnavailable):
             await engine.changes(first)
         self.assertEqual(await engine.read([FIG], is_stale=True), [(b"", first)])
+
+    async def fail_before_the_watch(self, fail):
+        """A follower answers the read that precedes a watch, and then fails."""
+        self.etcd = EtcdMembers(self.processes)
+        status = json.loads(self.etcd.etcdctl("endpoint", "status", "-wjson"))[0]["Status"]
+        follower = int(status["leader"] == status["header"]["member_id"])
+        ports = self.etcd.ports[follower:]
+        engine = self.engine("etcd://" + ",".join(f"127.0.0.1:{port}" for port in ports))
+        first, second = await put(engine, FIG), await put(engine, KIWI)
+        stream = Members.stream
+
+        def fail_and_stream(*arguments):
+            fail(self.etcd.members[follower])
+            return stream(*arguments)
+
+        self.patch(Members, "stream", fail_and_stream)
+        page = await engine.changes(first)
+        self.assertEqual(page.revisions, [(first, [(PUT, FIG, b"")]), (second, [(PUT, KIWI, b"")])])
+
+    @with_reactor
+    async def test_frozen_before_the_watch(self):
+        await self.fail_before_the_watch(lambda member: member.signal(signal.SIGSTOP))
+
+    @with_reactor
+    async def test_killed_before_the_watch(self):
+        await self.fail_before_the_watch(lambda member: member.kill())
+
+    @with_reactor
+    async def test_leader_changed(self):
+        """An election fails the waiting reads of healthy members. Each is asked once more."""
+        self.start()
+        engine = self.engine()
+        revision = await put(engine, FIG)
+        changed = Response(503, {}, b'{"message": "etcdserver: leader changed", "code": 14}')
+        post, answers = Members._post, [changed]
+
+        async def answer(*arguments):
+            return answers.pop() if answers else await post(*arguments)
+
+        self.patch(Members, "_post", answer)
+        self.assertEqual(await engine.read([FIG]), [(b"", revision)])
+        answers += [changed] * 3
+        with self.assertRaisesRegex(EngineUnavailable, "leader changed"):
+            await engine.read([FIG])
+        with self.assertRaises(OutcomeUnknown):
+            await put(engine, FIG)
 
 
 class LimitTests(EtcdCase):

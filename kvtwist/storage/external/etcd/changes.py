@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from kvtwist.core.address import Address
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import EngineUnavailable, KvtwistError
 from kvtwist.storage.external import DATA, ChangePage, EntryChange, Forgotten
 from kvtwist.storage.external.etcd.epochs import Epochs
-from kvtwist.storage.external.etcd.errors import error_of
+from kvtwist.storage.external.etcd.errors import Denied, error_of
 from kvtwist.storage.external.etcd.members import Members
 from kvtwist.storage.external.etcd.messages import (
     DUE,
@@ -31,21 +32,21 @@ REVISIONS_PER_ANSWER: Final = 1000
 
 async def read_changes(members: Members, epochs: Epochs, first: int) -> ChangePage:
     """`kvtwist.storage.external.ExternalEngine.changes`. The heartbeats end the wait."""
-    _, timeline, current = await epochs.read([])  # it also finds a member that works
-    raw = timeline.raw(first)
-    if raw is None or not 0 < raw <= current:
-        raise Forgotten(f"etcd has no revision {first}")
-    page = _Page(raw)
-    wanted = span(DATA, OWN_END, start_revision=str(raw), fragment=True)
-    try:
-        await members.stream("watch", {"create_request": wanted}, page.take)
-    except EngineUnavailable:
-        if not page.is_whole:  # otherwise nothing was written after *first*
+    for attempts_left in reversed(range(len(members.addresses))):
+        _, timeline, current = await epochs.read([])  # it also finds a member that works
+        raw = timeline.raw(first)
+        if raw is None or not 0 < raw <= current:
+            raise Forgotten(f"etcd has no revision {first}")
+        member = members.addresses[0]
+        try:
+            page = await _watch(members, member, raw)
+            break
+        except Denied:
             raise
-    if page.error is not None:
-        raise page.error
-    if not page.is_whole:
-        raise EngineUnavailable("etcd has ended a watch")
+        except EngineUnavailable:  # it has failed since the read
+            members.use_last(member)
+            if not attempts_left:
+                raise
     _, timeline, _ = await epochs.read([])  # an epoch may have begun meanwhile
     if timeline.raw(first) != raw:
         raise Forgotten(f"etcd has lost revision {first}")
@@ -53,6 +54,21 @@ async def read_changes(members: Members, epochs: Epochs, first: int) -> ChangePa
         [(timeline.revision(each), _of_data(changes)) for each, changes in page.revisions.items()],
         not page.is_cut and len(page.revisions) < REVISIONS_PER_ANSWER,
     )
+
+
+async def _watch(members: Members, member: Address, raw: int) -> _Page:
+    page = _Page(raw)
+    wanted = span(DATA, OWN_END, start_revision=str(raw), fragment=True)
+    try:
+        await members.stream(member, "watch", {"create_request": wanted}, page.take)
+    except EngineUnavailable:
+        if not page.is_whole:  # otherwise nothing was written after *raw*
+            raise
+    if page.error is not None:
+        raise page.error
+    if not page.is_whole:
+        raise EngineUnavailable("etcd has ended a watch")
+    return page
 
 
 class _Page:

@@ -49,6 +49,12 @@ class NoLogin(Denied):
     code = ""
 
 
+class LeaderChanged(EngineUnavailable):
+    """A read has waited through an election. The member works, and all others may say the same."""
+
+    code = ""
+
+
 class NoSpace(DiskFull):
     """etcd is over its quota. It says so also for the writes that it did last."""
 
@@ -103,7 +109,7 @@ def error_of(answer: Body, is_write: bool) -> KvtwistError:
         return Refused(f"etcd refuses the request: {message}")
     if is_write and not is_not_here:
         return unknown_outcome(message)
-    return EngineUnavailable(message)
+    return LeaderChanged(message) if "leader changed" in message else EngineUnavailable(message)
 
 
 def unknown_outcome(why: object) -> OutcomeUnknown:

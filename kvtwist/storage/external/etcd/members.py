@@ -28,7 +28,13 @@ from kvtwist.storage.external.etcd.connection import (
     Rejected,
     Response,
 )
-from kvtwist.storage.external.etcd.errors import Denied, NoLogin, answer_of, unknown_outcome
+from kvtwist.storage.external.etcd.errors import (
+    Denied,
+    LeaderChanged,
+    NoLogin,
+    answer_of,
+    unknown_outcome,
+)
 from kvtwist.storage.external.etcd.messages import Body
 from kvtwist.storage.external.etcd.settings import EtcdSettings
 
@@ -79,9 +85,17 @@ class Members:
         """
         return await self._as_user(lambda: self._ask_each("kv/txn", body, contact))
 
-    async def stream(self, path: str, body: Body, reader: Reader) -> None:
-        """Give an answer to *reader*, until it has enough. Only the first member is asked."""
-        member = self._members[0]
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """In the order in which they are asked."""
+        return tuple(self._members)
+
+    def use_last(self, member: Address) -> None:
+        self._members.remove(member)
+        self._members.append(member)
+
+    async def stream(self, member: Address, path: str, body: Body, reader: Reader) -> None:
+        """Give the answer of one member to *reader*, until it has enough."""
         try:
             async with self._turns:
                 # A new one, because it is closed afterwards: the others keep up the contact.
@@ -144,8 +158,8 @@ class Members:
 
     async def _ask_each(self, path: str, body: Body, contact: int | None = None) -> Body:
         """:param contact: only of a write."""
-        troubles = []
-        for member in tuple(self._members):
+        troubles, asked = [], [*self._members]
+        for member in asked:
             try:
                 async with self._turns:
                     response = await self._post(member, path, body, contact)
@@ -153,16 +167,14 @@ class Members:
             except Denied:
                 raise
             except OutcomeUnknown:
-                self._use_last(member)
+                self.use_last(member)
                 raise
             except (Broken, EngineUnavailable) as error:
                 troubles.append(f"{member}: {error}")
-                self._use_last(member)
+                self.use_last(member)
+                if isinstance(error, LeaderChanged) and asked.count(member) == 1:
+                    asked.append(member)
         raise EngineUnavailable(f"etcd does not work ({', '.join(troubles)})")
-
-    def _use_last(self, member: Address) -> None:
-        self._members.remove(member)
-        self._members.append(member)
 
     async def _post(self, member: Address, path: str, body: Body, contact: int | None) -> Response:
         connection = await self._connection(member)
