@@ -156,7 +156,7 @@ def main() -> None:
                 here, *beside = (
                     median(one[at][cost] for one in rounds) for at in range(len(trees))
                 )
-                rest = "".join(f"{there:>14.1f}{here / there:>8.2f}" for there in beside)
+                rest = "".join(f"{there:>14.1f}{here / there:>8.3f}" for there in beside)
                 print(f"{f'{cost}, {kind}':<14}{here:>8.1f}{rest}", flush=True)
 
 

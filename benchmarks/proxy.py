@@ -15,7 +15,7 @@ from harness.generator import KEY_FORMAT, KEYS, Generator
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds
-from kvtwist.testing.processes import TWISTD, Program, free_ports
+from kvtwist.testing.processes import Program, free_ports
 
 VALUE_BYTES = 100
 WARM_UP_REQUESTS = 500
@@ -73,16 +73,13 @@ class Target:
         return float([*csv.DictReader(ended.stdout.splitlines())][-1]["rps"])
 
 
-def start(nodes: Nodes, python: str) -> tuple[Target, Target]:
+def start(nodes: Nodes) -> tuple[Target, Target]:
     """Start the proxy, and a Redis that syncs each write."""
-    ours, theirs = free_ports(2)
-    options = (f"--addr=:{ours}", f"--peers={nodes.peers}")
-    command = ("env", "PYTHONPATH=", python, *TWISTD[1:], "-n", "kvredis", *options)
-    proxy = nodes.run(command, "proxy")
+    proxy, ours = nodes.proxy()
+    (theirs,) = free_ports(1)
     durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
     address = ("--bind", "127.0.0.1", "--port", str(theirs))
     redis = nodes.run(("redis-server", *address, *durable), "redis")
-    proxy.wait_for("serving Redis clients")
     redis.wait_for("Ready to accept")
     return Target(proxy, ours), Target(redis, theirs)
 
@@ -117,7 +114,7 @@ def measure_all(options: argparse.Namespace) -> Iterator[str]:
     with Nodes.running(python=options.python) as nodes:
         natives = {keys: nodes.load(keys) for keys in (1, KEYS)}
         natives[KEYS].fill(VALUE_BYTES)
-        proxy, redis = start(nodes, options.python)
+        proxy, redis = start(nodes)
         yield (
             f"{'per second':<12}{'proxy':>9}{'native':>10}{'ratio':>7}{'Redis':>10}{'ratio':>7}"
             f"{'proxy us':>10}{'RSS MB':>8}"

@@ -101,21 +101,30 @@ class Cluster:
             found |= {at: one for at, one in held.items() if one is not None}
         return owners, [found[at] for at in range(len(owners))]
 
+    async def entries(self) -> int:
+        """Return how many log entries all partitions have committed."""
+        replicas = sorted(await self._replicas(), key=lambda each: each.commit)
+        latest = {each.group: each.commit for each in replicas if each.partition is not None}
+        return sum(latest.values())
+
     async def _replicas_behind(self) -> int:
-        behind = 0
+        try:
+            return _behind(await self._replicas())
+        except KvtwistError:
+            return len(self._addresses)
+
+    async def _replicas(self) -> list[ReplicaStatus]:
+        replicas: list[ReplicaStatus] = []
         for address in self._addresses:
             first = 0
             while True:
                 wanted = {"first": first, "count": _REPLICAS_PER_ANSWER}
-                try:
-                    answer = await self._client.ask(address, commands.DescribeReplicas, wanted)
-                except KvtwistError:
-                    return len(self._addresses)
-                behind += _behind(read_replicas(answer["statuses"]))
+                answer = await self._client.ask(address, commands.DescribeReplicas, wanted)
+                replicas += read_replicas(answer["statuses"])
                 if answer["following"] <= first:
                     break
                 first = answer["following"]
-        return behind
+        return replicas
 
     def _place(self, address: str) -> int:
         return self._addresses.index(parse_address(address))

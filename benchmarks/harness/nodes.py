@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from harness.generator import KEYS, Generator
 from harness.script import Failed
-from kvtwist.testing.processes import Processes
+from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports
 from kvtwist.wire.clock import make_monotonic
 
 _BENCHMARKS = Path(__file__).resolve().parents[1]
@@ -57,6 +57,14 @@ class Nodes(Processes):
     def command(self, number: int) -> tuple[str, ...]:
         _, *arguments = super().command(number)
         return (*self._python, *arguments, *[f"--cert=node-{number}.pem"] * self._has_tls)
+
+    def proxy(self) -> tuple[Program, int]:
+        """Start a Redis proxy, and return it with its port."""
+        (port,) = free_ports(1)
+        options = (f"--addr=:{port}", f"--peers={self.peers}")
+        proxy = self.run((*self._python, *TWISTD[1:], "-n", "kvredis", *options), f"proxy-{port}")
+        proxy.wait_for("serving Redis clients")
+        return proxy, port
 
     def load(self, keys: int = KEYS, module: str = "load") -> Generator:
         """Start `harness.load` or `harness.blocking_load`."""

@@ -1,0 +1,262 @@
+"""Measures atomic reads, and transactions that contend for keys, on three durable nodes.
+
+Each client has its own connections, the default timeout, and one request in flight. Only the
+writers under a lock share a client, which holds it. To measure the compiled build, run this with
+its Python.
+"""
+
+from __future__ import annotations
+
+import argparse
+import resource
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import count
+from random import sample
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
+from twisted.internet.protocol import connectionDone
+from twisted.internet.task import deferLater
+from twisted.protocols.basic import LineOnlyReceiver
+from twisted.python.failure import Failure
+
+from harness.cluster import Cluster
+from harness.generator import ANSWER_SECONDS_MAX, KEY_FORMAT, quantile_ms
+from harness.machine import facts
+from harness.nodes import Nodes, react
+from harness.script import Failed, script, seconds
+from kvtwist.client import Client, Get, Increment, Put
+from kvtwist.errors import KvtwistError
+
+ROWS = ("read", "stock", "two-counters", "held", "multi", "multi-2-proxies")
+CLIENTS = (1, 8, 64, 256)
+CONNECTIONS = (1, 8, 32, 64, 256)
+AT_ONCE = 500
+KEYS = [KEY_FORMAT % number for number in range(1000)]
+VALUE = b"v" * 100
+WARM_UP_SECONDS = 0.3
+AFTERMATH_SECONDS = 1.0
+"""Entries that are committed so long after the last answer still count."""
+
+HEAD = (
+    f"{'':<16}{'clients':>8}{'done/s':>9}{'ratio':>7}{'p99 ms':>9}{'entries':>9}"
+    f"{'most/least':>12}{'failed':>8}"
+)
+LEGEND = """
+ratio: to the rate of one client; for read-10, to that of get. entries: of all partitions' logs, for
+each request that was done. most/least: requests that one client got done."""
+
+Call = Callable[[], Awaitable[object]]
+
+
+class ErrorReply(Exception):
+    """Has the first word of an error of the proxy."""
+
+
+class RedisConnection(LineOnlyReceiver):
+    """Sends one ``MULTI`` block at a time. Its replies must have no bulk strings."""
+
+    transport: Any
+    _waiting: Deferred[None] | None = None
+
+    def multi(self, *commands: str) -> Deferred[None]:
+        lines = []
+        for words in map(str.split, ("MULTI", *commands, "EXEC")):
+            lines += [f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words)]
+        self._lines_left, self._error = len(commands) + 2, ""
+        self._waiting = Deferred()
+        self.transport.write("".join(lines).encode())
+        return self._waiting
+
+    def lineReceived(self, line: bytes) -> None:  # noqa: N802
+        self._lines_left -= 1
+        if line.startswith((b"-", b"*-")):
+            self._error = self._error or line.split()[0].decode().lstrip("-")
+        elif line.startswith(b"*"):
+            self._lines_left += int(line[1:])
+        if not self._lines_left:
+            self._finish(Failure(ErrorReply(self._error)) if self._error else None)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._finish(Failure(Failed("the proxy has closed a connection")))
+
+    def _finish(self, result: Failure | None) -> None:
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            waiting.callback(result)
+
+
+class Result(NamedTuple):
+    """:ivar latencies: of the requests that were done, in seconds.
+    :ivar shares: how many of those each client had.
+    """
+
+    per_second: float
+    latencies: list[float]
+    shares: list[int]
+    failures: Counter[str]
+
+    def line(self, name: str, base: float, entries: int) -> str:
+        done = len(self.latencies)
+        ratio = f"{self.per_second / base:.2f}" if base else "-"
+        cost = f"{entries / done:.2f}" if done else "-"
+        kinds = "".join(f"  {number} {kind}" for kind, number in self.failures.most_common())
+        return (
+            f"{name:<16}{len(self.shares):>8}{self.per_second:>9,.0f}{ratio:>7}"
+            f"{quantile_ms(sorted(self.latencies), 0.99):>9,.1f}{cost:>9}"
+            f"{f'{max(self.shares)}/{min(self.shares)}':>12}{self.failures.total():>8}{kinds}"
+        )
+
+
+async def repeat(reactor: Any, calls: Sequence[Call], length_seconds: float) -> Result:
+    """Repeat all calls side by side, each at least once. The time ends with the last answer."""
+    clock, shares = time.monotonic, [0] * len(calls)
+    latencies: list[float] = []
+    failures: Counter[str] = Counter()
+
+    async def caller(number: int) -> None:
+        while True:
+            begun = clock()
+            try:
+                await calls[number]()
+            except (KvtwistError, ErrorReply) as error:
+                failures[str(error) if isinstance(error, ErrorReply) else type(error).__name__] += 1
+            else:
+                latencies.append(clock() - begun)
+                shares[number] += 1
+            if clock() >= started + length_seconds:
+                return
+
+    started = clock()
+    callers = [Deferred.fromCoroutine(caller(number)) for number in range(len(calls))]
+    ended: Any = gatherResults(callers, consumeErrors=True)
+    ended.addErrback(lambda first: first.value.subFailure)
+    await ended.addTimeout(length_seconds + ANSWER_SECONDS_MAX, reactor)
+    return Result(len(latencies) / (clock() - started), latencies, shares, failures)
+
+
+class Bench:
+    """Prints rows. Each line has its own hot keys, so it meets no lock of the line before."""
+
+    def __init__(self, reactor: Any, nodes: Nodes, options: argparse.Namespace) -> None:
+        self._reactor, self._nodes, self._options = reactor, nodes, options
+        self._client = Client(reactor, nodes.peers)
+        self._cluster = Cluster(reactor, self._client, nodes.peers)
+        self._numbers = count()
+        self._base: float | None = None
+
+    async def run(self, proxies: Sequence[int]) -> None:
+        await self._cluster.settled()
+        await self._client.put_many(dict.fromkeys(KEYS, VALUE))
+        rows: dict[str, tuple[Callable[[str, int], Awaitable[None]], Sequence[int]]] = {
+            "read": (self._read, (1, 64)),
+            "stock": (partial(self._orders, 1), CLIENTS),
+            "two-counters": (partial(self._orders, 2), CLIENTS),
+            "held": (self._held, CLIENTS),
+            "multi": (partial(self._multi, proxies[:1]), CONNECTIONS),
+            "multi-2-proxies": (partial(self._multi, proxies), CONNECTIONS),
+        }
+        print(HEAD)
+        for name in self._options.rows:
+            measure, sweep = rows[name]
+            self._base = None
+            for clients in sorted({1, *(self._options.clients or sweep)}):
+                await measure(name, clients)
+            if name == "held":
+                await self._held("held, at once", AT_ONCE, is_once=True)
+
+    async def _measure(self, name: str, calls: Sequence[Call], is_once: bool = False) -> None:
+        if self._base is None:
+            await repeat(self._reactor, calls, WARM_UP_SECONDS)
+            await deferLater(self._reactor, AFTERMATH_SECONDS)
+        before = await self._cluster.entries()
+        result = await repeat(self._reactor, calls, 0 if is_once else self._options.seconds)
+        await deferLater(self._reactor, AFTERMATH_SECONDS)
+        if self._base is None:
+            self._base = result.per_second
+        print(result.line(name, self._base, await self._cluster.entries() - before), flush=True)
+
+    def _key(self, prefix: str) -> str:
+        return f"{prefix}:{next(self._numbers)}"
+
+    async def _clients(self, stack: ExitStack, number: int) -> list[Client]:
+        clients = [Client(self._reactor, self._nodes.peers) for _ in range(number)]
+        for client in clients:
+            stack.callback(client.close)
+            await client.get_many(KEYS[:10])  # it connects
+        return clients
+
+    async def _read(self, _: str, number: int) -> None:
+        def get(client: Client) -> Awaitable[object]:
+            return client.get(*sample(KEYS, 1))
+
+        def read(client: Client) -> Awaitable[object]:
+            return client.transaction(*map(Get, sample(KEYS, 10)))
+
+        self._base = None
+        with ExitStack() as stack:
+            clients = await self._clients(stack, number)
+            await self._measure("get", [partial(get, each) for each in clients])
+            await self._measure("read-10", [partial(read, each) for each in clients])
+
+    async def _orders(self, counters: int, name: str, number: int) -> None:
+        partition_of = (await self._client.topology()).partition_of
+        hot: dict[int, bytes] = {}
+        while len(hot) < counters:
+            key = self._key("stock").encode()
+            hot[partition_of(key)] = key
+
+        def order(client: Client) -> Awaitable[object]:
+            return client.transaction(Put(self._key("order"), VALUE), *map(Increment, hot.values()))
+
+        with ExitStack() as stack:
+            clients = await self._clients(stack, number)
+            await self._measure(name, [partial(order, each) for each in clients])
+
+    async def _held(self, name: str, number: int, is_once: bool = False) -> None:
+        lock = self._client.lock(self._key("lock"))
+        held = await lock.take()
+        calls = [lambda: self._client.put(self._key("item"), VALUE, held=held)] * number
+        await self._measure(name, calls, is_once)
+        await lock.give_back()
+
+    async def _multi(self, ports: Sequence[int], name: str, number: int) -> None:
+        counter = self._key("count")
+
+        def job(connection: RedisConnection) -> Awaitable[object]:
+            return connection.multi(f"INCR {counter}", f"SET {self._key('job')} x")
+
+        connections = [RedisConnection() for _ in range(number)]
+        with ExitStack() as stack:
+            for at, connection in enumerate(connections):
+                endpoint = TCP4ClientEndpoint(self._reactor, "127.0.0.1", ports[at % len(ports)])
+                await connectProtocol(endpoint, connection)
+                stack.callback(connection.transport.loseConnection)
+            await self._measure(name, [partial(job, each) for each in connections])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--rows", nargs="+", choices=ROWS, default=ROWS, metavar="ROW", help=", ".join(ROWS))
+    add("--clients", nargs="+", type=int, metavar="N", help="these and 1, instead of the sweep")
+    add("--seconds", type=seconds, default=2.0, metavar="S", help="for each line (2)")
+    options, about = parser.parse_args(), facts()
+    if options.clients and min(options.clients) < 1:
+        parser.error("--clients must be positive")
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with script(), Nodes.running() as nodes:
+        has_proxies = any(name.startswith("multi") for name in options.rows)
+        proxies = [nodes.proxy()[1] for _ in range(2 * has_proxies)]
+        react(lambda reactor: Bench(reactor, nodes, options).run(proxies))
+    print(LEGEND, about, sep="\n")
+
+
+if __name__ == "__main__":
+    main()
