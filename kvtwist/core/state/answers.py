@@ -167,7 +167,7 @@ TransactionId: TypeAlias = tuple[int, int]
 """The home partition of a transaction, and a number that no other one has there."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Voted:
     """The keys of a transaction in this partition are locked.
 
@@ -175,11 +175,15 @@ class Voted:
     :ivar answer: what its part does if it commits.
     """
 
-    index: int
-    answer: WriteAnswer
+    index: Final[int]
+    answer: Final[WriteAnswer]
+
+    def __init__(self, index: int, answer: WriteAnswer) -> None:
+        self.index = index
+        self.answer = answer
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Settled:
     """A transaction is over in this partition.
 
@@ -187,8 +191,12 @@ class Settled:
     :ivar answer: of a `Decide`, for the client, with the versions of the changes in this partition.
     """
 
-    had_effect: bool
-    answer: WriteAnswer | None = None
+    had_effect: Final[bool]
+    answer: Final[WriteAnswer | None]
+
+    def __init__(self, had_effect: bool, answer: WriteAnswer | None = None) -> None:
+        self.had_effect = had_effect
+        self.answer = answer
 
 
 @dataclass(frozen=True, slots=True)

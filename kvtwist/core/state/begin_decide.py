@@ -29,7 +29,7 @@ from kvtwist.core.state.steps import (
     Decide,
 )
 from kvtwist.core.state.transactions import Coordinated, Intent
-from kvtwist.core.state.two_phase import carry_out, execute_intent, refusal, vote_of
+from kvtwist.core.state.two_phase import carry_out, execute_intent, refusal, renumbered, vote_of
 
 
 def keys_of(state: PartitionState, decide: Decide) -> list[bytes]:
@@ -81,7 +81,10 @@ def _decide(state: PartitionState, history: ChangeHistory | None, decide: Decide
     transactions.unlock((pending.home, index))
     if isinstance(answer, Written):
         part, results = intent.part, dict(enumerate(answer.results, decide.condition_count))
-        own = carry_out(state, history, intent)
+        later = state.revision - intent.revision
+        done = carry_out(state, history, intent)
+        own = done.results if isinstance(done, Written) else ()
+        own = renumbered(own, intent, lambda version: version + later)
         results.update(zip(part.operation_positions(), own, strict=False))
         answer = Written(tuple(results.values()))
     if answer is not None:

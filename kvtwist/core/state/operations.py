@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from struct import Struct
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist.core.state.fields import (
     U64_MAX,
@@ -51,7 +51,7 @@ from kvtwist.core.state.records import (
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Put:
     """Write *value* under *key*.
 
@@ -59,10 +59,18 @@ class Put:
         `EXISTS`: only if there is one). ``None`` means always.
     """
 
-    key: bytes
-    value: bytes
-    ttl_ms: int = 0
-    version: int | None = None
+    key: Final[bytes]
+    value: Final[bytes]
+    ttl_ms: Final[int]
+    version: Final[int | None]
+
+    def __init__(
+        self, key: bytes, value: bytes, ttl_ms: int = 0, version: int | None = None
+    ) -> None:
+        self.key = key
+        self.value = value
+        self.ttl_ms = ttl_ms
+        self.version = version
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ They follow the rules of `kvtwist.core.state.commands`, and need cluster version
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from struct import Struct
 from typing import Final, TypeAlias
 
@@ -33,7 +33,7 @@ ABORT: Final = 0
 """In the place of a vote. No entry has this index."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Part:
     """What a transaction does in one partition.
 
@@ -41,9 +41,19 @@ class Part:
         conditions are counted first, too.
     """
 
-    conditions: tuple[VersionCondition, ...]
-    operations: tuple[Operation, ...]
-    positions: tuple[int, ...]
+    conditions: Final[tuple[VersionCondition, ...]]
+    operations: Final[tuple[Operation, ...]]
+    positions: Final[tuple[int, ...]]
+
+    def __init__(
+        self,
+        conditions: tuple[VersionCondition, ...],
+        operations: tuple[Operation, ...],
+        positions: tuple[int, ...],
+    ) -> None:
+        self.conditions = conditions
+        self.operations = operations
+        self.positions = positions
 
     def operation_positions(self) -> tuple[int, ...]:
         return self.positions[len(self.conditions) :]
@@ -70,7 +80,7 @@ def key_uses(
     return uses
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Commit:
     """Decide a transaction in its home partition: carry out *part*, unless it or *rest* fails.
 
@@ -84,19 +94,49 @@ class Commit:
     :ivar forgotten: earlier transactions, as in `Forget`. That saves an entry.
     """
 
-    stamp_ms: int
-    generation: int
-    session: int
-    seq: int
-    lowest_unanswered: int
-    part: Part
-    condition_count: int
-    home: int = 0
-    index: int = 0
-    others: tuple[int, ...] = ()
-    votes: tuple[int, ...] = ()
-    rest: WriteAnswer = NO_RESULTS
-    forgotten: tuple[int, ...] = ()
+    stamp_ms: Final[int]
+    generation: Final[int]
+    session: Final[int]
+    seq: Final[int]
+    lowest_unanswered: Final[int]
+    part: Final[Part]
+    condition_count: Final[int]
+    home: Final[int]
+    index: Final[int]
+    others: Final[tuple[int, ...]]
+    votes: Final[tuple[int, ...]]
+    rest: Final[WriteAnswer]
+    forgotten: Final[tuple[int, ...]]
+
+    def __init__(
+        self,
+        stamp_ms: int,
+        generation: int,
+        session: int,
+        seq: int,
+        lowest_unanswered: int,
+        part: Part,
+        condition_count: int,
+        home: int = 0,
+        index: int = 0,
+        others: tuple[int, ...] = (),
+        votes: tuple[int, ...] = (),
+        rest: WriteAnswer = NO_RESULTS,
+        forgotten: tuple[int, ...] = (),
+    ) -> None:
+        self.stamp_ms = stamp_ms
+        self.generation = generation
+        self.session = session
+        self.seq = seq
+        self.lowest_unanswered = lowest_unanswered
+        self.part = part
+        self.condition_count = condition_count
+        self.home = home
+        self.index = index
+        self.others = others
+        self.votes = votes
+        self.rest = rest
+        self.forgotten = forgotten
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +162,7 @@ class Begin:
     fails_early: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Prepare:
     """Lock the keys of *part*, and vote.
 
@@ -130,12 +170,28 @@ class Prepare:
     :ivar fails_early: whether it locks nothing if a condition fails. Only with *shares*.
     """
 
-    stamp_ms: int
-    home: int
-    index: int
-    part: Part
-    shares: bool = False
-    fails_early: bool = False
+    stamp_ms: Final[int]
+    home: Final[int]
+    index: Final[int]
+    part: Final[Part]
+    shares: Final[bool]
+    fails_early: Final[bool]
+
+    def __init__(
+        self,
+        stamp_ms: int,
+        home: int,
+        index: int,
+        part: Part,
+        shares: bool = False,
+        fails_early: bool = False,
+    ) -> None:
+        self.stamp_ms = stamp_ms
+        self.home = home
+        self.index = index
+        self.part = part
+        self.shares = shares
+        self.fails_early = fails_early
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,14 +211,20 @@ class Decide:
     condition_count: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Resolve:
     """Unlock the keys of a transaction. Carry out its part if that was prepared at index *vote*."""
 
-    stamp_ms: int
-    home: int
-    index: int
-    vote: int
+    stamp_ms: Final[int]
+    home: Final[int]
+    index: Final[int]
+    vote: Final[int]
+
+    def __init__(self, stamp_ms: int, home: int, index: int, vote: int) -> None:
+        self.stamp_ms = stamp_ms
+        self.home = home
+        self.index = index
+        self.vote = vote
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +236,15 @@ class Forget:
 
 
 Step: TypeAlias = Prepare | Commit | Resolve | Forget | Begin | Decide
+
+
+def stamped(step: Step, stamp_ms: int) -> Step:
+    """As its leader proposes it: it may have stamped its own already. `replace` is slow."""
+    if isinstance(step, Prepare):
+        return Prepare(stamp_ms, step.home, step.index, step.part, step.shares, step.fails_early)
+    if isinstance(step, Resolve):
+        return Resolve(stamp_ms, step.home, step.index, step.vote)
+    return step if step.stamp_ms else replace(step, stamp_ms=stamp_ms)
 
 
 def size_bytes(conditions: Sequence[VersionCondition], operations: Sequence[Operation]) -> int:

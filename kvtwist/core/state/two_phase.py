@@ -24,7 +24,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 from kvtwist.core.state.answers import (
     Answer,
@@ -39,7 +38,7 @@ from kvtwist.core.state.answers import (
 )
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.execution import Execution, admit, execute, locked, store_changes
-from kvtwist.core.state.outcomes import Result, Unchanged, without_large_values
+from kvtwist.core.state.outcomes import Changed, Result, Unchanged, without_large_values
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.plan import join
 from kvtwist.core.state.records import UNASSIGNED, StateRecord
@@ -159,24 +158,22 @@ def execute_intent(state: PartitionState, intent: Intent) -> Execution:
     return execute(intent.part, get, intent.revision, intent.log_time_ms)
 
 
-def carry_out(
-    state: PartitionState, history: ChangeHistory | None, intent: Intent
-) -> tuple[Result, ...]:
-    """Other keys may have changed since it was prepared, so its changes get later versions."""
+def carry_out(state: PartitionState, history: ChangeHistory | None, intent: Intent) -> WriteAnswer:
+    """Other keys may have changed since it was prepared, so its changes get later versions. The
+    answer has the earlier ones."""
     answer, changes, noted = execute_intent(state, intent)
     later = state.revision - intent.revision
     for key, record in changes.items():
-        if record is not None and record.version > intent.revision:
+        if later and record is not None and record.version > intent.revision:
             changes[key] = record._replace(version=record.version + later)
     store_changes(state, history, changes, [(at + later, key, new) for at, key, new in noted])
-    results = answer.results if isinstance(answer, Written) else ()
-    return _renumbered(results, intent, lambda version: version + later)
+    return answer
 
 
 def vote_of(intent: Intent, answer: WriteAnswer) -> WriteAnswer:
     """With the positions of the whole transaction, and without versions that are not final."""
     if isinstance(answer, Written):
-        return Written(_renumbered(answer.results, intent, lambda _: UNASSIGNED))
+        return Written(renumbered(answer.results, intent, lambda _: UNASSIGNED))
     return _placed(intent.part, answer)
 
 
@@ -185,14 +182,16 @@ def _placed(part: Part, answer: NotWritten) -> NotWritten:
     return NotWritten(without_large_values(tuple(failures)))
 
 
-def _renumbered(
+def renumbered(
     results: tuple[Result, ...], intent: Intent, new: Callable[[int], int]
 ) -> tuple[Result, ...]:
     """With other versions for the changes that *intent* makes."""
-
-    def renumbered(result: Any) -> Any:
-        if isinstance(result, Unchanged) or result.version <= intent.revision:
-            return result
-        return replace(result, version=new(result.version))
-
-    return tuple([renumbered(each) for each in results])
+    made: list[Result] = []
+    for each in results:
+        if isinstance(each, Unchanged) or each.version <= intent.revision:
+            made.append(each)
+        elif isinstance(each, Changed):  # most results, and `replace` is slow
+            made.append(Changed(new(each.version)))
+        else:
+            made.append(replace(each, version=new(each.version)))
+    return tuple(made)

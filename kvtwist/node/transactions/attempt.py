@@ -171,9 +171,9 @@ class Attempt:
             await self._wait_for(part.uses())
         whose, id = request.whose(led.replica.generation), (self._home, self._index)
         votes = tuple([self._votes[number].index for number in self._others])
-        rest, forgotten = self._joined(), led.take_resolved()
+        now_ms, rest, forgotten = led.replica.stamp_ms(), self._joined(), led.take_resolved()
         try:
-            commit = Commit(0, *whose, part, count, *id, self._others, votes, rest, forgotten)
+            commit = Commit(now_ms, *whose, part, count, *id, self._others, votes, rest, forgotten)
             return await self._propose(commit)
         finally:
             led.drop(forgotten)

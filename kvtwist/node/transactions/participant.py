@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -19,7 +18,7 @@ from kvtwist.core.state.answers import (
 )
 from kvtwist.core.state.commands import decode, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step
+from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step, stamped
 from kvtwist.errors import KvtwistError, MalformedRequest, Refused, Unavailable
 from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.raft_partitions import RaftPartitions
@@ -70,7 +69,7 @@ class Participants:
 
     def propose(self, number: int, step: Step) -> Deferred[Answer]:
         """Propose *step* in a partition that this node leads."""
-        return self._partitions.propose(number, lambda stamp_ms: replace(step, stamp_ms=stamp_ms))
+        return self._partitions.propose(number, partial(stamped, step))
 
     # -- asking ---------------------------------------------------------------------------------
 
