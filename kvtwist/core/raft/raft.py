@@ -176,7 +176,11 @@ class Raft:
     def expect_syncs_of(self, ticks: int) -> None:
         """The disks that a majority needs take so long for a sync. Elections, transfers and the
         leader's own writes get more time, or slow disks would never finish one."""
-        self._state.disk_ticks = SYNCS_PER_ELECTION * ticks
+        state = self._state
+        before, state.disk_ticks = state.disk_ticks, SYNCS_PER_ELECTION * ticks
+        base = state.settings.election_timeout_ticks + state.disk_ticks
+        if state.disk_ticks < before and state.timeout_ticks >= 2 * base:  # drawn during a stall
+            state.timeout_ticks = base + state.timeout_ticks % base
 
     def step(self, message: Message) -> None:
         """Process a message. Messages to other replicas are ignored.

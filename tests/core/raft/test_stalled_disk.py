@@ -29,3 +29,13 @@ class StalledDiskTests(SynchronousTestCase):
         self.assertIsNone(raft.read_index(b"read"))
         (read,) = raft.ready().reads
         self.assertEqual((read.context, read.index), (b"read", 1))
+
+    def test_a_long_election_timeout_ends_with_the_stall(self) -> None:
+        raft = Raft(1, SETTINGS, Restored(Configuration((1, 2, 3))), lambda: 0.5)
+        raft.expect_syncs_of(100)
+        raft.campaign()
+        raft.ready()
+        raft.expect_syncs_of(0)
+        for _ in range(2 * SETTINGS.election_timeout_ticks):
+            raft.tick()
+        self.assertLess(raft._state.elapsed_ticks, 2 * SETTINGS.election_timeout_ticks)
