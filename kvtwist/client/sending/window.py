@@ -38,6 +38,7 @@ WRITES, READS, STALE_READS = range(3)
 START_TOTAL: Final = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
 START_MIN: Final = 2
+"""No window is smaller. With one place, a put would wait for all round trips of a transaction."""
 BYTES_PER_WEIGHT: Final = 2048
 """So many bytes of values cost a cluster about as much as one more write."""
 RETRYING_MAX: Final = 128
@@ -277,7 +278,7 @@ class Window:
         return max(self._windows.reserve_seconds, LATENCIES_TO_ANSWER * self.latency_seconds)
 
     def _resize(self, change: float) -> None:
-        self.limit = max(1, min(self._limit_max, self.limit + change))
+        self.limit = max(START_MIN, min(self._limit_max, self.limit + change))
 
     def _drain(self) -> None:
         if self._is_draining:
