@@ -21,13 +21,12 @@ from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
-from kvtwist.node.transactions.ages import _TIES, Ages
+from kvtwist.node.transactions.ages import AGE_PER_SECOND, Ages
 
 HOLD_SECONDS_MAX: Final = 0.5
 AGE_SECONDS_MAX: Final = 2
 WAIT_TICKS: Final = 4
 """Then the round reads without its hold: it may have others, for which writers wait."""
-APPLY_POLL_SECONDS: Final = 0.001
 BYTES_MAX: Final = 32 << 20
 KEY_BYTES: Final = 1024
 """The memory of a held key, without the key itself."""
@@ -85,9 +84,7 @@ class Holds:
         if name in self._holds or self._size_bytes + size_bytes > BYTES_MAX:
             return False
         now = request.age
-        age = max(
-            now - AGE_SECONDS_MAX * 1_000_000 * _TIES, min(request.arguments["age"] or now, now)
-        )
+        age = max(now - AGE_SECONDS_MAX * AGE_PER_SECOND, min(request.arguments["age"] or now, now))
         turn = partial(self._turn, request, name)
         claim = Claim(keys, age, (number, 0), turn, lambda _: self._end(name))
         self._holds[name] = _Hold(replica, claim, size_bytes)
@@ -99,20 +96,16 @@ class Holds:
         number, hold = name[0], self._holds.get(name)
         if hold is None or error is not None or request.done.called:
             self._end(name)
-            self._read_after(0, request, name)
+            self._read(request, number)
             return
         if number not in self._granted:
             timer = self._reactor.callLater(HOLD_SECONDS_MAX, self._end_all, number)
             self._granted[number] = _Granted({}, timer)
         self._granted[number].names[name] = None
-        self._read_after(hold.replica.raft.last_index, request, name)
+        # Entries that were proposed before the hold may still change its keys.
+        hold.replica.when_log_is_applied().addBoth(lambda _: self._read(request, number))
 
-    def _read_after(self, index: int, request: ObserveRequest, name: _Name) -> None:
-        """Entries up to *index* were proposed before the hold, and may still change its keys."""
-        number, hold = name[0], self._holds.get(name)
-        if hold is not None and hold.replica.applied_index < index:
-            self._reactor.callLater(APPLY_POLL_SECONDS, self._read_after, index, request, name)
-            return
+    def _read(self, request: ObserveRequest, number: int) -> None:
         try:
             observe_replica(self._partitions, request, number)
         except KvtwistError as error:

@@ -54,7 +54,7 @@ class _KeyRead:
             if error := replica.submit_read(self):
                 self.lost(error)
             return
-        mark = _mark(key, record, replica._state.records.get(key), replica.history)
+        mark = _mark(key, record, replica.stored(key), replica.history)
         self._request.found(self._position, record, mark, replica.revision, moment)
 
     def lost(self, error: KvtwistError) -> None:

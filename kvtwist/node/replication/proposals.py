@@ -30,6 +30,26 @@ DEPOSED_TICKS: Final = 10
 them. That mostly happens after a planned hand-over. Then their outcome is unknown."""
 
 
+class _Followed:
+    """A `WriteCallback` for whose end others wait."""
+
+    def __init__(self, callback: WriteCallback) -> None:
+        self._callback = callback
+        self.followers: list[Callable[[None], None]] = []
+
+    def applied(self, answer: Answer) -> None:
+        notify(self._callback.applied, answer)
+        self._end()
+
+    def lost(self, error: KvtwistError) -> None:
+        notify(self._callback.lost, error)
+        self._end()
+
+    def _end(self) -> None:
+        for then in self.followers:
+            notify(then, None)
+
+
 class Proposals:
     """The waiting writes of one replica.
 
@@ -51,6 +71,17 @@ class Proposals:
             return dropped_error(self._group, proposed)
         self.waiting[proposed.index] = proposed.term, callback
         return None
+
+    def after_all(self, then: Callable[[None], None]) -> None:
+        """Call *then* when the last waiting write has ended."""
+        if not self.waiting:
+            then(None)
+            return
+        index = next(reversed(self.waiting))
+        term, callback = self.waiting[index]
+        followed = callback if isinstance(callback, _Followed) else _Followed(callback)
+        followed.followers.append(then)
+        self.waiting[index] = term, followed
 
     def applied(self, entry: Entry, answer: Answer | None) -> None:
         """*entry* was applied: report to the write that waits for it, if any.

@@ -53,7 +53,7 @@ from kvtwist.core.state.commands import (
     encode,
 )
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.records import FoundRecord
+from kvtwist.core.state.records import FoundRecord, RecordTuple
 from kvtwist.core.state.steps import Decide, Resolve
 from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
@@ -190,6 +190,12 @@ class Replica:
         """Fires when it has applied all writes that were answered before this call."""
         return self._started(Barrier()).addCallback(lambda _: None)
 
+    def when_log_is_applied(self) -> Deferred[None]:
+        """Fires when the last write that it has proposed is applied or lost."""
+        ended: Deferred[None] = Deferred()
+        self._proposals.after_all(ended.callback)
+        return ended
+
     def _started(self, reader: DeferredReader) -> Deferred[FoundRecord | None]:
         error = self.submit_read(reader)
         return reader if error is None else fail(error)
@@ -255,6 +261,10 @@ class Replica:
     def transactions(self) -> Transactions:
         """As far as it has applied them."""
         return self._state.machine.transactions
+
+    def stored(self, key: bytes) -> RecordTuple | None:
+        """Also a record that has expired. Only for a key that a read has just found."""
+        return self._state.records.get(key)
 
     def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
         """Of a write that it has applied."""

@@ -12,6 +12,7 @@ from typing import Final
 
 REMEMBERED_MAX: Final = 16_384
 _TIES: Final = 1024
+AGE_PER_SECOND: Final = 1_000_000 * _TIES
 _AGE_MAX: Final = 1 << 62
 
 

@@ -26,8 +26,8 @@ class Messenger:
         self._failed: set[int] = set()
 
     def is_doubtful(self, number: int) -> bool:
-        """Whether the partition may well be unavailable."""
-        return number in self._failed or self._router.leaders().leader_of(number) is None
+        """Whether the last command for the partition has found it unavailable."""
+        return number in self._failed
 
     async def ask(
         self,
