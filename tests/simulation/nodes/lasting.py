@@ -5,6 +5,7 @@ All faults of a machine concern the same one, so each partition keeps a healthy,
 
 from __future__ import annotations
 
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.client import Client
+from kvtwist.client import Client, Get, Increment
 from kvtwist.errors import KvtwistError
 from tests.inside import partitions_of
 from tests.simulation.nodes.history import History
@@ -26,6 +27,9 @@ SERVED_AFTER_SECONDS = 8.0
 TIMEOUT_SECONDS = 1.0
 PAUSE_SECONDS = 0.4
 PREFIX = b"resident"
+TRANSACTION_KEYS = 10
+KEY_SETS = 4
+"""Transactions take turns with them, so one has ended before the next writes the same keys."""
 
 
 class LastingFaults:
@@ -97,7 +101,8 @@ class LastingFaults:
 
 
 class Resident:
-    """A program that keeps its client. It writes and reads each partition, and scans.
+    """A program that keeps its client. It writes and reads each partition, and scans. Its
+    transactions write and read ten keys, in all partitions.
 
     :ivar failures: when each failed call began, and its error.
     :ivar open_count: of the calls that have not ended.
@@ -114,6 +119,8 @@ class Resident:
         )
         self._keys = one_in_each(partitions, PREFIX)
         self._written: set[bytes] = set()
+        self._key_sets = deque(_key_set(partitions, number) for number in range(KEY_SETS))
+        self._totals: Counter[bytes] = Counter()
         self.failures: list[tuple[float, str]] = []
         self.open_count = 0
         self._round()
@@ -126,7 +133,7 @@ class Resident:
 
     @property
     def has_written_all(self) -> bool:
-        return len(self._written) == len(self._keys)
+        return len(self._written) == len(self._keys) and bool(self._totals)
 
     def _round(self) -> None:
         self._next = self._host.callLater(PAUSE_SECONDS, self._round)
@@ -134,6 +141,22 @@ class Resident:
             self._call(f"put {key!r}", self._client.put(key, key).addCallback(self._wrote, key))
             self._call(f"get {key!r}", Deferred.fromCoroutine(self._get(key)))
         self._call("scan", Deferred.fromCoroutine(self._scan()))
+        self._key_sets.rotate()
+        written, _, read, _ = self._key_sets
+        self._call("transaction", Deferred.fromCoroutine(self._count(written)))
+        self._call("atomic read", Deferred.fromCoroutine(self._read(read)))
+
+    async def _count(self, keys: list[bytes]) -> None:
+        least = self._totals[keys[0]] + 1
+        totals = await self._client.transaction(*map(Increment, keys))
+        assert least <= min(totals) == max(totals), f"{totals}, and not {least} or more in each"
+        self._totals[keys[0]] = totals[0]
+
+    async def _read(self, keys: list[bytes]) -> None:
+        least = self._totals[keys[0]]
+        records = await self._client.transaction(*map(Get, keys))
+        totals = [int(each.value) if each else 0 for each in records]
+        assert least <= min(totals) == max(totals), f"{totals}, and not {least} or more in each"
 
     def _wrote(self, _: int, key: bytes) -> None:
         self._written.add(key)
@@ -160,3 +183,11 @@ class Resident:
                     self._history.is_bug(result)
 
         call.addBoth(ended)
+
+
+def _key_set(partitions: int, number: int) -> list[bytes]:
+    """Each begins in another partition, which is the home of its transactions."""
+    return [
+        one_in_each(partitions, b"set%d.%d." % (number, at))[(number + at) % partitions]
+        for at in range(TRANSACTION_KEYS)
+    ]

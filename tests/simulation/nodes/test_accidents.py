@@ -31,6 +31,12 @@ class AccidentTests(RunCase):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s
         self.assertEqual(counts["fault: lasting: slow_disk"], 1)
 
+    def test_a_link_that_stays_cut(self):
+        """Each of three nodes leads a partition, so transactions need the way around it."""
+        cluster = {"nodes": 3, "partitions": 8, "chaos_seconds": 0.5}
+        counts = self.counts(0, "far", lasting=("cut_link",), **cluster)
+        self.assertEqual(counts["fault: lasting: cut_link"], 1)
+
     def test_a_name_server_that_lags(self):
         counts = self.counts(0, "new_ips", has_names=True, chaos_seconds=4.0, fault_seconds=0.5)
         self.assertGreater(counts["network: stale lookups"], 0)
