@@ -68,7 +68,7 @@ def load(peers: str, banks: Banks | None) -> Iterator[History]:
         teller = Teller(f"t{number}", kv, banks, random)
         while not is_over.is_set():
             await teller.act(0)
-            await deferLater(reactor, 0.1 * random.random())
+            await deferLater(reactor, 0.25 * random.random())
         for bank in banks.all:
             await teller.read_all(bank)
         await kv.close()
