@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import permutations
 from random import Random
 from typing import Any, Final
@@ -143,9 +142,9 @@ class Teller:
             return writes
 
         try:
-            with self._believing(bank, lock) as held:
-                call = self._client.update_many([*deltas, *registers], change, held=held)
-                values = await self._timed(call)
+            held = self._believing(bank, lock)
+            call = self._client.update_many([*deltas, *registers], change, held=held)
+            values = await self._timed(call)
         except LockLost:
             history.answered(attempt[0], {bank.lock: Not(fence[bank.lock])}, {})
             outcome = "lock lost"
@@ -284,18 +283,14 @@ class Teller:
         value = b"%s:%d" % (self._name.encode(), self._values)
         return Put(key, value, bank.ttl_seconds.get(key))
 
-    @contextmanager
-    def _believing(self, bank: Bank, lock: Record | None) -> Iterator[HeldLock | None]:
+    def _believing(self, bank: Bank, lock: Record | None) -> HeldLock | None:
         """A holder that neither renews nor doubts its lease, so only the cluster can stop it."""
         if lock is None:
-            yield None
-            return
+            return None
         reactor = self._client._reactor
         held = HeldLock(self._client, reactor, bank.lock, lock.version, 1e6, lease_clock(reactor)())
-        try:
-            yield held
-        finally:
-            held._stop("its write has ended")
+        held._renewing.cancel()
+        return held
 
     def _count(self, kind: str, lock: Record | None, outcome: str) -> None:
         self._banks.counts[f"{'held' if lock else kind}: {outcome}"] += 1
@@ -360,9 +355,8 @@ class Teller:
         start_ttls(bank, writes, invoked)
         conditions = [Condition(key, each.version if each else 0) for key, each in when.items()]
         try:
-            with self._believing(bank, lock) as held:
-                call = self._call(kind, operations, conditions, fails_early, held)
-                results = await self._timed(call)
+            held = self._believing(bank, lock)
+            results = await self._timed(self._call(kind, operations, conditions, fails_early, held))
         except LockLost:
             history.answered(ticket, {bank.lock: Not(fence[bank.lock])}, {})
             outcome = "lock lost"
