@@ -87,18 +87,18 @@ class AtomicReads:
         reserve_seconds: float,
     ) -> tuple[Observations, dict[bytes, KvtwistError]]:
         now, keys = self.runner.windows.seconds, [*dict.fromkeys((*wanted, *checked))]
-        deadline = now() + seconds
+        began = now()
+        deadline = began + seconds
         before: Round | None = None
         errors: dict[bytes, KvtwistError] = {}
-        age = 0
         for number, options in enumerate(self._options(keys)):
             end = deadline - min(reserve_seconds, (deadline - now()) / 2)
             if "hold" in options:
-                options["age"] = age
+                options["waited_ms"] = max(0, int(1000 * (now() - began)))
             latest = Round(self.runner, self.leaders, self.links, wanted, before, end, options)
             await latest.run(keys)
             self._check_cluster(keys)
-            found, age = latest.found, age or latest.age
+            found = latest.found
             _check_size([each for key, each in found.items() if key in wanted])
             if latest.errors:
                 errors |= latest.final_errors(seconds, DISTURBED if number > PLAIN_ROUNDS else "")

@@ -791,7 +791,7 @@ class ObserveKeys(amp.Command):
     * ``may_forward`` (optional): only with it, and if all keys are in one partition, a node that
       does not lead forwards the request.
     * ``hold`` (optional): a random number. Writers of the keys wait for a request that has it as
-      ``release``, for 0.5 s at most. ``age``, from an earlier answer, is its place in their queue.
+      ``release``, for 0.5 s at most. ``waited_ms`` since the first round is its place in the queue.
 
     The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
     `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
@@ -804,7 +804,7 @@ class ObserveKeys(amp.Command):
         (b"is_tentative", amp.Boolean(optional=True)),
         (b"may_forward", amp.Boolean(optional=True)),
         (b"hold", Natural(optional=True)),
-        (b"age", Natural(optional=True)),
+        (b"waited_ms", Natural(optional=True)),
         (b"release", Natural(optional=True)),
         *_DATA,
     ]
@@ -815,7 +815,6 @@ class ObserveKeys(amp.Command):
         (b"marks", Numbers()),
         (b"revisions", Numbers()),
         (b"is_atomic", amp.Boolean()),
-        (b"age", Natural()),
         (b"errors", Blobs(optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)

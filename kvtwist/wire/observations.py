@@ -52,12 +52,12 @@ _COLUMNS: Final = "versions", "values", "ttls", "marks", "revisions"
 _NOTHING: Final = Observation(0, None, 0, 0, 0)
 
 
-def answer_of(results: Sequence[Observed], is_atomic: bool, age: int) -> Values:
+def answer_of(results: Sequence[Observed], is_atomic: bool) -> Values:
     """The answer to `kvtwist.wire.commands.ObserveKeys`."""
     errors = [None if isinstance(each, Observation) else pack_error(each) for each in results]
     rows = [each if isinstance(each, Observation) else _NOTHING for each in results]
     answer: Values = dict(zip(_COLUMNS, zip(*rows, strict=True), strict=True))
-    return answer | {"is_atomic": is_atomic, "age": age, "errors": errors if any(errors) else None}
+    return answer | {"is_atomic": is_atomic, "errors": errors if any(errors) else None}
 
 
 def results_of(answer: Values, key_count: int) -> Sequence[Observed]:

@@ -72,7 +72,7 @@ class WriterTests(HoldCase):
         self.numbers = count(1)
 
     def hold(self, *keys, node=1):
-        arguments = {"keys": keys, "wanted": 0, "hold": next(self.numbers), "age": 1}
+        arguments = {"keys": keys, "wanted": 0, "hold": next(self.numbers), "waited_ms": 10**9}
         return self.client.ask(self.cluster.addresses[node - 1], ObserveKeys, arguments)
 
     def test_a_frozen_reader(self):

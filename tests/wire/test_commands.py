@@ -203,7 +203,8 @@ class CommandTests(SynchronousTestCase):
                 "OpenSession": ["key", "idle_ms"],
                 "GetMany": ["keys", "consistency"],
                 "ObserveKeys": [
-                    "keys", "wanted", "versions", "is_tentative", "may_forward", "hold", "age",
+                    "keys", "wanted", "versions", "is_tentative", "may_forward", "hold",
+                    "waited_ms",
                     "release", "timeout_ms", "forwarded",
                 ],
                 "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
@@ -283,7 +284,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenSession": ["session", "generation", "leader?"],
                 "GetMany": ["versions", "values", "errors?", "ttls?"],
                 "ObserveKeys": [
-                    "versions", "values", "ttls", "marks", "revisions", "is_atomic", "age",
+                    "versions", "values", "ttls", "marks", "revisions", "is_atomic",
                     "errors?",
                 ],
                 "PutMany": ["versions", "errors?"],

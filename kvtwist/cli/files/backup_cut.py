@@ -4,9 +4,9 @@
 2. Pin the views.
 3. Survey again. If a ``latest`` has changed, release the views and try again later.
 
-A transaction that began before its home partition was surveyed in step 1 is then aborted, or
-carried out everywhere. A later one changes the ``latest`` of its home, so it began after step 3.
-The intents in the views belong to aborted ones, and are left out.
+A transaction that was committed before its home partition was surveyed in step 1 is then carried
+out everywhere. A later commit changes the ``latest`` of its home, so it came after step 3, and each
+partition has another ``latest`` once it has its changes. The intents in the views are left out.
 
 So any state of a partition can stand in for its view, if it has the same ``latest``, and all that
 its leader had applied after step 1. Followers pin such states in step 2, for the case that a node

@@ -44,7 +44,6 @@ class Round:
 
     :ivar errors: of the keys that were not found in time.
     :ivar is_atomic: whether all keys were read at one moment.
-    :ivar age: the latest one that a node has told.
     """
 
     def __init__(
@@ -69,7 +68,6 @@ class Round:
         self.found: dict[bytes, Observation] = {}
         self.errors: dict[bytes, KvtwistError] = {}
         self.is_atomic = False
-        self.age = 0
 
     async def run(self, keys: Sequence[bytes]) -> None:
         """:param keys: the wanted ones first.
@@ -181,7 +179,6 @@ class Round:
         if weight and not answer["errors"]:  # an unavailable partition says nothing about the node
             window.answered(sent_at, weight)
         self.is_atomic = answer["is_atomic"] and not self.found
-        self.age = max(self.age, answer["age"])
         return results
 
     def _add(self, key: bytes, found: Observation) -> None:

@@ -101,6 +101,8 @@ def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit
         return session
     if refused := refusal(state, commit.part.uses(), needs_room=bool(commit.others)):
         return refused
+    if not commit.part.positions and (undecided := _undecided(state, commit)):
+        return undecided
     own, changes, noted = execute(commit.part, state.get, state.revision, state.log_time_ms)
     answer = _joined(commit, own if isinstance(own, Written) else _placed(commit.part, own))
     if isinstance(answer, Written):
@@ -112,6 +114,14 @@ def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit
     if session is not None:
         state.sessions.store_answer(session, commit.seq, answer)
     return answer
+
+
+def _undecided(state: PartitionState, commit: Commit) -> Locked | None:
+    """An earlier attempt from cluster version 3. A `Commit` with a part meets its locks anyway."""
+    for index, each in sorted(state.transactions.coordinated.items()):
+        if not each.votes and (each.session, each.seq) == (commit.session, commit.seq):
+            return Locked(keys_of(state, (each.home, index))[0], (each.home, index))
+    return None
 
 
 def _joined(commit: Commit, own: WriteAnswer) -> WriteAnswer:

@@ -64,7 +64,6 @@ class Holds:
     def observe(self, request: ObserveRequest, number: int) -> None:
         """`observe_replica`, within the hold that *request* begins or ends."""
         arguments = request.arguments
-        request.age = request.age or self._ages.new()
         if arguments["release"]:
             request.done.addBoth(self._has_read, (number, arguments["release"]))
         if not (arguments["hold"] and self._begin(request, number)):
@@ -83,8 +82,8 @@ class Holds:
         size_bytes = sum(KEY_BYTES + len(key) for key in keys)
         if name in self._holds or self._size_bytes + size_bytes > BYTES_MAX:
             return False
-        now = request.age
-        age = max(now - AGE_SECONDS_MAX * AGE_PER_SECOND, min(request.arguments["age"] or now, now))
+        waited_seconds = min(AGE_SECONDS_MAX, (request.arguments["waited_ms"] or 0) / 1000)
+        age = self._ages.new() - int(waited_seconds * AGE_PER_SECOND)
         turn = partial(self._turn, request, name)
         claim = Claim(keys, age, (number, 0), turn, lambda _: self._end(name))
         self._holds[name] = _Hold(replica, claim, size_bytes)

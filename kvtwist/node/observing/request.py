@@ -24,7 +24,6 @@ class ObserveRequest:
     :param numbers: the partition of each key.
 
     :ivar positions: by partition.
-    :ivar age: its arrival, on the clock of the lock queues; 0 on a node without any.
     :ivar done: fires when all keys have a result. It fails when the client waits no more.
     """
 
@@ -36,7 +35,6 @@ class ObserveRequest:
             self.positions.setdefault(number, []).append(position)
         self.results: dict[int, Observed] = {}
         self.done: Deferred[Arguments] = Deferred()
-        self.age = 0
         self._known = arguments["versions"] or (0,) * len(numbers)
         self._room_bytes = {True: BYTES_MAX, False: FOUND_BYTES_MAX}
         self._moments: set[int | None] = set()
@@ -120,7 +118,7 @@ class ObserveRequests:
         self._tally.add_late(self._router.seconds() - began)
         if errors := [each for each in results if isinstance(each, KvtwistError)]:
             self._tally.add_error(errors[0])
-        return answer_of(results, request.is_atomic(), request.age)
+        return answer_of(results, request.is_atomic())
 
     def _time_out(self, request: ObserveRequest, error: KvtwistError) -> None:
         """A read that waits for a lock is no sign of a lost majority."""

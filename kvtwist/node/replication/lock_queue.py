@@ -116,8 +116,9 @@ class LockQueue:
         if claim not in self._waiting:
             return False
         locked = self._obstacle(claim) or Locked(next(iter(claim.keys)), claim.id)
+        self._dequeue(claim)
+        notify(claim.resume, error or error_of(locked))  # first: it may take its place again
         self.release(claim)
-        notify(claim.resume, error or error_of(locked))
         return True
 
     def tick(self, intents: Container[TransactionId]) -> None:

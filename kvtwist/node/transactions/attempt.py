@@ -6,7 +6,7 @@ was done. `kvtwist.node.transactions.recovery` does all that follows.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
@@ -20,6 +20,10 @@ from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import Participants, queue_ticks
 from kvtwist.node.transactions.recovery import STEP_SECONDS, Recovery
+
+QUORUM_SECONDS: Final = 0.1
+"""A home that has not heard from its quorum for so long asks it while the others vote. Without one,
+its `Commit` would stay in doubt, and their keys locked, for the whole outage."""
 
 
 class Tools(NamedTuple):
@@ -62,6 +66,7 @@ class Attempt:
         led.running[index], led.busy[index] = self, self._missing
         request.on_abandon = self.wound
         try:
+            await self._wait_at_home()  # a key that is stuck there must not cost the others theirs
             await self._collect_votes()
             answer = await self._decide()
         except KvtwistError as error:
@@ -74,6 +79,7 @@ class Attempt:
                 await self._begin_again(error)
         else:
             self._end()
+            led.had_quorum_at = self._router.seconds()
             if index in led.replica.transactions.coordinated:
                 self._recovery.finish(led, index)
             else:
@@ -94,6 +100,10 @@ class Attempt:
 
     async def _collect_votes(self) -> None:
         voting = self._waiting = Deferred()
+        if self._router.seconds() - self._led.had_quorum_at > QUORUM_SECONDS:
+            self._missing.add(self._home)
+            self._recovery.run(self._confirm_home())
+        self._note_missing()
         is_doubtful = self._participants.messenger.is_doubtful
         if len(self._others) > 1 and (doubtful := [*filter(is_doubtful, self._others)]):
             self._recovery.run(self._prepare_after(doubtful))
@@ -102,9 +112,16 @@ class Attempt:
         if error := await voting:
             raise error
 
+    async def _confirm_home(self) -> None:
+        try:
+            await self._led.replica.catch_up()
+        except KvtwistError as error:
+            self._has_answered(self._home, error)
+        else:
+            self._has_answered(self._home)
+
     async def _prepare_after(self, doubtful: list[int]) -> None:
         """Lock no healthy key while waiting for a partition that is down."""
-        self._request.last_error = f"partition {doubtful[0]} of the transaction is unavailable"
         asking = [self._participants.open_in(number, self._deadline) for number in doubtful]
         try:
             await gatherResults(map(Deferred.fromCoroutine, asking), consumeErrors=True)
@@ -118,8 +135,6 @@ class Attempt:
             if self._waiting is not None:
                 self._may_lock[number] = None
                 self._recovery.run(self._prepare(number))
-        if self._waiting is not None:
-            self._note_missing()
 
     def _step_for(self, number: int) -> Prepare:
         request = self._request
@@ -136,12 +151,17 @@ class Attempt:
             del self._may_lock[number]
         elif self._is_aborted:  # the first `Resolve` may have come before the `Prepare`
             self._recovery.discard(number, self._home, self._index)
+        if voted is not None:
+            self._votes[number] = voted
+        self._has_answered(number, error, voted is not None and voted.index == ABORT)
+
+    def _has_answered(
+        self, number: int, error: KvtwistError | None = None, is_final: bool = False
+    ) -> None:
         if self._waiting is None or number not in self._missing:
             return
         self._missing.remove(number)
-        if voted is not None:
-            self._votes[number] = voted
-        if voted is None or voted.index == ABORT or not self._missing:
+        if error is not None or is_final or not self._missing:
             self._missing.clear()
             self._go_on(error)
         else:
@@ -149,9 +169,9 @@ class Attempt:
 
     def _note_missing(self) -> None:
         """For the error at the deadline."""
-        self._request.last_error = (
-            f"partition {min(self._missing)} of the transaction has not voted"
-        )
+        doubtful = filter(self._participants.messenger.is_doubtful, self._missing)
+        number = min(doubtful, default=min(self._missing))
+        self._request.last_error = f"partition {number} of the transaction has not voted"
 
     def _joined(self) -> WriteAnswer:
         parts, votes = self._request.parts, self._votes.items()
@@ -167,8 +187,7 @@ class Attempt:
                 whose = request.whose(led.replica.generation)
                 return await self._propose(Commit(0, *whose, NO_PART, count, rest=voted.answer))
         part = request.parts[self._home]
-        if led.replica.lock_queue.held:
-            await self._wait_for(part.uses())
+        await self._wait_at_home()
         whose, id = request.whose(led.replica.generation), (self._home, self._index)
         votes = tuple([self._votes[number].index for number in self._others])
         now_ms, rest, forgotten = led.replica.stamp_ms(), self._joined(), led.take_resolved()
@@ -178,8 +197,8 @@ class Attempt:
         finally:
             led.drop(forgotten)
 
-    async def _wait_for(self, keys: dict[bytes, bool]) -> None:
-        queue = self._led.replica.lock_queue
+    async def _wait_at_home(self) -> None:
+        queue, keys = self._led.replica.lock_queue, self._request.parts[self._home].uses()
         locked = queue.refusal(keys)
         if locked is None:
             return

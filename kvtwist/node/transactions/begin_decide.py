@@ -42,6 +42,9 @@ class _Begun(Attempt):
         self._tools = tools
         self._votes[self._home] = voted
 
+    async def _wait_at_home(self) -> None:
+        """`Begin` has locked the keys there."""
+
     def _step_for(self, number: int) -> Prepare:
         return Prepare(0, self._home, self._index, self._request.parts[number])
 

@@ -91,8 +91,10 @@ class Coordinator:
             raise Unavailable("transactions pause for a moment, because a backup begins")
 
     def when_its_turn(self, request: DataRequest, resume: Resume) -> None:
-        number = request.partition
-        claim = Claim(uses_of(request.entry(0, 0)), self.ages.new(), (number, 0), resume)
+        number, name = request.partition, request.write_id or (request.key, request.began)
+        age = self.ages.of(name, number)
+        self.ages.remember(name, age)
+        claim = Claim(uses_of(request.entry(0, 0)), age, (number, 0), resume)
         self._partitions.replicas.replica(group_of(number)).lock_queue.add(claim, LOCK_WAIT_TICKS)
 
     def when_released(self, number: int, locked: Locked, resume: Resume) -> None:
@@ -101,6 +103,8 @@ class Coordinator:
     def lock_error(self, number: int, key: bytes) -> KvtwistError | None:
         replica = self._partitions.replicas.all().get(group_of(number))
         if replica is None or not replica.leads or key not in replica.transactions.locks:
+            return None
+        if not replica.transactions.is_exclusive(key):
             return None
         return error_of(Locked(key, replica.transactions.holder(key)))
 

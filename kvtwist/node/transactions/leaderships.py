@@ -36,6 +36,7 @@ class Leadership:
     :ivar running: those that are not decided.
     :ivar busy: those that something here works on, each with the partitions that it waits for.
     :ivar resolved: those of them that wait only for `Forget`.
+    :ivar had_quorum_at: when a quorum has last answered for a transaction.
     :ivar since: when it first saw each transaction in the replicated state.
     :ivar next_question: by home partition, when it may be asked for its transactions.
     """
@@ -50,6 +51,7 @@ class Leadership:
         self.since: dict[TransactionId, float] = {}
         self.next_question: dict[int, float] = {}
         self._unknown: dict[int, int] = {}  # with a log index at or after that of the decision
+        self.had_quorum_at = float("-inf")
         self._count = 0
 
     @property

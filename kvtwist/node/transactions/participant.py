@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import Final
 
@@ -19,7 +20,7 @@ from kvtwist.core.state.answers import (
 from kvtwist.core.state.commands import decode, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step, stamped
-from kvtwist.errors import KvtwistError, MalformedRequest, Refused, Unavailable
+from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused, Unavailable
 from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.router import Router
@@ -34,6 +35,8 @@ from kvtwist.wire.connection.connection import Arguments, Responder
 
 PREPARE_ATTEMPTS: Final = 3
 """Then the transaction unlocks its other keys, and waits for the partition without them."""
+PREPARES_MAX: Final = 256
+"""From one node to one partition. More would crowd the `Resolve` that they await off the link."""
 QUEUE_SECONDS_MAX: Final = 2.0
 """After so long in a lock queue, a transaction begins again, with the same age."""
 QUEUE_PART: Final = 0.7
@@ -63,6 +66,7 @@ class Participants:
         self._partitions = partitions
         self._leaderships = leaderships
         self._work = work
+        self._preparing: Counter[int] = Counter()
         self._wounding: set[TransactionId] = set()
         self.messenger = Messenger(name, router)
         self.ages = Ages(router.seconds)
@@ -75,7 +79,13 @@ class Participants:
 
     async def prepare(self, number: int, prepare: Prepare, deadline: float, age: int) -> Voted:
         """:raises KeyLocked: when it has waited in vain."""
-        answer = await self._send(number, prepare, deadline, age)
+        if self._preparing[number] >= PREPARES_MAX:
+            raise Overloaded(f"too many transactions wait for partition {number}: try again later")
+        self._preparing[number] += 1
+        try:
+            answer = await self._send(number, prepare, deadline, age)
+        finally:
+            self._preparing[number] -= 1
         self.ages.observe(answer["clock"])
         return Voted(answer["vote"], decode_answer(answer["answer"]))
 
@@ -195,6 +205,7 @@ class Participants:
         finally:
             if not claim.is_prepared:
                 queue.release(claim)
+        self._leaderships.of(replica).had_quorum_at = self._router.seconds()
         if claim.is_wounded:
             self._wound(claim)
         return voted

@@ -386,14 +386,18 @@ class LostNodeTests(TransferCase):
     def test_a_follower_without_the_end_of_a_transaction(self):
         self.assertEqual(self.total_with_lagging_followers(), 2400)
 
+    def test_such_a_follower_at_version_3(self):
+        self.patch(MemberVersions, "has", lambda *_: False)
+        self.assertEqual(self.total_with_lagging_followers(), 2400)
+
     def test_the_applied_index_is_needed(self):
+        self.patch(MemberVersions, "has", lambda *_: False)
         self.patch(RaftPartitions, "applied_index", lambda *_: 1 << 60)
         self.assertNotEqual(self.total_with_lagging_followers(), 2400)
 
     def total_with_lagging_followers(self):
         """They have applied `Prepare`, but not `Resolve`. At cluster version 3, they then have the
         right ``latest``."""
-        self.patch(MemberVersions, "has", lambda *_: False)
         apply, is_lagging = Replica.apply, [True]
 
         def until_resolve(replica):

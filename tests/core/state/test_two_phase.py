@@ -314,6 +314,11 @@ class HomeTests(SynchronousTestCase):
         self.assertEqual(self.machine.apply_next(self.begin), answer)
         self.assertEqual((self.machine.revision, frozen.digest()), (1, before))
 
+    def test_a_retry_at_version_4_waits_too(self):
+        failed = NotWritten((Mismatch(0, 0, None),))
+        early = Commit(0, GENERATION, self.session, 0, 0, part(), 1, rest=failed)
+        self.assertEqual(self.machine.apply_next(early), Locked(b"a", (0, self.index)))
+
     def test_the_first_decision_wins(self):
         self.machine.apply_next(Decide(0, self.index))
         self.assertEqual(self.machine.apply_next(self.commit), Settled(False))

@@ -3,13 +3,17 @@
 from collections import Counter
 
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Increment, Put
+from kvtwist.client import Get, Increment, Put
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
-from kvtwist.errors import Unavailable
+from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.node.replication.lock_queue import LockQueue
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.transactions import participant
 from kvtwist.node.transactions.ages import Ages
+from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 
 
@@ -58,17 +62,36 @@ class ContentionTests(Case):
         self.assertLessEqual(max(turns.values()) - min(turns.values()), 1)
         self.assertEqual(self.entries[Prepare], turns.total())
 
-    def test_a_deadlock_ends_by_a_wound(self):
-        """Each locks the home key of the other. No wait has to run out."""
-        pairs = [(Increment("a"), Put("b", "0")), (Increment("b"), Put("a", "0"))]
-        self.all_of(self.kv.put(key, "0") for key in "ab")
-        self.all_of((self.kv.transaction(*each) for each in pairs), seconds_max=0.1)
-        self.assertEqual((self.entries[Prepare], self.entries[Commit]), (3, 2))
-
     def test_fenced_puts_share_the_lock(self):
         held = self.cluster.run(self.kv.lock("lock").take())
         self.all_of((self.kv.put(str(n), "", held=held) for n in range(500)), seconds_max=0.5)
         self.assertEqual(self.entries[Commit], 500)
+
+    def test_slow_sharers_starve_no_write(self):
+        """They overlap, and each holds the key for longer than one wait of the write."""
+        resolve, reactor, ended = Participants.resolve, self.kv._reactor, []
+
+        async def slowly(*arguments):
+            await deferLater(reactor, 0.4)
+            await resolve(*arguments)
+
+        async def share():
+            while not ended:
+                await self.kv.transaction(Put("a", ""), Get("b"))
+                await deferLater(reactor, 0.05)
+
+        self.patch(Participants, "resolve", slowly)
+        sharing = Deferred.fromCoroutine(share())
+        self.cluster.advance(1)
+        ended.append(self.cluster.run(self.cluster.client().put("b", "")))
+        self.cluster.run(sharing)
+
+    def test_waiters_leave_room_on_the_links(self):
+        self.patch(participant, "PREPARES_MAX", 2)
+        waiting, add = [], LockQueue.add
+        self.patch(LockQueue, "add", lambda q, *a: add(q, *a) or waiting.append(len(q._waiting)))
+        self.all_of(self.kv.transaction(Put("a", ""), Put("b", "")) for _ in range(6))
+        self.assertLessEqual(max(waiting), 2)
 
     def test_a_cut_link(self):
         """It is cut while transactions are at each of their steps."""
@@ -87,6 +110,27 @@ class ContentionTests(Case):
 
 class OutageTests(Case):
     size = 5
+
+    def test_a_home_without_its_quorum_leaves_no_lock(self):
+        """Its leader does not know yet."""
+        table = self.cluster.run(self.kv.topology())
+        rows = {
+            key: table.replicas[table.partition_of(key)] for key in (b"%d" % n for n in range(99))
+        }
+        dead = {each.name for each in rows[b"0"][1:]}
+        other = next(
+            key
+            for key, row in rows.items()
+            if row[0].name not in dead and not dead < {each.name for each in row}
+        )
+        self.cluster.run(self.kv.transaction(Increment("0"), Put(other, "old")))
+        self.cluster.advance(1)
+        for node in self.cluster.nodes:
+            if node.name in dead:
+                node.freeze()
+        call = self.kv.transaction(Increment("0"), Put(other, "new"))
+        self.assertRaises(KvtwistError, self.cluster.run, call)
+        self.assertEqual(self.cluster.run(self.kv.get(other)).value, b"old")
 
     def test_no_healthy_key_is_locked_for_a_lost_partition(self):
         table, dead = self.cluster.run(self.kv.topology()), self.cluster.nodes[:2]

@@ -169,14 +169,33 @@ class RecoveryTests(TransactionCase):
 class ContentionTests(TransactionCase):
     def test_opposite_orders(self):
         """Each has a key that the other needs. One gives way at once, not when a wait is over."""
-        self.kinds, pairs = Prepare, (("{a}1", "{b}9"), ("0{b}", "{b}9", "{a}1"))
+        prepare = Participants.prepare
+
+        async def late(*arguments):
+            self.held.append(Deferred())
+            await self.held[-1]
+            return await prepare(*arguments)
+
+        delay = self.patch(Participants, "prepare", late)
+        pairs = (("{a}1", "{b}9"), ("0{b}", "{b}9", "{a}1"))
         both = gatherResults([self.client.transaction(*map(Increment, keys)) for keys in pairs])
         self.cluster.advance(0.05)
         self.assertEqual(len(self.held), 2)
+        delay.restore()
         self.release()
         self.finish(both, seconds_max=0.2)
         after = self.client.transaction(*map(Increment, pairs[1]))
         self.assertEqual(self.finish(after), (2, 3, 3))
+
+    def test_waiters_for_a_stuck_key_lock_nothing_else(self):
+        self.kinds = Commit
+        stuck = self.transfer()
+        self.cluster.advance(0.05)
+        waiting = self.client.transaction(Increment("b"), Put("zz", ""))
+        self.cluster.advance(0.05)
+        self.finish(self.client.put("zz", ""), seconds_max=0.05)
+        self.release()
+        self.assertEqual(self.finish(gatherResults([stuck, waiting])), [(9, 1), (2, None)])
 
     def test_a_read_ignores_a_younger_lock(self):
         """So a busy key starves no reader."""
