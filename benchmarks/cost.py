@@ -74,6 +74,9 @@ def in_memory(ports: Sequence[str]) -> None:
     peers = [f":{port}" for port in ports]
 
     async def main(reactor: Any) -> None:
+        # Nodes keep this function. One near the wall clock they would replace with a real clock.
+        stopped_seconds = 0.0
+        reactor.seconds = lambda: stopped_seconds or time.monotonic()
         nodes = []
         for number, address in enumerate(peers, start=1):
             options = tap.Options()
@@ -84,9 +87,8 @@ def in_memory(ports: Sequence[str]) -> None:
             node.startService()
         while not all(node.cluster.topology for node in nodes):
             await task.deferLater(reactor, 0.1)
-        # Timers stand still from now on, so a run under valgrind does the same work as any other.
-        now = reactor.seconds()
-        reactor.seconds = lambda: now
+        # Time stands still from now on, so a run under valgrind does the same work as any other.
+        stopped_seconds = time.monotonic()
         print(json.dumps(await measure(Client(reactor, peers))))
 
     task.react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
