@@ -87,7 +87,7 @@ class TransactionTests(Case):
         for operations in ([Delete("a")], [Delete("a")] * 1000, [Put("a", bytes(1 << 20))]):
             self.result(self.client.transaction(*operations))
         sent = [each for each in requests if each.command is commands.Transaction]
-        self.assertEqual([each.arguments["timeout_ms"] for each in sent], [501, 1500, 1525])
+        self.assertEqual([each.arguments["timeout_ms"] for each in sent], [2001, 3000, 3025])
 
 
 class MemoryTests(SynchronousTestCase):
