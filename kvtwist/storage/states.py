@@ -54,6 +54,8 @@ _STATE: Final = struct.Struct(">B7Q")
 _SESSION: Final = struct.Struct(">BQQQ")
 FIRST_DATA_VERSION = 1
 
+_IN_SESSION: Final = (SinglePut, WriteCommand, Commit)
+
 
 class Header(NamedTuple):
     """The small part of a group's state: it stands under one key.
@@ -108,7 +110,7 @@ class StoredState:
 
     def note(self, index: int, command: Command | SinglePut) -> None:
         """The machine has applied *command*, the log entry at *index*."""
-        if isinstance(command, (SinglePut, WriteCommand, Commit)):  # `match` is much slower
+        if isinstance(command, _IN_SESSION):  # `match` is much slower
             if command.session:
                 self._touched[command.session] = None
         elif isinstance(command, OpenSession):

@@ -91,9 +91,6 @@ class ChangeHistory:
         node, value_bytes = self._node, len(value)
         if kind != PUT:
             self._removals.note(revision, key)
-        if not node.bytes_max:
-            self.forgotten = revision
-            return
         if value_bytes <= VALUE_BYTES_MAX:
             self._changes.append((revision, kind, key, value))
         else:
@@ -101,6 +98,9 @@ class ChangeHistory:
             value_bytes = 0
         node.size_bytes += CHANGE_BYTES + len(key) + value_bytes
         if node.size_bytes > node.bytes_max:
+            if not node.bytes_max:
+                self.forget(1)
+                return
             node.make_room()
         if node.on_change is not None:
             node.on_change(self._partition, key)

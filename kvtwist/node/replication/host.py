@@ -8,6 +8,7 @@ This module starts and ends them, hands their leaderships over, and reports on t
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -401,7 +402,7 @@ class ReplicaHost:
             self._send,
             self._snapshot_sender.request,
             self.replicas.learner_logs_bytes,
-            lambda command: self._refusal(id, command),
+            partial(self._refusal, id),
         )
         replica.on_transactions = self.on_transactions
         on_change(replica)
