@@ -92,7 +92,8 @@ class AtomicReads:
         before: Round | None = None
         errors: dict[bytes, KvtwistError] = {}
         for number, options in enumerate(self._options(keys)):
-            end = deadline - min(reserve_seconds, (deadline - now()) / 2)
+            left_seconds = deadline - now()
+            end = deadline - min(reserve_seconds, left_seconds / 2)
             if "hold" in options:
                 options["waited_ms"] = max(0, int(1000 * (now() - began)))
             latest = Round(self.runner, self.leaders, self.links, wanted, before, end, options)
@@ -101,7 +102,8 @@ class AtomicReads:
             found = latest.found
             _check_size([each for key, each in found.items() if key in wanted])
             if latest.errors:
-                errors |= latest.final_errors(seconds, DISTURBED if number > PLAIN_ROUNDS else "")
+                is_disturbed = number > PLAIN_ROUNDS and left_seconds < seconds / 2
+                errors |= latest.final_errors(seconds, DISTURBED if is_disturbed else "")
                 if not reserve_seconds:
                     return {}, errors
                 keys = [key for key in keys if key in found]

@@ -296,13 +296,16 @@ class Store:
             _operation(key, *change) for key, change in view.changes.items() if key not in blind
         ]
         when = [Condition(key, version) for key, version in view.seen.items() if key not in blind]
+        # Deleting an absent key would leave no trace for ``WATCH``.
+        traces = [Put(key, b"") for key in view.undone if view.changes[key][0] is None]
+        del traces[max(0, KEYS_MAX - len(view.changes)) :]
         if counters is not None:
             increments = (Increment(key, each.delta) for key, each in counters.items())
-            sent = client.transaction(*increments, *operations, when=when)
+            sent = client.transaction(*increments, *traces, *operations, when=when)
             return sent.addCallback(_correct, counters)
         [only] = operations
         if when or isinstance(only, Delete):
-            return client.batch(only, when=when)
+            return client.batch(*traces, only, when=when)
         return client.put(
             only.key, only.value, ttl_seconds=only.ttl_seconds, keep_ttl=only.keep_ttl
         )

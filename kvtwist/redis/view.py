@@ -42,9 +42,10 @@ class View:
     :ivar now_ms: Unix time.
     :ivar seen: the versions on which the commands depend; 0 for a key that does not exist.
     :ivar changes: the new value, or ``None`` to delete the key, and the TTL.
+    :ivar undone: the keys that were set, and then deleted.
     """
 
-    __slots__ = ("_has_ttls", "_records", "_used_bytes", "changes", "now_ms", "seen")
+    __slots__ = ("_has_ttls", "_records", "_used_bytes", "changes", "now_ms", "seen", "undone")
 
     def __init__(
         self, records: Mapping[bytes, Stored | None], now_ms: int, has_ttls: bool = True
@@ -55,6 +56,7 @@ class View:
         self.now_ms = now_ms
         self.seen: dict[bytes, int] = {}
         self.changes: dict[bytes, tuple[bytes | None, int]] = {}
+        self.undone: dict[bytes, None] = {}
 
     def has(self, key: bytes) -> bool:
         return self._value(key) is not None
@@ -94,6 +96,8 @@ class View:
             self.delete(key)
 
     def delete(self, key: bytes) -> None:
+        if key in self.changes and self.changes[key][0] is not None:
+            self.undone[key] = None
         self.changes[key] = None, NEVER
 
     def use(self, size_bytes: int) -> None:

@@ -42,6 +42,12 @@ class WatchTests(ProxyTestCase):
             between = ["SET absent 1", *["GET absent"] * (own == "GET absent"), "DEL absent"]
             self.assert_exec(between, [NULL_ARRAY, b"old"], own=[own])
 
+    def test_a_key_that_came_and_went_in_one_commit(self):
+        for more in ([], ["SET j 1"]):
+            between = ["MULTI", "SET absent 1", "DEL absent", *more, "EXEC"]
+            self.assert_exec(between, [NULL_ARRAY, b"old"])
+            self.assertIsNone(self.ask("GET absent"))
+
     def test_a_watch_that_failed_aborts(self):
         """A client may send the transaction without waiting for the reply to ``WATCH``."""
         commands = ["WATCH", b"k" * 5000], "MULTI", "SET k v", "EXEC", "GET k"

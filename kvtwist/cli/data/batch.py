@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kvtwist.cli.data.command import binary_stdin
+from kvtwist.cli.data.command import binary_stdin, version_fields
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.quantities import ttl_seconds
@@ -258,7 +258,7 @@ def _fields(operation: Operation, result: BatchResult) -> dict[str, Any]:
     from kvtwist.client import Counted, Delete, Record
 
     if isinstance(result, Record):
-        return {**json_of("value", result.value), "version": result.version}
+        return {**json_of("value", result.value), **version_fields(result)}
     if isinstance(result, Counted):
         return {"number": result.number, "version": result.version}
     if isinstance(result, bool):

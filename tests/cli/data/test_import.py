@@ -290,6 +290,10 @@ class ImportTests(CommandLineTestCase):
         self.assertIn("line 1: '--ttl=5' is taken as text", err)
         self.assertEqual(self.command("batch", text="put n -- --ttl=5"), (0, "", ""))
 
+    def test_an_atomic_read_has_ttls(self):
+        self.command("put", "t", "1", "--ttl", "60")
+        self.assertIn("ttl_seconds", self.command("transaction", "--json", text="get t")[1])
+
     def test_transaction(self):
         """It has the reader of ``batch``, and prints no new versions."""
         text = "if {t}a 0\nput {t}a x\nincr {t}n 0\nget {t}a\nget {t}b\ndelete {t}a"
