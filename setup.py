@@ -42,6 +42,7 @@ COMPILED = {
     "node/requests": "bulk_requests leader_cache request router transaction_request",
     "node/replication": "batches compaction host lagging_followers leader_balancer lock_queue "
     "multiraft persistence proposals raft_partitions reads replica snapshot_install transport",
+    "node/observing": "partitions request",
     "client": "results",
     "client/sending": "bulk_sender sessions",
 }

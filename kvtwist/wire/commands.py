@@ -793,8 +793,9 @@ class ObserveKeys(amp.Command):
     * ``hold`` (optional): a random number. Writers of the keys wait for a request that has it as
       ``release``, for 0.5 s at most. ``waited_ms`` since the first round is its place in the queue.
 
-    The answer is as for `GetMany`, with the ``marks`` and ``revisions`` of
-    `kvtwist.wire.observations`. With ``is_atomic``, all keys were read at one moment.
+    ``values`` and ``errors`` are as for `GetMany`. ``numbers`` has version, TTL, mark and revision
+    of each key (`kvtwist.wire.observations`).
+    With ``is_atomic``, all keys were read at one moment.
     """
 
     arguments: ClassVar[_Pairs] = [
@@ -809,11 +810,8 @@ class ObserveKeys(amp.Command):
         *_DATA,
     ]
     response: ClassVar[_Pairs] = [
-        (b"versions", Numbers()),
         (b"values", Blobs()),
-        (b"ttls", Numbers()),
-        (b"marks", Numbers()),
-        (b"revisions", Numbers()),
+        (b"numbers", Numbers()),
         (b"is_atomic", amp.Boolean()),
         (b"errors", Blobs(optional=True)),
     ]

@@ -48,16 +48,20 @@ class Observation(NamedTuple):
 
 Observed: TypeAlias = Observation | KvtwistError
 
-_COLUMNS: Final = "versions", "values", "ttls", "marks", "revisions"
 _NOTHING: Final = Observation(0, None, 0, 0, 0)
 
 
 def answer_of(results: Sequence[Observed], is_atomic: bool) -> Values:
     """The answer to `kvtwist.wire.commands.ObserveKeys`."""
-    errors = [None if isinstance(each, Observation) else pack_error(each) for each in results]
-    rows = [each if isinstance(each, Observation) else _NOTHING for each in results]
-    answer: Values = dict(zip(_COLUMNS, zip(*rows, strict=True), strict=True))
-    return answer | {"is_atomic": is_atomic, "errors": errors if any(errors) else None}
+    values: list[bytes | None] = []
+    numbers: list[int] = []
+    for result in results:
+        each = _NOTHING if isinstance(result, KvtwistError) else result
+        values.append(each.value)
+        numbers += (each.version, each.ttl_ms, each.mark, each.revision)
+    errors = [pack_error(each) if isinstance(each, KvtwistError) else None for each in results]
+    failed = errors if any(errors) else None
+    return {"values": values, "numbers": numbers, "is_atomic": is_atomic, "errors": failed}
 
 
 def results_of(answer: Values, key_count: int) -> Sequence[Observed]:
@@ -65,10 +69,10 @@ def results_of(answer: Values, key_count: int) -> Sequence[Observed]:
 
     :raises OutcomeUnknown: when it is for another number of keys.
     """
-    columns, errors = [answer[name] for name in _COLUMNS], answer["errors"]
-    if {*map(len, columns)} != {key_count} or (errors and len(errors) != key_count):
+    values, numbers, errors = answer["values"], answer["numbers"], answer["errors"]
+    if not len(values) == len(numbers) / 4 == len(errors or values) == key_count:
         raise OutcomeUnknown("the node's answer contradicts itself: another number of keys")
-    rows = [*map(Observation, *columns)]
+    rows = [*map(Observation, numbers[::4], values, numbers[1::4], numbers[2::4], numbers[3::4])]
     if not errors:
         return rows
     return [unpack_error(error) if error else row for row, error in zip(rows, errors, strict=True)]

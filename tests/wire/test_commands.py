@@ -284,7 +284,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenSession": ["session", "generation", "leader?"],
                 "GetMany": ["versions", "values", "errors?", "ttls?"],
                 "ObserveKeys": [
-                    "versions", "values", "ttls", "marks", "revisions", "is_atomic",
+                    "values", "numbers", "is_atomic",
                     "errors?",
                 ],
                 "PutMany": ["versions", "errors?"],
