@@ -86,6 +86,11 @@ class ChangeHistory:
         """The revision of the partition."""
         return self.forgotten + len(self._changes)
 
+    @property
+    def is_watched(self) -> bool:
+        """Whether a watch waits at this node."""
+        return self._node.on_change is not None
+
     def note(self, revision: int, kind: int, key: bytes, value: bytes) -> None:
         """The partition has applied a change."""
         node, value_bytes = self._node, len(value)

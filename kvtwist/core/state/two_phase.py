@@ -175,7 +175,7 @@ def carry_out(state: PartitionState, history: ChangeHistory | None, intent: Inte
     later = state.revision - intent.revision
     for key, record in changes.items():
         if later and record is not None and record.version > intent.revision:
-            changes[key] = record._replace(version=record.version + later)
+            changes[key] = StateRecord(record.value, record.version + later, record.expires_at_ms)
     store_changes(state, history, changes, [(at + later, key, new) for at, key, new in noted])
     return answer
 

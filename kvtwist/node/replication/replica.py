@@ -178,8 +178,15 @@ class Replica:
             if isinstance(command, SetGeneration):
                 last = self.raft.last_index
                 self._generation_entry = _latest_generation(self.raft.log.entries(last, last))
-            self._on_change(self)
+            if type(command) is not Resolve or self._is_awaited():
+                self._on_change(self)
         return error
+
+    def _is_awaited(self) -> bool:
+        """If not, a `Resolve` leaves with the next entry, read or tick, and saves a sync."""
+        history = self.history
+        is_watched = history is not None and history.is_watched
+        return is_watched or bool(self.lock_waits.waiting or self.parked_reads.by_key)
 
     def read(self, key: bytes) -> Deferred[FoundRecord | None]:
         """The record of *key*. The read is linearizable: it sees all writes that were answered
@@ -194,6 +201,7 @@ class Replica:
         """Fires when the last write that it has proposed is applied or lost."""
         ended: Deferred[None] = Deferred()
         self._proposals.after_all(ended.callback)
+        self._report_ready()
         return ended
 
     def _started(self, reader: DeferredReader) -> Deferred[FoundRecord | None]:

@@ -47,6 +47,24 @@ class ContentionTests(Case):
         counts = [self.entries[kind] for kind in (Prepare, Commit, Resolve, Forget)]
         self.assertEqual(counts, [10, 10, 10, 1])
 
+    def test_nobody_waits_for_the_tick_that_sends_a_resolve(self):
+        def write():
+            self.cluster.advance(0.017)
+            self.cluster.run(self.kv.transaction(Put("a", ""), Put("b", "")))
+
+        for _ in range(4):
+            write()
+            version = self.cluster.run(self.kv.get("b"), seconds_max=0.015).version
+            waiting = self.kv.wait("b", version)
+            write()
+            self.cluster.run(waiting, seconds_max=0.015)
+        watch = self.kv.watch("b")
+        for _ in range(4):
+            change = Deferred.fromCoroutine(anext(watch))
+            self.cluster.advance(0.1)
+            write()
+            self.cluster.run(change, seconds_max=0.025)
+
     def test_a_hot_key_away_from_home(self):
         """All get their turn, whatever their home, and no entry is refused."""
         turns = Counter()
