@@ -35,6 +35,7 @@ class TellerProcess:
     ) -> None:
         self.name, self.ip = f"c{number}", f"10.0.1.{number + 1}"
         self.is_up = False
+        self.acting_count = 0
         self._timeout_seconds = plan.timeouts_seconds[number % len(plan.timeouts_seconds)]
         self._plan = plan
         self._network = network
@@ -63,7 +64,7 @@ class TellerProcess:
             Deferred.fromCoroutine(self._lane(self.host, teller)).addErrback(self._history.is_bug)
 
     def crash(self) -> None:
-        self.is_up = False
+        self.is_up, self.acting_count = False, 0
         self.host.die(self._random.choice(("killed", "reset", "power")))
         while self._tickets:
             self._history.ended(self._tickets.pop(), "killed")
@@ -73,7 +74,9 @@ class TellerProcess:
 
     async def _lane(self, host: Any, teller: Teller) -> None:
         while not self._is_resting:
+            self.acting_count += 1
             await teller.act(0)
+            self.acting_count -= 1
             await deferLater(host, 2 * self._plan.think_seconds * self._random.random())
 
     def _timed(self, call: Deferred[Any]) -> Deferred[Any]:

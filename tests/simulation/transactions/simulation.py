@@ -67,6 +67,11 @@ class TransactionSimulation(Simulation):
     def _last_round(self) -> None:
         self._backups.is_ending = True
         self._rest()
+        tellers: Any = self.clients  # an action can pause between its requests
+        if not self._run_until(lambda: not any(t.acting_count for t in tellers), RECOVERY_SECONDS):
+            raise Violation(
+                "keys_are_served_and_expire", "the last action of a client does not end"
+            )
         self._must_end_transactions()
         self._must_finish("backups_succeed")
         self._must_read_banks()
