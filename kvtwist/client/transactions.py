@@ -41,8 +41,8 @@ PART_MS: Final = 1
 """An attempt of a transaction gets this much more time for each operation and condition."""
 FIRST_ATTEMPT_PART: Final = 0.4
 FIRST_ATTEMPT_SECONDS_MAX: Final = 2.0
-"""Its first attempt gets that part of the timeout, up to this. Unlike a put's entry, its work is
-lost when an attempt ends, so short attempts would make a busy cluster collapse."""
+"""Across partitions, attempts begin at that part of the timeout, up to this. Unlike a single entry,
+their work is lost when they end, so short ones would make a busy cluster collapse."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,9 +146,10 @@ class Transactions:
         attempts = WriteAttempts(runner.sessions)
         request = Request(runner, commands.Transaction, arguments, end, seconds, attempts)
         conditions, operations = arguments["conditions"], arguments["operations"]
-        parts_ms = PART_MS * (len(conditions) + len(operations))
-        first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
-        more_ms = parts_ms + max(0, int(1000 * (first_seconds - ATTEMPT_SECONDS)))
+        more_ms = PART_MS * (len(conditions) + len(operations))
+        if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
+            first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
+            more_ms += max(0, int(1000 * (first_seconds - ATTEMPT_SECONDS)))
         request.size_bytes = size_bytes(conditions, operations) + more_ms * SENT_BYTES_PER_MS
         return runner.run(request).addErrback(self._explain, end)
 

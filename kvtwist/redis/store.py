@@ -297,7 +297,7 @@ class Store:
         ]
         when = [Condition(key, version) for key, version in view.seen.items() if key not in blind]
         # Deleting an absent key would leave no trace for ``WATCH``.
-        traces = [Put(key, b"") for key in view.undone if view.changes[key][0] is None]
+        traces = [Put(key, b"") for key in view.undone if not view.seen.get(key)]
         del traces[max(0, KEYS_MAX - len(view.changes)) :]
         if counters is not None:
             increments = (Increment(key, each.delta) for key, each in counters.items())

@@ -87,6 +87,7 @@ class View:
         if ttl_ms == KEEP and key in self.changes:
             _, ttl_ms = self.changes[key]
         self.changes[key] = value, ttl_ms
+        self.undone.pop(key, None)
 
     def set_until(self, key: bytes, value: bytes, end_ms: int) -> None:
         """Set a key that expires at a Unix time, which may have passed."""
@@ -94,6 +95,7 @@ class View:
             self.set(key, value, end_ms - self.now_ms)
         else:
             self.delete(key)
+            self.undone[key] = None
 
     def delete(self, key: bytes) -> None:
         if key in self.changes and self.changes[key][0] is not None:

@@ -82,12 +82,13 @@ class TransactionTests(Case):
         self.assertIn("use a transaction", str(error))
 
     def test_time_grows_with_size(self):
-        """Both many keys and large values get a longer first attempt."""
+        """Many keys, large values and several partitions get a longer first attempt."""
         requests = self.answered_requests()
         for operations in ([Delete("a")], [Delete("a")] * 1000, [Put("a", bytes(1 << 20))]):
             self.result(self.client.transaction(*operations))
+        self.result(self.client.transaction(Put("a", ""), Put("b", "")))
         sent = [each for each in requests if each.command is commands.Transaction]
-        self.assertEqual([each.arguments["timeout_ms"] for each in sent], [2001, 3000, 3025])
+        self.assertEqual([each.arguments["timeout_ms"] for each in sent], [501, 1500, 1525, 2002])
 
 
 class MemoryTests(SynchronousTestCase):

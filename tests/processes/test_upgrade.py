@@ -176,6 +176,9 @@ class From020Tests(UpgradeCase):
             self.wait_for_the_rise()
             before = banks.counts["transaction: done"]
             program.wait_for(f"(?m:^{len(program.output.split()) + 40}$)")
+            end = time.monotonic() + SECONDS_MAX
+            while banks.counts["transaction: done"] == before and time.monotonic() < end:
+                time.sleep(0.1)
         self.assertEqual(banks.violations(), [])
         self.assertEqual([each for each in banks.counts if re.search("not done|unknown", each)], [])
         self.assertTrue(50 < before < banks.counts["transaction: done"], (before, banks.counts))

@@ -38,7 +38,7 @@ class Coordinating(Protocol):
         """Wait for a lock that the replica of partition *number* has just reported."""
 
     def lock_error(self, number: int, key: bytes) -> KvtwistError | None:
-        """``None`` unless *key* is locked exclusively in a partition that this node leads."""
+        """``None`` unless reads wait for a lock on *key*, in a partition that this node leads."""
 
     def read(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         """Read *key* in a partition that this node leads."""

@@ -67,6 +67,7 @@ class Attempt:
         request.on_abandon = self.wound
         try:
             await self._wait_at_home()  # a key that is stuck there must not cost the others theirs
+            led.check_current()
             await self._collect_votes()
             answer = await self._decide()
         except KvtwistError as error:
@@ -100,10 +101,10 @@ class Attempt:
 
     async def _collect_votes(self) -> None:
         voting = self._waiting = Deferred()
+        self._note_missing()
         if self._router.seconds() - self._led.had_quorum_at > QUORUM_SECONDS:
             self._missing.add(self._home)
             self._recovery.run(self._confirm_home())
-        self._note_missing()
         is_doubtful = self._participants.messenger.is_doubtful
         if len(self._others) > 1 and (doubtful := [*filter(is_doubtful, self._others)]):
             self._recovery.run(self._prepare_after(doubtful))

@@ -104,9 +104,9 @@ class Coordinator:
         replica = self._partitions.replicas.all().get(group_of(number))
         if replica is None or not replica.leads or key not in replica.transactions.locks:
             return None
-        if not replica.transactions.is_exclusive(key):
-            return None
-        return error_of(Locked(key, replica.transactions.holder(key)))
+        holder = replica.transactions.holder(key)
+        is_awaited = replica.transactions.is_exclusive(key) or holder in replica.lock_waits.waiting
+        return error_of(Locked(key, holder)) if is_awaited else None
 
     def read(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         return self._partitions.leading_replica(number).read(key)

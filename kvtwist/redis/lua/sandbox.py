@@ -79,7 +79,8 @@ class _Script:
             reply = error
         if self._fatal is not None:
             raise self._fatal
-        slots = [Slot(key, *change) for key, change in self._view.changes.items()]
+        slots = [Slot(key, b"", 0) for key in self._view.undone]
+        slots += [Slot(key, *change) for key, change in self._view.changes.items()]
         return Outcome(encode(reply, self._task.protocol), self._log, slots)
 
     def _evaluate(self, source: bytes) -> Reply:

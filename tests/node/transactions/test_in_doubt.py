@@ -8,10 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Get, Increment, Put
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
+from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
-from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.errors import NotLeader, OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.replication.reads import _must_wait
+from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 from tests.inside import partitions_of
@@ -164,6 +166,25 @@ class RecoveryTests(TransactionCase):
         self.release()
         self.assert_nothing_is_open()
         self.assertEqual(self.values(), [b"10", b"0"])
+
+
+class LeadershipTests(TransactionCase):
+    def leadership(self):
+        node = self.cluster._machines[self.cluster.leader("a").name].node
+        return Leadership(HOME, partitions_of(node).replicas.replica(group_of(HOME)))
+
+    def test_no_id_before_an_entry_has_the_term(self):
+        led = self.leadership()
+        led.term += 1
+        self.assertRaises(NotLeader, led.new_index)
+
+    def test_a_decision_with_an_unknown_outcome_is_open_until_applied(self):
+        led = self.leadership()
+        applied = led.replica.propose(Advance)
+        led.lose_track_of(7)
+        self.assertEqual(led.open(), [7])
+        self.finish(applied)
+        self.assertEqual(led.open(), [])
 
 
 class ContentionTests(TransactionCase):

@@ -17,3 +17,4 @@ class DifferentialTests(SynchronousTestCase):
                 raise SkipTest("needs Redis 7.0: other releases word some errors differently")
         for seed in (1, 2, 3):
             self.assertGreater(compare(ports, seed, 500), 1000)
+        compare(ports, 44, 60)  # a script sets and renames a watched key
