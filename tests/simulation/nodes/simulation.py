@@ -370,6 +370,9 @@ class Simulation:
         if self.nemesis.operator.is_busy:
             yield "somebody waits for a change of the members"
         yield from unsettled(self._members())
+        for each in self._members():
+            if self.ledger.identity_on_disk(each.name) in self.ledger.rolled_back:
+                yield f"{each.name} has not noticed its rollback"
 
     def _last_round(self) -> None:
         """All requests end, all replicas become equal, and each key is read once more."""
