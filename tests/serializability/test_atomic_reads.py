@@ -7,6 +7,8 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client import Delete, Get, Put, atomic_reads
 from kvtwist.client.sending.rounds import Round
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.ring import partition_of
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
@@ -163,7 +165,12 @@ class MutantTests(AtomicReadCase):
 
     def test_one_round_passes_a_later_intent(self):
         def schedule(a, b):
-            slow_disk = self.patch(Reads, "answer", lambda *_: None)
+            answer, group = Reads.answer, group_of(partition_of(b, self.partitions))
+
+            def not_in_b(reads, state):
+                return None if reads._group == group else answer(reads, state)
+
+            slow_disk = self.patch(Reads, "answer", not_in_b)
             reading = self.begin_read(b, b + b"2")
             self.let_pass(b)
             self.write(a, b)
