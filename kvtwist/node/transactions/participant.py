@@ -201,10 +201,12 @@ class Participants:
             if error := await turn:
                 raise error
             voted = await self._vote(number, step, deadline)
-            claim.is_prepared = voted.index != ABORT
-        finally:
-            if not claim.is_prepared:
-                queue.release(claim)
+        except Exception:  # not when it is collected: that would resume others on a dead node
+            queue.release(claim)
+            raise
+        claim.is_prepared = voted.index != ABORT
+        if not claim.is_prepared:
+            queue.release(claim)
         self._leaderships.of(replica).had_quorum_at = self._router.seconds()
         if claim.is_wounded:
             self._wound(claim)

@@ -181,7 +181,8 @@ class NamedTests(SynchronousTestCase):
         suite = {test.id() for test in load(["tests.simulation.nodes.test_accidents"])}
         self.assertLessEqual({f"tests.{test}" for test in simulations}, suite)
         for test in sorted({*FOUND_BY.values()} - simulations):
-            self.assertTrue(result_of(test, None).wasSuccessful(), test)
+            result = result_of(test, None)
+            self.assertTrue(result.wasSuccessful(), (test, result.errors, result.failures))
 
     def test_none_is_left_out(self) -> None:
         """Each planted bug is in `QUICK` or in `FOUND_BY`."""

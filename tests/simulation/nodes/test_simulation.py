@@ -32,8 +32,16 @@ SEEDS = range(50)
 class RunCase(SynchronousTestCase):
     """The nodes of a run log the errors that the simulator puts into replicas."""
 
+    _has_logged = False
+
+    def flushLoggedErrors(self, *kinds):
+        flushed = super().flushLoggedErrors(*kinds)
+        self._has_logged |= bool(flushed)
+        return flushed
+
     def tearDown(self) -> None:
-        if self.flushLoggedErrors(Breakdown):
+        self.flushLoggedErrors(Breakdown)
+        if self._has_logged:
             # They have kept their runs alive. Killed programs must not end in a later test.
             self.patch(DebugInfo, "__del__", lambda _: None)
             gc.collect()
