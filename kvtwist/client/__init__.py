@@ -1,9 +1,6 @@
 """The client: ``from kvtwist.client import Client``."""
 
-from kvtwist.client.client import Client
-from kvtwist.client.locks import HeldLock, Lock
-from kvtwist.client.mirror import Mirror
-from kvtwist.client.operations import (
+from kvtwist.api.operations import (
     Condition,
     Consistency,
     Delete,
@@ -14,10 +11,12 @@ from kvtwist.client.operations import (
     Put,
     Touch,
 )
-from kvtwist.client.results import BatchResult, Record
-from kvtwist.client.scan import Item, Scan
-from kvtwist.client.transactions import TransactionResult
-from kvtwist.client.watch import Change, Watch
+from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
+from kvtwist.client.client import Client
+from kvtwist.client.locks import HeldLock, Lock
+from kvtwist.client.mirror import Mirror
+from kvtwist.client.scan import Scan
+from kvtwist.client.watch import Watch
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from kvtwist.client.results import Record
+from kvtwist.api.records import Record
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.rounds import Round

@@ -30,15 +30,7 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.client import results
-from kvtwist.client.atomic_reads import AtomicReads
-from kvtwist.client.batch_types import TwistedBatch, typed_as
-from kvtwist.client.cursor import Position, read_cursor
-from kvtwist.client.dropped import close_when_dropped
-from kvtwist.client.json_values import from_json, to_json
-from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
-from kvtwist.client.mirror import ClusterProbe, Follower, Mirror
-from kvtwist.client.operations import (
+from kvtwist.api.operations import (
     Condition,
     Consistency,
     Delete,
@@ -56,8 +48,16 @@ from kvtwist.client.operations import (
     checked_ttl,
     checked_version,
 )
-from kvtwist.client.results import BatchResult, Record
-from kvtwist.client.scan import Item, Scan, ScanArguments, checked_scan, scan
+from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
+from kvtwist.client import results
+from kvtwist.client.atomic_reads import AtomicReads
+from kvtwist.client.batch_types import TwistedBatch, typed_as
+from kvtwist.client.cursor import Position, read_cursor
+from kvtwist.client.dropped import close_when_dropped
+from kvtwist.client.json_values import from_json, to_json
+from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
+from kvtwist.client.mirror import ClusterProbe, Follower, Mirror
+from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
 from kvtwist.client.sending.bulk_sender import BulkSender
 from kvtwist.client.sending.leaders import LeaderGuesses
@@ -69,11 +69,11 @@ from kvtwist.client.sending.runner import (
 )
 from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.transaction_types import TwistedTransaction
-from kvtwist.client.transactions import TransactionResult, Transactions, check_held
+from kvtwist.client.transactions import Transactions, check_held
 from kvtwist.client.turns import Turns
 from kvtwist.client.updates import Update
 from kvtwist.client.waits import KeyWaits
-from kvtwist.client.watch import Change, Watch, WatchedCluster
+from kvtwist.client.watch import Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member

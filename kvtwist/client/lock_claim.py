@@ -25,7 +25,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 
-from kvtwist.client.results import Record
+from kvtwist.api.records import Record
 from kvtwist.errors import KvtwistError, VersionMismatch
 
 if TYPE_CHECKING:

@@ -39,8 +39,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.client.lock_claim import Claim
-from kvtwist.client.operations import (
+from kvtwist.api.operations import (
     Condition,
     Duration,
     Operation,
@@ -48,7 +47,8 @@ from kvtwist.client.operations import (
     checked_seconds,
     checked_ttl,
 )
-from kvtwist.client.results import BatchResult, Record
+from kvtwist.api.records import BatchResult, Record
+from kvtwist.client.lock_claim import Claim
 from kvtwist.core.backoff import backoff
 from kvtwist.core.text import quoted
 from kvtwist.errors import (

@@ -13,9 +13,9 @@ from typing import Any, Final, Generic, Self, TypeVar, cast
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
 from kvtwist.client.client import TIMEOUT_SECONDS, Client, peer_addresses
 from kvtwist.client.loops.reactor import LoopReactor
-from kvtwist.client.operations import Consistency, Duration, checked_consistency, checked_timeout
 from kvtwist.client.sending.links import abandon
 
 _AT_ONCE: Final = 500

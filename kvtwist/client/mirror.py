@@ -20,10 +20,11 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvtwist.client.operations import checked_bytes
+from kvtwist.api.operations import checked_bytes
+from kvtwist.api.records import Change
 from kvtwist.client.scan import Scan
 from kvtwist.client.sending.links import Links, abandon, log_if_bug
-from kvtwist.client.watch import Change, Watch
+from kvtwist.client.watch import Watch
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import Compacted, KvtwistError, Overloaded, Unavailable
 

@@ -7,8 +7,9 @@ answer (`kvtwist.wire.answer_shapes`) decides which function here reads it.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any
 
+from kvtwist.api.records import BatchResult, Record
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.outcomes import (
     FOUND_BYTES_MAX,
@@ -43,22 +44,6 @@ from kvtwist.wire.answer_shapes import (
     TRANSACTION,
     Shape,
 )
-
-
-class Record(NamedTuple):
-    """The value of a key, and its version.
-
-    :ivar ttl_seconds: the time that is left until the key expires; ``None`` if it stays for ever.
-        A `Get` in a batch, or in a transaction that writes, does not find out.
-    """
-
-    value: bytes
-    version: int
-    ttl_seconds: float | None = None
-
-
-BatchResult: TypeAlias = int | bool | Counted | Record | None
-"""The result of one operation of a batch (`kvtwist.client.operations`)."""
 
 
 def result_of(command: Any, arguments: Values, answer: Values) -> Any:

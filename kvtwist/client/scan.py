@@ -22,8 +22,9 @@ from typing import Any, Final, NamedTuple, Self
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.api.operations import checked_bytes
+from kvtwist.api.records import Item
 from kvtwist.client.cursor import Position
-from kvtwist.client.operations import checked_bytes
 from kvtwist.client.sending.links import abandon
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
@@ -39,19 +40,6 @@ MEMORY_BYTES: Final = 32 << 20
 
 ReadPage = Callable[[int, Values], "Deferred[Values]"]
 """Sends a `Scan` of a partition to its leader."""
-
-
-class Item(NamedTuple):
-    """A key and its record.
-
-    :ivar value: empty if the scan is for keys only.
-    :ivar ttl_seconds: the time that is left until the key expires; ``None`` if it stays for ever.
-    """
-
-    key: bytes
-    value: bytes
-    version: int
-    ttl_seconds: float | None
 
 
 class ScanArguments(NamedTuple):

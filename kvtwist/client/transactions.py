@@ -11,15 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 from twisted.internet.defer import Deferred, DeferredList, fail
 from twisted.python.failure import Failure
 
+from kvtwist.api.operations import Condition, Operation, checked_batch, checked_list
+from kvtwist.api.records import BatchResult, Record, TransactionResult
 from kvtwist.client.atomic_reads import AtomicReads, record_of
 from kvtwist.client.locks import HeldLock
-from kvtwist.client.operations import Condition, Operation, checked_batch, checked_list
-from kvtwist.client.results import BatchResult, Record, batch_error
+from kvtwist.client.results import batch_error
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.runner import ATTEMPT_SECONDS, SENT_BYTES_PER_MS, RequestRunner
@@ -34,8 +35,6 @@ from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.batches import check_tags
-
-TransactionResult: TypeAlias = int | bool | Record | None
 
 PART_MS: Final = 1
 """An attempt of a transaction gets this much more time for each operation and condition."""

@@ -15,8 +15,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.client.locks import HeldLock
-from kvtwist.client.operations import (
+from kvtwist.api.operations import (
     Condition,
     Delete,
     Duration,
@@ -24,7 +23,8 @@ from kvtwist.client.operations import (
     checked_bytes,
     checked_ttl,
 )
-from kvtwist.client.results import Record
+from kvtwist.api.records import Record
+from kvtwist.client.locks import HeldLock
 from kvtwist.client.transactions import Transactions
 from kvtwist.client.turns import Turns
 from kvtwist.core.backoff import backoff

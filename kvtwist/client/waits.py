@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvtwist.client.results import Record, result_of
+from kvtwist.api.records import Record
+from kvtwist.client.results import result_of
 from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, ParkedCall
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner, whole_ms

@@ -27,8 +27,8 @@ from typing import Any, Final, NamedTuple, Self
 from twisted.internet.defer import Deferred, DeferredQueue
 from twisted.python.failure import Failure
 
+from kvtwist.api.records import Change, Record
 from kvtwist.client.cursor import Position, short_id
-from kvtwist.client.results import Record
 from kvtwist.client.scan import partitions_of
 from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, is_crowded
 from kvtwist.client.sending.runner import (
@@ -52,20 +52,6 @@ ANSWER_SECONDS: Final = 1.0
 """An answer may come so much later."""
 
 KINDS: Final = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
-
-
-class Change(NamedTuple):
-    """A key has changed.
-
-    :ivar kind: ``"put"``, ``"deleted"`` or ``"expired"``.
-    :ivar value: the new value; empty if the key is gone.
-    :ivar version: of the key. A deletion has a version, too.
-    """
-
-    kind: str
-    key: bytes
-    value: bytes
-    version: int
 
 
 class WatchedCluster(NamedTuple):

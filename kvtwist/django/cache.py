@@ -12,8 +12,8 @@ from urllib.parse import quote
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
+from kvtwist.api.operations import TTL_SECONDS_MAX, checked_seconds
 from kvtwist.blocking import Condition, Increment, Record
-from kvtwist.client.operations import TTL_SECONDS_MAX, checked_seconds
 from kvtwist.django.cache_values import MISSING, decode, encode, is_int64
 from kvtwist.django.clients import shared_client
 from kvtwist.errors import ConditionsFailed, ManyFailed, NotANumber, TooLarge, VersionMismatch

@@ -10,9 +10,9 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
+from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
 from kvtwist.client.locks import HeldLock
-from kvtwist.client.operations import Operation, checked_batch
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
     ConditionsFailed,

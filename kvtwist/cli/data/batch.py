@@ -23,9 +23,9 @@ from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from kvtwist.api.operations import Operation
+    from kvtwist.api.records import BatchResult
     from kvtwist.client import Client, Condition
-    from kvtwist.client.operations import Operation
-    from kvtwist.client.results import BatchResult
 
 _FORMS = {
     "put": ("KEY VALUE [--ttl TIME]", 2, "--ttl"),

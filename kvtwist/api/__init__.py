@@ -1,0 +1,1 @@
+"""What the client's methods take and return. `kvtwist.client` exports it."""

@@ -1,0 +1,276 @@
+"""The operations of a batch, and the arguments that they share with the client's methods.
+
+In: keys, values and times as the caller has passed them. Out: the operations of
+`kvtwist.core.state.operations`, with checked fields.
+
+::
+
+    await client.batch(
+        Put("{cart:7}:total", "15"),
+        Increment("{cart:7}:items"),
+        when=[Condition("{cart:7}:total", 12)],
+    )
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from inspect import iscoroutinefunction
+from math import ceil, isnan
+from numbers import Real
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
+
+from kvtwist.api.records import Record
+from kvtwist.core.state import operations as log
+from kvtwist.core.state.commands import OPERATIONS_MAX, VersionCondition
+from kvtwist.core.state.fields import KEY_BYTES_MAX
+from kvtwist.core.state.outcomes import Counted
+from kvtwist.core.state.records import EXISTS, KEEP_TTL
+from kvtwist.core.state.steps import PARTS_MAX
+from kvtwist.errors import TooLarge
+from kvtwist.wire.amp.arguments import INT64_MIN, NATURAL_MAX
+from kvtwist.wire.batches import check_size
+from kvtwist.wire.commands import STALE
+
+Consistency: TypeAlias = Literal["linearizable", "stale"]
+CONSISTENCIES: Final[Mapping[str, int | None]] = {"linearizable": None, "stale": STALE}
+"""What a read may see, with the value of ``consistency`` in a command."""
+
+Duration: TypeAlias = float | timedelta
+"""A number is in seconds."""
+
+TTL_SECONDS_MAX = 10**12
+
+_Item = TypeVar("_Item")
+_Result_co = TypeVar("_Result_co", covariant=True)
+
+
+class Gives(Generic[_Result_co]):
+    """Tells type checkers the result of an operation (`kvtwist.client.batch_types`)."""
+
+    __slots__ = ()
+
+
+class InTransaction(Generic[_Result_co]):
+    """The same for its result in a transaction (`kvtwist.client.transaction_types`)."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Put(Gives[int], InTransaction[None]):
+    """Write *value* under *key*, as `Client.put` does. Its result is the new version."""
+
+    key: bytes | str
+    value: bytes | str
+    ttl_seconds: Duration | None = None
+    keep_ttl: bool = False
+
+    def checked(self) -> log.Operation:
+        key, value = checked_bytes("key", self.key), checked_bytes("value", self.value)
+        return log.Put(key, value, checked_ttl(self.ttl_seconds, self.keep_ttl) or 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Delete(Gives[bool], InTransaction[bool]):
+    """Remove *key*, as `Client.delete` does. Its result is whether the key existed."""
+
+    key: bytes | str
+    version: int | None = None
+
+    def checked(self) -> log.Operation:
+        return log.Delete(checked_bytes("key", self.key), checked_version(self.version))
+
+
+@dataclass(frozen=True, slots=True)
+class Increment(Gives[Counted], InTransaction[int]):
+    """Add *delta* to the number under *key*, as `Client.increment` does. Its result is a
+    `Counted`."""
+
+    key: bytes | str
+    delta: int = 1
+    ttl_seconds: Duration | None = None
+
+    def checked(self) -> log.Operation:
+        key, ttl_ms = checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
+        return log.Increment(key, checked_delta(self.delta), ttl_ms or 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Touch(Gives[bool], InTransaction[bool]):
+    """Give *key* another time to live, as `Client.touch` does. Its result is whether the key
+    exists."""
+
+    key: bytes | str
+    ttl_seconds: Duration | None
+    version: int | None = None
+
+    def checked(self) -> log.Operation:
+        key, ttl_ms = checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
+        return log.Touch(key, ttl_ms or 0, checked_version(self.version))
+
+
+@dataclass(frozen=True, slots=True)
+class Get(Gives[Record | None], InTransaction[Record | None]):
+    """Read *key*. Its result is a `Record`, or ``None``. It sees the changes of the operations
+    before it."""
+
+    key: bytes | str
+
+    def checked(self) -> log.Operation:
+        return log.Get(checked_bytes("key", self.key))
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A batch is carried out only if *key* has this *version* before its first operation.
+
+    0 means that the key must not exist. ``None`` means that it must exist, at any version.
+    """
+
+    key: bytes | str
+    version: int | None
+
+    def checked(self) -> VersionCondition:
+        version = EXISTS if self.version is None else checked_version(self.version)
+        assert version is not None
+        return VersionCondition(checked_bytes("key", self.key), version)
+
+
+Operation: TypeAlias = Put | Delete | Increment | Touch | Get
+
+
+def checked_batch(
+    operations: Sequence[Operation], when: Iterable[Condition], kind: str = "batch"
+) -> tuple[tuple[log.Operation, ...], tuple[VersionCondition, ...]]:
+    """The operations and conditions of a batch or a transaction, for the log.
+
+    :raises TooLarge: when there are too many.
+    """
+    conditions = tuple([_checked(kind, Condition, each) for each in checked_list("when", when)])
+    parts = tuple([_checked(kind, Operation, each) for each in operations])
+    if not parts and not conditions:
+        raise ValueError(f"a {kind} needs an operation or a condition")
+    is_batch = kind == "batch"
+    limit, advice = (OPERATIONS_MAX, ": send several batches") if is_batch else (PARTS_MAX, "")
+    for what, count in (("operations", len(parts)), ("conditions", len(conditions))):
+        if count > limit:
+            raise TooLarge(
+                f"a {kind} has at most {limit:,} {what}, not {count:,}{advice}",
+                limit=limit,
+                actual=count,
+            )
+    longest = max(len(each.key) for each in (*parts, *conditions))
+    if longest > KEY_BYTES_MAX:  # it cannot even be encoded
+        raise TooLarge(
+            f"a key has {longest:,} bytes, which is over every node's key_bytes_max",
+            setting="key_bytes_max",
+            limit=KEY_BYTES_MAX,
+            actual=longest,
+        )
+    if not is_batch:
+        check_size(conditions, parts)
+    return parts, conditions
+
+
+def _checked(method: str, kind: Any, part: Any) -> Any:
+    if not isinstance(part, kind):
+        raise TypeError(
+            f"call {method}(Put(...), Delete(...), when=[Condition(...)]), and not with a "
+            f"{type(part).__name__}"
+        )
+    return part.checked()
+
+
+def checked_bytes(what: str, value: bytes | str) -> bytes:
+    if type(value) is bytes:
+        return value
+    if isinstance(value, str):
+        try:
+            return value.encode()
+        except UnicodeEncodeError as error:
+            error.reason += f" in a {what}"
+            raise
+    if isinstance(value, bytes):
+        return bytes(value)
+    raise TypeError(f"a {what} is bytes or str, not {type(value).__name__}")
+
+
+def checked_list(name: str, items: Iterable[_Item]) -> list[_Item]:
+    try:
+        iterator = iter(items)
+    except TypeError:
+        raise TypeError(f"{name} is a list or an iterable, not {type(items).__name__}") from None
+    return list(iterator)
+
+
+def checked_function(name: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"{name} must be callable, not {type(function).__name__}")
+    if iscoroutinefunction(function):
+        raise TypeError(f"{name} must not be async: nothing would await its coroutine")
+
+
+def checked_seconds(name: str, duration: object) -> float:
+    """The seconds of a `Duration`. They may be negative or infinite."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, Real):
+        raise TypeError(
+            f"{name} is a number of seconds or a timedelta, not {type(duration).__name__}"
+        )
+    try:
+        seconds = float(duration)
+    except OverflowError:
+        raise ValueError(f"{name} is too large for a number of seconds") from None
+    if isnan(seconds):
+        raise ValueError(f"{name} is a number of seconds, not nan")
+    return seconds
+
+
+def checked_timeout(duration: Duration) -> float:
+    """A negative one is what is left of a deadline that has passed."""
+    return max(0.0, checked_seconds("timeout_seconds", duration))
+
+
+def checked_ttl(seconds: Duration | None, keep_ttl: bool = False) -> int | None:
+    """The value of ``ttl_ms`` in a command."""
+    if seconds is None:
+        return KEEP_TTL if keep_ttl else None
+    if keep_ttl:
+        raise ValueError("a write has a new time to live, or keeps the old one, but not both")
+    if type(seconds) is not int:
+        seconds = checked_seconds("ttl_seconds", seconds)
+    if not 0 < seconds <= TTL_SECONDS_MAX:
+        raise ValueError(
+            f"a time to live is more than 0 and at most {TTL_SECONDS_MAX:,} seconds, not "
+            f"{seconds}; None means that the key stays for ever"
+        )
+    return ceil(seconds * 1000)
+
+
+def checked_consistency(name: Consistency) -> int | None:
+    """The value of ``consistency`` in a command."""
+    if name not in (*CONSISTENCIES,):  # also if it is not hashable
+        raise ValueError(f"a consistency is {' or '.join(CONSISTENCIES)}, not {name!r}")
+    return CONSISTENCIES[name]
+
+
+def checked_delta(number: int) -> int:
+    if type(number) is not int:
+        raise TypeError(f"delta, the number to add, is an int, not {type(number).__name__}")
+    if not INT64_MIN <= number <= NATURAL_MAX:
+        raise ValueError(f"delta, the number to add, is between -2^63 and 2^63 - 1, not {number}")
+    return number
+
+
+def checked_version(version: int | None) -> int | None:
+    if version is None:
+        return None
+    if type(version) is not int:
+        raise TypeError(f"a version is an int, not {type(version).__name__}")
+    if not 0 <= version <= NATURAL_MAX:
+        raise ValueError(f"a version is between 0 and 2^63 - 1, not {version}")
+    return version
