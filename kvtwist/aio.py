@@ -208,6 +208,8 @@ class Client(LoopClient):
     get_many = _awaited(Core.get_many)
     put_many = _awaited(Core.put_many)
     delete_many = _awaited(Core.delete_many)
+    delete_prefix = _awaited(Core.delete_prefix)
+    count = _awaited(Core.count)
     wait = _awaited(Core.wait)
     mirror = _awaited(Core.mirror)
     scan = _wrapped(Core.scan, Scan)

@@ -205,6 +205,8 @@ class Client(LoopClient):
     get_many = _blocked(Core.get_many)
     put_many = _blocked(Core.put_many)
     delete_many = _blocked(Core.delete_many)
+    delete_prefix = _blocked(Core.delete_prefix)
+    count = _blocked(Core.count)
     wait = _blocked(Core.wait)
     mirror = _blocked(Core.mirror)
     scan = _wrapped(Core.scan, Scan)

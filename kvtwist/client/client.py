@@ -57,6 +57,7 @@ from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
 from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
 from kvtwist.client.mirror import ClusterProbe, Follower, Mirror
+from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
 from kvtwist.client.sending.bulk_sender import BulkSender
@@ -525,6 +526,25 @@ class Client:
         request = BulkRequest(commands.DeleteMany, unique_keys, columns, results.deletions, {})
         return self._send_bulk(request, commands.Delete)
 
+    def delete_prefix(self, prefix: bytes | str) -> Deferred[int]:
+        """Remove all keys that begin with *prefix*, which must not be empty. Returns their number.
+
+        This is not atomic: a key that is written meanwhile may stay. If the method fails after it
+        has removed some keys, the error is `OutcomeUnknown`. Call it again for the rest.
+        """
+        items = self.scan(checked_prefix_to_delete(prefix), keys_only=True)
+        return self._started(delete_keys(items, self.delete_many))
+
+    def count(
+        self,
+        prefix: bytes | str = b"",
+        *,
+        start: bytes | str | None = None,
+        end: bytes | str | None = None,
+    ) -> Deferred[int]:
+        """The number of keys that `scan` finds with these arguments. It reads all those keys."""
+        return self._started(count_keys(self.scan(prefix, start=start, end=end, keys_only=True)))
+
     def scan(
         self,
         prefix: bytes | str = b"",
@@ -533,6 +553,8 @@ class Client:
         end: bytes | str | None = None,
         limit: int | None = None,
         keys_only: bool = False,
+        reverse: bool = False,
+        helper_keys: bool = True,
     ) -> Scan:
         """Go through all keys that begin with *prefix*, in byte order::
 
@@ -542,12 +564,18 @@ class Client:
         A key that exists all the time comes exactly once. A key that is written or deleted during
         the scan may come or not: a scan is not a snapshot.
 
-        :param start: the first key.
+        :param start: the lowest key. Both bounds are whole keys, which include the prefix:
+            ``scan("log/", start="log/0042")``.
         :param end: the first key that is too high.
         :param limit: the highest number of items.
         :param keys_only: leave out the values, which saves time.
+        :param reverse: the same range, from its highest key down. Nodes that run 0.2.0 or older
+            answer with `Refused`.
+        :param helper_keys: ``False`` leaves out the keys that contain ``:kvtwist-``, which locks
+            and other recipes write for themselves. They then do not count for *limit*.
         """
-        wanted, position = checked_scan(prefix, start, end, limit, keys_only), Position()
+        wanted = checked_scan(prefix, start, end, limit, keys_only, reverse, helper_keys)
+        position = Position()
         return Scan(self._scan(wanted, position), position)
 
     def watch(self, prefix: bytes | str = b"", *, after: bytes | None = None) -> Watch:

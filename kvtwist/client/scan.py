@@ -37,6 +37,8 @@ AT_ONCE: Final = 16
 """So many pages are on their way at the same time."""
 MEMORY_BYTES: Final = 32 << 20
 """About so much memory can all pages together use, apart from long values."""
+HELPER_MARK: Final = b":kvtwist-"
+"""In the keys that recipes write for themselves."""
 
 ReadPage = Callable[[int, Values], "Deferred[Values]"]
 """Sends a `Scan` of a partition to its leader."""
@@ -54,6 +56,8 @@ class ScanArguments(NamedTuple):
     end: bytes | None
     limit: int | None
     keys_only: bool
+    reverse: bool
+    helper_keys: bool
 
 
 def partitions_of(prefix: bytes, count: int) -> Sequence[int]:
@@ -69,6 +73,8 @@ def checked_scan(
     end: bytes | str | None,
     limit: int | None,
     keys_only: bool,
+    reverse: bool,
+    helper_keys: bool,
 ) -> ScanArguments:
     """:raises TypeError, ValueError: when an argument is invalid."""
     first = checked_bytes("prefix", prefix)
@@ -85,7 +91,10 @@ def checked_scan(
     count = None if limit is None or limit == inf else int(limit)
     if count is not None and count != limit:
         raise ValueError(f"limit is {limit}: it must be a whole number")
-    return ScanArguments(checked_bytes("prefix", prefix), first, last, count, bool(keys_only))
+    if reverse:
+        raise NotImplementedError("the nodes cannot scan in reverse")
+    flags = bool(keys_only), bool(reverse), bool(helper_keys)
+    return ScanArguments(checked_bytes("prefix", prefix), first, last, count, *flags)
 
 
 class Scan(AsyncIterator[Item]):
@@ -151,8 +160,9 @@ async def scan(
         heapify(heads)
         while heads and left != 0:
             item, source = heads[0]
-            yield item
-            left = None if left is None else left - 1
+            if wanted.helper_keys or HELPER_MARK not in item.key:
+                yield item
+                left = None if left is None else left - 1
             following = source.following() or await source.next()
             if following is None:
                 heappop(heads)
