@@ -1,8 +1,8 @@
-"""Goes through the keys of the whole cluster in byte order.
+"""Goes through the keys of the whole cluster in byte order, or in its reverse.
 
 Each partition has its own sequence of pages, which its leader reads (`kvtwist.wire.commands.Scan`).
 This module merges them. The next page of a partition is on its way while the caller goes through
-the current one.
+the current one, unless the scan may reach its limit without it.
 """
 
 from __future__ import annotations
@@ -91,8 +91,6 @@ def checked_scan(
     count = None if limit is None or limit == inf else int(limit)
     if count is not None and count != limit:
         raise ValueError(f"limit is {limit}: it must be a whole number")
-    if reverse:
-        raise NotImplementedError("the nodes cannot scan in reverse")
     flags = bool(keys_only), bool(reverse), bool(helper_keys)
     return ScanArguments(checked_bytes("prefix", prefix), first, last, count, *flags)
 
@@ -136,8 +134,9 @@ async def scan(
     numbers = partitions_of(wanted.prefix, partition_map.settings.partitions)
     position.begin(partition_map.cluster_id, numbers)
     arguments: Values = {
+        "start": wanted.start,
         "end": wanted.end,
-        "limit": min(wanted.limit or RECORDS_MAX, RECORDS_MAX),
+        "reverse": wanted.reverse,
         "bytes_max": min(MEMORY_BYTES // (2 * len(numbers)), BYTES_MAX),
         "keys_only": wanted.keys_only,
     }
@@ -151,23 +150,30 @@ async def scan(
         position.revisions.setdefault(number, page["revision"])  # the first page has the lowest
         return page
 
-    sources = [_Partition(partial(read, number)) for number in numbers]
-    left = wanted.limit
+    sources = [_Partition(partial(read, number), wanted, len(numbers)) for number in numbers]
+    left = inf if wanted.limit is None else wanted.limit
+    head: type[tuple[Any, ...]] = _ReverseHead if wanted.reverse else tuple
     try:
         for source in sources:
-            source.begin(wanted.start)
-        heads = [(item, source) for source in sources if (item := await source.next()) is not None]
+            source.ask()
+        heads = [
+            head((item, source))
+            for source in sources
+            if (item := await source.next(left)) is not None
+        ]
         heapify(heads)
-        while heads and left != 0:
+        while heads:
             item, source = heads[0]
             if wanted.helper_keys or HELPER_MARK not in item.key:
                 yield item
-                left = None if left is None else left - 1
-            following = source.following() or await source.next()
+                left -= 1
+                if not left:
+                    return
+            following = source.following() or await source.next(left)
             if following is None:
                 heappop(heads)
             else:
-                heapreplace(heads, (following, source))
+                heapreplace(heads, head((following, source)))
     finally:
         for source in sources:
             source.end()
@@ -177,28 +183,44 @@ class _Partition:
     """The items of one partition, page by page.
 
     :param read: reads a page.
+    :param partitions: how many the scan reads.
     """
 
-    def __init__(self, read: Callable[[Values], Deferred[Values]]) -> None:
+    def __init__(
+        self, read: Callable[[Values], Deferred[Values]], wanted: ScanArguments, partitions: int
+    ) -> None:
         self._read = read
+        self._wanted = wanted
+        self._partitions = partitions
         self._items: Iterator[Item] = iter(())
         self._page: Deferred[Values] | None = None
+        self._bound: Values | None = {}  # of the next page; ``None`` if there is none
+        self._page_limit = min(wanted.limit or RECORDS_MAX, RECORDS_MAX)
 
-    def begin(self, start: bytes) -> None:
-        """Ask for the page from key *start* on."""
-        self._page = self._read({"start": start})
+    def ask(self) -> Deferred[Values] | None:
+        """Ask for the next page, unless it is on its way. ``None`` if there is none."""
+        if self._page is None and self._bound is not None:
+            self._page = self._read(self._bound | {"limit": self._page_limit})
+            if not self._wanted.helper_keys:  # they can fill any number of small pages
+                self._page_limit = min(2 * self._page_limit, RECORDS_MAX)
+        return self._page
 
     def following(self) -> Item | None:
         """The next item of the current page, if there is one."""
         return next(self._items, None)
 
-    async def next(self) -> Item | None:
-        """The first item of the next page; ``None`` if there is no more."""
-        while self._page is not None:
-            answer = await self._page
-            self._page = None
+    async def next(self, left: float) -> Item | None:
+        """The first item of the next page; ``None`` if there is no more.
+
+        :param left: so many items does the scan still need.
+        """
+        while (page := self.ask()) is not None:
+            answer = await page
+            self._page = self._bound = None
             if answer["next_key"] is not None:
-                self.begin(answer["next_key"])
+                self._bound = {"end" if self._wanted.reverse else "start": answer["next_key"]}
+            if left > len(answer["keys"]) * self._partitions:
+                self.ask()
             self._items = _items(answer)
             item = self.following()
             if item is not None:
@@ -209,6 +231,13 @@ class _Partition:
         """Nobody needs the page that is on its way."""
         if self._page is not None:
             abandon(self._page)
+
+
+class _ReverseHead(tuple[Item, _Partition]):
+    """Brings the highest key to the top of a heap."""
+
+    __slots__ = ()
+    __lt__ = tuple.__gt__
 
 
 def _items(answer: Values) -> Iterator[Item]:

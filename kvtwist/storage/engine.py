@@ -82,8 +82,11 @@ class EngineView(Protocol):
 
     def get(self, key: bytes) -> bytes | None: ...
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values from *start* up to, but not including, *end*, in byte order."""
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield keys and values from *start* up to, but not including, *end*, in byte order or
+        its reverse."""
 
 
 class Engine(EngineView, Protocol):

@@ -134,7 +134,7 @@ class StoredRecords:
         return before
 
     def items(
-        self, start: bytes = b"", end: bytes | None = None
+        self, start: bytes = b"", end: bytes | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, RecordTuple]]:
         """Return keys and records from *start* up to, but not including, *end*. Each is read when
         the caller asks for it, so change no record meanwhile. May wait for the disk."""
@@ -143,14 +143,16 @@ class StoredRecords:
             for key, changes in self._uncommitted.items()
             if start <= key and (end is None or key < end)
         )
-        merged = merge(self._unchanged(start, end), changed, key=_key_of)
+        if reverse:
+            changed.reverse()
+        merged = merge(self._unchanged(start, end, reverse), changed, key=_key_of, reverse=reverse)
         return ((key, record) for key, record in merged if record is not None)
 
     def _unchanged(
-        self, start: bytes, end: bytes | None
+        self, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, RecordTuple | None]]:
         last = self._end if end is None else self._prefix + end
-        for db_key, frame in self._view.scan(self._prefix + start, last):
+        for db_key, frame in self._view.scan(self._prefix + start, last, reverse):
             key = db_key[len(self._prefix) :]
             if key not in self._uncommitted:
                 yield key, self._read(key, frame)
@@ -272,7 +274,8 @@ def scan_records(
     prefix = data_prefix(RECORD, group, data_version)
     no_end = data_prefix(RECORD, group, data_version + 1)
     end = no_end if wanted.end is None else prefix + wanted.end
-    for count, (db_key, frame) in enumerate(view.scan(prefix + wanted.start, end), 1):
+    frames = view.scan(prefix + wanted.start, end, wanted.reverse)
+    for count, (db_key, frame) in enumerate(frames, 1):
         yield db_key[len(prefix) :], read_record(db_key, frame)
         if count % _RECORDS_PER_TURN == 0:
             time.sleep(0)  # RocksDB's iterator keeps the GIL, and the reactor waits for it

@@ -98,7 +98,9 @@ class RocksView:
     def get(self, key: bytes) -> bytes | None:
         return next((value for _, value in self.scan(key, key + b"\0")), None)
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
         """RocksDB's iterator simply ends where data is damaged. Only its ``status`` reports the
         damage."""
         self._scans += 1
@@ -106,6 +108,7 @@ class RocksView:
         at = next(at for at, bound in enumerate(self._ends) if bound is None or end <= bound)
         with _translated(self._directory):
             self._iterator(at).seek(start)
+            lowest = self._turn_around(at, end) if reverse else None
         # Only the view keeps a reference to the iterator, so that `end` can release it at any time.
         while self._iterator(at).valid():
             key: bytes = self._iterator(at).key()
@@ -114,9 +117,28 @@ class RocksView:
             yield key, self._iterator(at).value()
             if number != self._scans:
                 raise RuntimeError("a view makes one scan at a time")
-            self._iterator(at).next()
+            if not reverse:
+                self._iterator(at).next()
+            elif key == lowest:
+                return
+            else:
+                self._iterator(at).prev()
         with _translated(self._directory):
             self._iterator(at).status()
+
+    def _turn_around(self, at: int, end: bytes) -> bytes | None:
+        """Go from the lowest key of a range to its highest. Returns the lowest, if there is one.
+
+        A reverse scan stops at that key, so that it steps over no tombstones below its range. A
+        bound cannot do that: in ``rocksdict`` 0.3, ``set_iterate_lower_bound`` sets the upper one.
+        """
+        if not self._iterator(at).valid() or self._iterator(at).key() >= end:
+            return None
+        lowest: bytes = self._iterator(at).key()
+        self._iterator(at).seek_for_prev(end)
+        if self._iterator(at).valid() and self._iterator(at).key() == end:
+            self._iterator(at).prev()
+        return lowest
 
     def _iterator(self, at: int) -> Any:
         iterators = self._iterators
@@ -189,8 +211,10 @@ class RocksEngine:
             return found
         return NOT_CACHED if may_exist else None
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._new_view([end]).scan(start, end)
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return self._new_view([end]).scan(start, end, reverse)
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
         attempt = 0

@@ -299,7 +299,9 @@ class _WriteOnlyRecords:
     def remove(self, key: bytes) -> RecordTuple:
         raise AssertionError("a snapshot that is being written is not read")
 
-    def items(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, RecordTuple]]:
+    def items(
+        self, start: bytes, end: bytes | None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, RecordTuple]]:
         raise AssertionError("a snapshot that is being written is not read")
 
     def freeze(self) -> _StoredRecords:

@@ -242,13 +242,17 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
         return ScanPage([], None, 0)
     start, end = wanted.start, wanted.end
     locks = load_transactions(view, group, header).locks
-    locked = sorted([key for key in locks if start <= key and (end is None or key < end)])
+    locked = [key for key in locks if start <= key and (end is None or key < end)]
     records = scan_records(view, group, header.data_version, wanted)
     page = scan_page(records, wanted, header.log_time_ms, header.revision)
-    if not locked or (page.next_key is not None and page.next_key <= locked[0]):
+    if not locked:
         return page
-    before = [each for each in page.records if each[0] < locked[0]]
-    return ScanPage(before, locked[0], page.revision)
+    first = max(locked) if wanted.reverse else min(locked)
+    bound = wanted.bound_before(first)
+    if page.next_key is not None and wanted.precedes(page.next_key, bound):
+        return page
+    before = [each for each in page.records if wanted.precedes(each[0], first)]
+    return ScanPage(before, bound, page.revision)
 
 
 def load_state(

@@ -18,8 +18,10 @@ class MemoryView:
     def get(self, key: bytes) -> bytes | None:
         return next((value for _, value in self.scan(key, key + b"\0")), None)
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._content.items(start, end)
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return self._content.items(start, end, reverse)
 
 
 class MemoryEngine:
@@ -37,8 +39,10 @@ class MemoryEngine:
     def get_cached(self, key: bytes) -> bytes | None:
         return self._content.get(key)
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._content.freeze().items(start, end)
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return self._content.freeze().items(start, end, reverse)
 
     def commit(self, batch: Batch, *, sync: bool) -> None:
         content = self._content

@@ -895,6 +895,18 @@ class Scan(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, DiskFull, NotLeader)
 
 
+class ScanReverse(amp.Command):
+    """`Scan` from the highest key of the range down.
+
+    ``start`` is still the lowest key, and ``end`` the first that is too high. ``next_key`` is the
+    ``end`` of the next page.
+    """
+
+    arguments: ClassVar[_Pairs] = Scan.arguments
+    response: ClassVar[_Pairs] = Scan.response
+    errors: ClassVar[_Errors] = Scan.errors
+
+
 class Watch(amp.Command):
     """Read the latest changes of keys that begin with ``prefix``, or wait for the next one.
 
@@ -1258,6 +1270,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     PutMany: Kind.CLIENT,
     DeleteMany: Kind.CLIENT,
     Scan: Kind.CLIENT,
+    ScanReverse: Kind.CLIENT,
     Watch: Kind.CLIENT,
     Wait: Kind.CLIENT,
     PauseTransactions: Kind.CLIENT,

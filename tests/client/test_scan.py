@@ -9,9 +9,13 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Item
+from kvtwist.client import scan as client_scan
 from kvtwist.core.state.scan import EXPIRED_MAX
-from kvtwist.errors import Unavailable
+from kvtwist.errors import Unavailable, UnknownCommand
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
+from kvtwist.node.requests.scans import Scans
+from kvtwist.testing.memory_engine import MemoryView
+from kvtwist.wire import commands
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster
 from tests.inside import partitions_of
@@ -61,6 +65,7 @@ class MemoryTests(ScanCase):
         for start, end in ((b"", b"b"), (b"b", None), (b"ab", b"bc"), (b"c", b"b")):
             expected = [key for key in keys if start <= key and (end is None or key < end)]
             self.assertEqual(self.keys(start=start, end=end), expected)
+            self.assertEqual(self.keys(start=start, end=end, reverse=True), expected[::-1])
         self.assertEqual(
             self.keys(b"a", start=b"ab", end=b"x", limit=2), self.keys(b"a", start=b"ab")[:2]
         )
@@ -160,6 +165,73 @@ class DiskTests(MemoryTests):
         scanning = Deferred.fromCoroutine(items_of(self.client))
         self.cluster.run(20.0)
         self.failureResultOf(scanning, Unavailable)
+
+
+class WorkTests(ScanCase):
+    """What a scan makes a node read."""
+
+    def setUp(self) -> None:
+        self.cluster = DurableCluster(1, partitions=2)
+        self.cluster.found()
+        self.client = self.cluster.client()
+        self.all = [b"{t}%03d" % number for number in range(100)]
+        self.result(self.client.put_many(dict.fromkeys(self.all, "")))
+        self.pages = self.records = 0
+        read_page, scan = self.client._pages.read, MemoryView.scan
+
+        def counted_page(*arguments: Any) -> Any:
+            self.pages += 1
+            return read_page(*arguments)
+
+        def counted_scan(*arguments: Any, **options: Any) -> Any:
+            for key, value in scan(*arguments, **options):
+                self.records += b"{t}" in key
+                yield key, value
+
+        self.patch(self.client._pages, "read", counted_page)
+        self.patch(MemoryView, "scan", counted_scan)
+
+    def test_first_page(self) -> None:
+        """In both directions, ten items take one page of each partition, and eleven records."""
+        for reverse in (False, True):
+            for prefix, pages in (("{t}", 1), ("", 2)):
+                self.pages = self.records = 0
+                found = self.keys(prefix, limit=10, reverse=reverse)
+                self.assertEqual(found, sorted(self.all, reverse=reverse)[:10])
+                self.assertEqual((self.pages, self.records), (pages, 11))
+
+    def test_prefetch(self) -> None:
+        """The next page is on its way, unless it is beyond the limit."""
+        self.patch(client_scan, "RECORDS_MAX", 10)
+        pages = []
+
+        async def scan() -> None:
+            pages.extend([self.pages async for _ in self.client.scan("{t}", limit=30)])
+
+        self.result(Deferred.fromCoroutine(scan()))
+        self.assertEqual((pages[::10], self.pages), ([2, 3, 3], 3))
+
+    def test_helper_keys(self) -> None:
+        """They do not count for the limit, and do not take a page each."""
+        helpers = [b"{t}000:kvtwist-%03d" % number for number in range(100)]
+        self.result(self.client.put_many(dict.fromkeys(helpers, "")))
+        self.assertEqual(self.keys("{t}", limit=2, helper_keys=False), self.all[:2])
+        self.assertEqual(self.pages, 6)
+        self.assertEqual(self.keys(limit=2), [self.all[0], helpers[0]])
+        self.assertEqual(self.keys(helper_keys=False, reverse=True), self.all[::-1])
+
+
+class OldNodeTests(ScanCase):
+    def test_reverse(self) -> None:
+        """The error says what to upgrade."""
+        before = Scans.responders
+        self.patch(Scans, "responders", lambda scans: {commands.Scan: before(scans)[commands.Scan]})
+        self.cluster = MemoryCluster(1)
+        self.cluster.found()
+        self.client = self.cluster.client()
+        error = self.assertRaises(UnknownCommand, self.scan, reverse=True)
+        self.assertRegex(str(error), r":\d+ cannot scan in reverse: upgrade all nodes")
+        self.assertEqual(self.scan(), [])
 
 
 class TurnTests(DurableCase):

@@ -252,6 +252,15 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
             self.assertEqual(sizes, [200_000, 200_000, 3])
             part = two.scan(start="fruit:0007", end="fruit:0009", keys_only=True)
             self.assertEqual([item.key async for item in part], [b"fruit:0007", b"fruit:0008"])
+            found = [item.key.decode() async for item in two.scan("fruit:", reverse=True)]
+            self.assertEqual(found, keys[::-1])
+            sizes = [len(item.value) async for item in two.scan(reverse=True, limit=4)]
+            self.assertEqual(sizes, [3, 200_000, 200_000, 0])
+            part = two.scan(start="fruit:0007", end="fruit:0009", reverse=True)
+            self.assertEqual([item.key async for item in part], [b"fruit:0008", b"fruit:0007"])
+            self.assertEqual([item async for item in two.scan("none", reverse=True)], [])
+            self.assertEqual(await two.delete_prefix("large:"), 3)
+            self.assertEqual(await one.count(start="fruit:1098"), 3)
             deleted = await two.delete_many([*keys[:2], "none"])
             self.assertEqual([*deleted.values()], [True, True, False])
 
@@ -329,6 +338,19 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
                     break
             self.assertEqual(kinds, ["put", "expired"])
             await watch.aclose()
+
+        self.run_test(test)
+
+    def test_reverse_scan_past_expired_keys(self) -> None:
+        """They may fill whole pages."""
+
+        async def test(place: Place) -> None:
+            one, two = place.clients
+            await one.put_many({"{r}0": "", "{r}1": ""})
+            await one.put_many({f"{{r}}{at}": "" for at in range(2, 8)}, ttl_seconds=0.1)
+            await place.sleep(0.15)
+            last = two.scan("{r}", reverse=True, limit=1)
+            self.assertEqual([item.key async for item in last], [b"{r}1"])
 
         self.run_test(test)
 

@@ -122,10 +122,13 @@ class DictionaryEngine:
             raise OutcomeUnknown("the answer was lost")
         return self._revision
 
-    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
+    async def scan(
+        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
+    ) -> EntryPage:
         found: list[tuple[bytes, Entry]] = []
         size_bytes = 0
-        for key in (matching := [key for key in self.all_keys() if start <= key < end]):
+        matching = sorted((key for key in self.all_keys() if start <= key < end), reverse=reverse)
+        for key in matching:
             found.append((key, self._entries[key][0]))
             size_bytes += len(key) + len(found[-1][1].data)
             if len(found) == entries_max or size_bytes > bytes_max:

@@ -21,18 +21,22 @@ class Index:
 
     def __init__(self, keys):
         self.keys = sorted({DATA + key for key in keys})
-        self.walked = self.requests = 0
+        self.walked = self.requests = self.most_sorted = 0
 
     async def read(self, ranges):
-        (wanted,) = ranges
+        self.requests += 1
+        return [*map(self.answer, ranges)], Timeline(), 1
+
+    def answer(self, wanted):
         first = bisect_left(self.keys, key_of(wanted))
         last = bisect_left(self.keys, a2b_base64(wanted["range_end"]))
         self.walked += last - first
-        self.requests += 1
         found = self.keys[first : min(last, first + wanted["limit"])]
+        if wanted.get("sort_order") == "DESCEND":
+            self.most_sorted = max(self.most_sorted, last - first)
+            found = self.keys[first:last][::-1][: wanted["limit"]]
         kvs = [{"key": text(key), "mod_revision": "1"} for key in found]
-        answer = {"kvs": kvs, "more": len(found) < last - first, "count": str(last - first)}
-        return [answer], Timeline(), 1
+        return {"kvs": kvs, "more": len(found) < last - first, "count": str(last - first)}
 
 
 class WindowTests(SynchronousTestCase):
@@ -49,6 +53,21 @@ class WindowTests(SynchronousTestCase):
             is_complete = page.is_complete
         self.assertEqual(found, index.keys)
         self.assertLess(index.walked, 80 * len(found))
+        self.assertLess(index.requests, 3 * len(found) / LIMIT)
+        self.check_reverse(etcd, index)
+
+    def check_reverse(self, etcd, index):
+        index.walked = index.requests = 0
+        page = self.successResultOf(etcd.scan(DATA, END, 11, 1 << 20, reverse=True))
+        self.assertLess(index.walked, 8 * len(index.keys))
+        self.assertLess(index.requests, 12)
+        found = [key for key, _ in page.entries]
+        while not page.is_complete:
+            page = self.successResultOf(etcd.scan(DATA, found[-1], 1001, 1 << 20, reverse=True))
+            found += [key for key, _ in page.entries]
+        self.assertEqual(found, index.keys[::-1])
+        self.assertLessEqual(index.most_sorted, 2 * LIMIT)
+        self.assertLess(index.walked, 20 * len(found))
         self.assertLess(index.requests, 3 * len(found) / LIMIT)
 
     def test_numbers(self):

@@ -39,6 +39,7 @@ ObserveKeys         ok                  ok                  ok
 PutMany             ok                  ok                  ok
 DeleteMany          ok                  ok                  ok
 Scan                ok                  ok                  ok
+ScanReverse         ok                  ok                  ok
 Watch               ok                  ok                  ok
 Wait                ok                  ok                  ok
 PauseTransactions   ok                  UnknownCommand      UnknownCommand

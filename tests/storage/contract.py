@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 from hypothesis import given, settings
@@ -128,6 +129,18 @@ class EngineContract:
         found = [key for key, _ in engine.scan(b"k", b"l")]
         self.assertEqual(found, sorted(b"k" + key for key in keys))
         self.assertEqual([key for key, _ in engine.scan(b"ka", b"kb")], [b"ka", b"ka\0", b"kaa"])
+
+    def test_reverse_scans(self: Any) -> None:
+        """They have the same bounds, whether a view was made for them or not."""
+        keys = [b"a", b"b", b"b\0", b"bb", b"c", b"d\xff"]
+        engine = self.filled(*((key, key) for key in keys))
+        for start, end in product([b"", *keys, b"ba", b"e"], repeat=2):
+            expected = [(key, key) for key in reversed(keys) if start <= key < end]
+            self.assertEqual([*engine.scan(start, end, reverse=True)], expected)
+            for ends in ([], [end], [b"c"]):
+                with engine.view(*ends) as view:
+                    self.assertEqual([*view.scan(start, end, reverse=True)], expected)
+                    self.assertEqual(view.get(b"a"), b"a")
 
     def test_a_view_stays_as_it_was(self: Any) -> None:
         """A view does not show later commits, so a snapshot shows one moment."""

@@ -282,8 +282,10 @@ class Holed(MemoryEngine):
         self._content = other._content
         self._holes = holes
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for pair in super().scan(start, end):
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for pair in super().scan(start, end, reverse):
             if any(hole in (pair[0], pair[0][:1]) for hole in self._holes):
                 raise StoreDamaged("the store is damaged: Corruption: block checksum mismatch")
             yield pair

@@ -180,6 +180,7 @@ class EngineTests(Directories):
         save_header(batch, 1, Header(1, 1, 1, 1, 0, 0, 0))
         for number in range(1000):
             batch.delete(prefix + b"q%d" % number)
+        batch.put(prefix + b"s", b"")
         engine.commit(batch, sync=False)
         read_options = rocks._read_options
 
@@ -190,6 +191,8 @@ class EngineTests(Directories):
 
         self.patch(rocks, "_read_options", impatient)
         self.assertEqual([*engine.scan(prefix + b"a", prefix + b"b")], [])
+        for end, found in ((b"s", []), (b"t", [(prefix + b"s", b"")])):
+            self.assertEqual([*engine.scan(prefix + b"r", prefix + end, reverse=True)], found)
         wanted = ScanRange(b"a", b"b")
         with engine.view(scan_end(engine, 1, wanted)) as view:
             self.assertEqual(scan_group(view, 1, wanted).revision, 1)

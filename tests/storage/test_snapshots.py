@@ -197,8 +197,10 @@ class Counting(MemoryEngine):
         self._content = other._content
         self.scanned = 0
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for pair in super().scan(start, end):
+    def scan(
+        self, start: bytes, end: bytes, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        for pair in super().scan(start, end, reverse):
             self.scanned += 1
             yield pair
 

@@ -212,6 +212,9 @@ class CommandTests(SynchronousTestCase):
                 "Scan": [
                     "partition", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
                 ],
+                "ScanReverse": [
+                    "partition", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
+                ],
                 "Watch": ["watched", "revisions", "prefix", "timeout_ms", "consistency"],
                 "Wait": ["key", "version", "timeout_ms"],
                 "PauseTransactions": ["paused"],
@@ -290,6 +293,7 @@ class CommandTests(SynchronousTestCase):
                 "PutMany": ["versions", "errors?"],
                 "DeleteMany": ["versions", "errors?"],
                 "Scan": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
+                "ScanReverse": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
                 "Watch": [
                     "watched", "revisions", "forgotten", "versions", "kinds", "keys", "values",
                 ],

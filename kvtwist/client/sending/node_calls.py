@@ -33,6 +33,7 @@ from kvtwist.errors import (
     Overloaded,
     Refused,
     Unavailable,
+    UnknownCommand,
 )
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
@@ -102,9 +103,10 @@ class NodeCalls:
         raise AssertionError("unreachable: counting never ends")
 
     def read_page(self, partition: int, arguments: Values, seconds: float) -> Deferred[Values]:
-        """`ask_leader` with a `Scan`."""
+        """`ask_leader` with a `Scan`, or with a `ScanReverse` if ``reverse`` is true."""
         arguments = {"partition": partition, **arguments}
-        asking = self.ask_leader(partition, commands.Scan, arguments, seconds)
+        command = commands.ScanReverse if arguments.pop("reverse") else commands.Scan
+        asking = self.ask_leader(partition, command, arguments, seconds)
         return Deferred.fromCoroutine(asking).addCallback(lambda pair: pair[1])
 
     async def _wait_for_room(self, error: Overloaded, attempt: int, deadline: float) -> None:
@@ -156,6 +158,8 @@ class NodeCalls:
         kind = ParkedCall if command in (commands.Watch, commands.ReadEvents) else QueuedCall
         call = kind(codec_of(command), self._seconds() + seconds, seconds)
         call.send_on(link, arguments)
+        if command is commands.ScanReverse:
+            call.addErrback(_cannot_reverse, link.address)
         return call.addErrback(_nothing_changed, link.address)
 
     async def ask(
@@ -177,6 +181,13 @@ class NodeCalls:
         elif command is commands.DescribeTopology and self._leaders.partition_map is None:
             self._links.follow(read_topology(answer))  # the caller will ask these members
         return answer
+
+
+def _cannot_reverse(failure: Failure, address: Address) -> NoReturn:
+    failure.trap(UnknownCommand)
+    raise UnknownCommand(
+        f"{address} cannot scan in reverse: upgrade all nodes and gateways to a release after 0.2.0"
+    ) from failure.value
 
 
 def _nothing_changed(failure: Failure, address: Address) -> NoReturn:

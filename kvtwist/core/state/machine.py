@@ -291,7 +291,7 @@ class StateMachine:
     def scan(self, wanted: ScanRange = EVERYTHING) -> ScanPage:
         """The first page of the records in this range."""
         state = self._state
-        items = state.items(wanted.start, wanted.end)
+        items = state.items(wanted.start, wanted.end, wanted.reverse)
         return scan_page(items, wanted, state.log_time_ms, state.revision)
 
     def snapshot(self) -> Snapshot:

@@ -34,7 +34,9 @@ class Records(Protocol):
     def remove(self, key: bytes) -> RecordTuple:
         """Remove a record and return it. Raises `KeyError` when there is none."""
 
-    def items(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, RecordTuple]]:
+    def items(
+        self, start: bytes, end: bytes | None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, RecordTuple]]:
         """(key, record) for all keys from *start* up to, but not including, *end*."""
 
     def freeze(self) -> FrozenRecords:
@@ -173,10 +175,13 @@ class PartitionState:
         if expires_at_ms != NEVER:
             self._expiries.remove(_expiry_key(expires_at_ms, key))
 
-    def items(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, StateRecord]]:
+    def items(
+        self, start: bytes, end: bytes | None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, StateRecord]]:
         """(key, record) in order, from *start* up to, but not including, *end*. Expired records are
         included."""
-        return ((key, StateRecord._make(stored)) for key, stored in self._records.items(start, end))
+        items = self._records.items(start, end, reverse)
+        return ((key, StateRecord._make(stored)) for key, stored in items)
 
     def expired(self, until_ms: int, limit: int) -> list[bytes]:
         """Keys of records that have expired at *until_ms*, and that no lock keeps. Those that

@@ -25,16 +25,30 @@ def after_prefix(prefix: bytes) -> bytes | None:
 class ScanRange(NamedTuple):
     """The keys that a page can have.
 
-    :ivar start: the first one.
+    :ivar start: the lowest one.
     :ivar end: the first one that is too high; ``None``: there is none.
     :ivar records_max: so many records can the page have.
     :ivar bytes_max: so many bytes can their keys and values have. The first record may be longer.
+    :ivar reverse: the page begins with the highest key.
     """
 
     start: bytes = b""
     end: bytes | None = None
     records_max: int = RECORDS_MAX
     bytes_max: int = BYTES_MAX
+    reverse: bool = False
+
+    def bound_before(self, key: bytes) -> bytes:
+        """The `ScanPage.next_key` with which the scan goes on at *key*."""
+        return key + b"\0" if self.reverse else key
+
+    def bound_after(self, key: bytes) -> bytes:
+        """The `ScanPage.next_key` with which it goes on past *key*."""
+        return key if self.reverse else key + b"\0"
+
+    def precedes(self, one: bytes, other: bytes) -> bool:
+        """Compare two keys, or two bounds, in the order of the scan."""
+        return one > other if self.reverse else one < other
 
 
 EVERYTHING: Final = ScanRange()
@@ -43,9 +57,9 @@ EVERYTHING: Final = ScanRange()
 class ScanPage(NamedTuple):
     """A part of a scan.
 
-    :ivar records: (key, record), in byte order.
-    :ivar next_key: where the next page starts; ``None`` on the last page. A page can be empty and
-        not the last.
+    :ivar records: (key, record), in the order of the scan.
+    :ivar next_key: the ``start`` of the next page, or in reverse its ``end``; ``None`` on the last
+        page. A page can be empty and not the last.
     :ivar revision: of the partition at the moment that the page shows.
     """
 
@@ -86,7 +100,7 @@ def scan_page(
         bytes_left -= len(key) + len(value)
         is_full = len(records) == wanted.records_max or (records and bytes_left < 0)
         if is_full or expired == EXPIRED_MAX:
-            return ScanPage(records, key, revision)
+            return ScanPage(records, wanted.bound_before(key), revision)
         if expires_at_ms != NEVER and expires_at_ms <= log_time_ms:
             expired += 1
         else:

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from itertools import islice
 from typing import Generic, TypeVar
 
 LEAF_KEYS_MAX = 512
@@ -39,11 +38,13 @@ class SortedMapView(Generic[V]):
         return self._count
 
     def __iter__(self) -> Iterator[tuple[bytes, V]]:
-        return _walk(self._firsts, self._leaves, b"", None)
+        return _walk(self._firsts, self._leaves, b"", None, False)
 
-    def items(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, V]]:
+    def items(
+        self, start: bytes = b"", end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, V]]:
         """(key, value) for all keys from *start* up to, but not including, *end*."""
-        return _walk(self._firsts, self._leaves, start, end)
+        return _walk(self._firsts, self._leaves, start, end, reverse)
 
 
 class SortedMap(Generic[V]):
@@ -96,10 +97,12 @@ class SortedMap(Generic[V]):
             self._merge(at)
         return value
 
-    def items(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, V]]:
+    def items(
+        self, start: bytes = b"", end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, V]]:
         """(key, value) for all keys from *start* up to, but not including, *end*. The map must not
         change meanwhile."""
-        return _walk(self._firsts, self._leaves, start, end)
+        return _walk(self._firsts, self._leaves, start, end, reverse)
 
     def freeze(self) -> SortedMapView[V]:
         """A view of the map as it is now. Later changes do not appear in it."""
@@ -148,13 +151,20 @@ class SortedMap(Generic[V]):
 
 
 def _walk(
-    firsts: list[bytes], leaves: list[dict[bytes, V]], start: bytes, end: bytes | None
+    firsts: list[bytes],
+    leaves: list[dict[bytes, V]],
+    start: bytes,
+    end: bytes | None,
+    reverse: bool,
 ) -> Iterator[tuple[bytes, V]]:
-    for at in range(bisect_right(firsts, start) - 1, len(leaves)):
-        if end is not None and firsts[at] >= end:
-            return
-        leaf = leaves[at]
+    lowest = bisect_right(firsts, start) - 1
+    too_high = len(leaves) if end is None else bisect_left(firsts, end)
+    for step in range(too_high - lowest):
+        leaf = leaves[too_high - 1 - step if reverse else lowest + step]
         keys = sorted(leaf)
         until = len(keys) if end is None else bisect_left(keys, end)
-        for key in islice(keys, bisect_left(keys, start), until):
+        keys = keys[bisect_left(keys, start) : until]
+        if reverse:
+            keys.reverse()
+        for key in keys:
             yield key, leaf[key]

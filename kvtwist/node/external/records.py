@@ -167,7 +167,7 @@ class ExternalRecords:
         if start >= end:
             return FoundPage([], None, await self._engine.revision())
         most = wanted.records_max + 1  # one more is the beginning of the next page
-        found = await self._engine.scan(start, end, most, wanted.bytes_max)
+        found = await self._engine.scan(start, end, most, wanted.bytes_max, wanted.reverse)
         now_ms = self._now_ms()
         names = [name for name, _ in found.entries]
         entries = await self.expired.for_read(names, [each for _, each in found.entries], now_ms)
@@ -178,7 +178,7 @@ class ExternalRecords:
         )
         page = scan_page(items, wanted, 0, found.revision)  # at time 0 it leaves out no more
         if page.next_key is None and not found.is_complete:
-            page = page._replace(next_key=names[-1][len(DATA) :] + b"\0")
+            page = page._replace(next_key=wanted.bound_after(names[-1][len(DATA) :]))
         return page.found_at(now_ms)
 
     # -- writing ----------------------------------------------------------------------------------

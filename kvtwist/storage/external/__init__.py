@@ -143,9 +143,11 @@ class ExternalEngine(Protocol):
         :raises OutcomeUnknown: when nobody can say whether it was done.
         """
 
-    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
+    async def scan(
+        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
+    ) -> EntryPage:
         """The first entries from *start* up to, but not including, *end*. The entry that brings
-        them over *bytes_max* is the last one."""
+        them over *bytes_max* is the last one. With *reverse*, the highest key is the first."""
 
     async def count(self, start: bytes, end: bytes) -> int:
         """The number of keys in a range."""

@@ -273,6 +273,10 @@ class Replicas(RuleBasedStateMachine):
             found += [key for key, _ in page.records]
             next_key = page.next_key
         assert found == expected, (found, expected)
+        pages = [self.steady.scan(ScanRange(start, end, limit, reverse=True))]
+        while (end := pages[-1].next_key) is not None:
+            pages.append(self.steady.scan(ScanRange(start, end, limit, reverse=True)))
+        assert [key for page in pages for key, _ in page.records] == expected[::-1], pages
 
     def records_of(self, machine: StateMachine) -> list[tuple[bytes, RecordTuple]]:
         return machine.scan().records

@@ -61,6 +61,7 @@ ObserveKeys       yes    -     -        -      -        yes    yes     no     ye
 PutMany           yes    -     -        -      -        no     yes     no     yes    yes
 DeleteMany        yes    -     -        -      -        no     yes     no     yes    yes
 Scan              yes    -     -        -      -        yes    yes     no     yes    yes
+ScanReverse       yes    -     -        -      -        yes    yes     no     yes    yes
 Watch             yes    -     -        -      -        yes    yes     no     yes    yes
 Wait              yes    -     -        -      -        yes    yes     no     yes    yes
 PauseTransactions yes    -     -        -      -        no     no      no     yes    yes
@@ -116,6 +117,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.PutMany: {"keys": [KEY], "values": [b"1"]},
     commands.DeleteMany: {"keys": [KEY]},
     commands.Scan: {"partition": 0, "start": b"a:", "end": b"a;"},
+    commands.ScanReverse: {"partition": 0, "start": b"a:", "end": b"a;"},
     commands.Watch: {"watched": [0], "prefix": b"a:"},
     commands.Wait: {"key": KEY, "version": 77, "timeout_ms": 1},
     commands.PauseTransactions: {"paused": False},

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import Get, Increment, Put
+from kvtwist.client import Delete, Get, Increment, Put
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import Advance
@@ -59,6 +59,26 @@ class TransactionCase(SynchronousTestCase):
                 self.assertEqual(
                     (replica.transactions.intents, replica.transactions.coordinated), ({}, {})
                 )
+
+
+class ReverseScanTests(TransactionCase):
+    def test_locked_keys(self):
+        """It gets as far as the highest of them, and then sees what the transaction wrote."""
+        self.finish(self.client.put_many({f"{{b}}{at}": "old" for at in (1, 2, 3, 4, 6)}))
+        self.kinds, found = Resolve, []
+        writes = Put("{b}2", "new"), Delete("{b}4"), Put("{b}5", "new")
+        self.finish(self.client.transaction(Put("a", ""), *writes))
+
+        async def scan():
+            async for item in self.client.scan("{b}", reverse=True):
+                found.append(item.key[3:] + item.value)
+
+        scanning = Deferred.fromCoroutine(scan())
+        self.cluster.advance(1)
+        self.assertEqual(found, [b"6old"])
+        self.release()
+        self.finish(scanning)
+        self.assertEqual(found, [b"6old", b"5new", b"3old", b"2new", b"1old"])
 
 
 class LockedKeyTests(TransactionCase):

@@ -166,11 +166,11 @@ def scan_goes_past_an_unfinished_partition(patch: Patch) -> None:
     others."""
 
     def made(before: Any) -> Any:
-        async def next_item(self: _Partition) -> Any:
+        async def next_item(self: _Partition, left: float) -> Any:
             if "has_begun" in self.__dict__:
                 return None
             self.__dict__["has_begun"] = True
-            return await before(self)
+            return await before(self, left)
 
         return next_item
 

@@ -77,16 +77,16 @@ class Etcd:
         found, timeline, _ = await self._epochs.read([{"key": text(k), **options} for k in keys])
         return [_entry(each["kvs"][0], timeline) if each.get("kvs") else None for each in found]
 
-    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
-        window, limit = self._windows.open(start, end), min(FIRST_ENTRIES, entries_max)
+    async def scan(
+        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
+    ) -> EntryPage:
+        window, limit = self._windows.open(start, end, reverse), min(FIRST_ENTRIES, entries_max)
         ends_at = self._reactor.seconds() + PAGE_SECONDS
-        (answer,), timeline, raw = await self._epochs.read([span(start, window.end, limit=limit)])
+        answers, timeline, raw = await self._epochs.read(window.ranges(limit))
         entries: list[tuple[bytes, Entry]] = []
         size_bytes, largest_bytes = 0, 1
         while True:
-            found = [(key_of(each), _entry(each, timeline)) for each in answer.get("kvs", ())]
-            next_key = found[-1][0] + b"\0" if answer.get("more") else None
-            window.move(next_key, int(answer.get("count", 0)))
+            found = [(key_of(each), _entry(each, timeline)) for each in window.move(answers)]
             for key, entry in found:
                 if size_bytes > bytes_max:
                     return EntryPage(entries, False, timeline.revision(raw))
@@ -100,9 +100,9 @@ class Etcd:
             if found:
                 fitting = (bytes_max - size_bytes) // largest_bytes + 1
                 limit = min(4 * limit, RANGE_ENTRIES_MAX, entries_max - len(entries), fitting)
-            wanted = span(window.start, window.end, limit=limit, revision=str(raw))
+            wanted = [each | {"revision": str(raw)} for each in window.ranges(limit)]
             try:
-                (answer,), later, _ = await self._epochs.read([wanted])
+                answers, later, _ = await self._epochs.read(wanted)
             except (EngineUnavailable, Forgotten):  # the next page begins with few again
                 later = None
             if later != timeline:

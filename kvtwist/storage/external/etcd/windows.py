@@ -11,6 +11,8 @@ from collections import deque
 from typing import Final
 
 from kvtwist.core.state.scan import after_prefix
+from kvtwist.storage.external.etcd.messages import Body, key_of, span
+from kvtwist.storage.external.etcd.reverse_window import ReverseWindow
 
 KEYS_MAX: Final = 4096
 DEPTH_MAX: Final = 256
@@ -41,16 +43,21 @@ class Window:
     def is_over(self) -> bool:
         return self.start >= self._last
 
-    def move(self, next_key: bytes | None, count: int) -> None:
-        """etcd has answered, and has counted the keys in the window.
+    def ranges(self, limit: int) -> list[Body]:
+        """What to ask etcd next, for up to *limit* entries."""
+        return [span(self.start, self.end, limit=limit)]
 
-        :param next_key: ``None`` if the answer has them all.
-        """
-        self.start = next_key or self.end
+    def move(self, answers: list[Body]) -> list[Body]:
+        """Take the answers to `ranges`. Returns the next entries of the scan."""
+        (answer,) = answers
+        found: list[Body] = answer.get("kvs", [])
+        count = int(answer.get("count", 0))
+        self.start = key_of(found[-1]) + b"\0" if answer.get("more") else self.end
         if count > KEYS_MAX:
             self.depth = min(self.depth + 1, DEPTH_MAX)
         elif not count:
             self.depth = max(min(self.depth, len(self.start)) - 1, 0)
+        return found
 
 
 class Windows:
@@ -58,8 +65,12 @@ class Windows:
 
     def __init__(self) -> None:
         self._latest: deque[Window] = deque(maxlen=REMEMBERED)
+        self._latest_reverse: deque[ReverseWindow] = deque(maxlen=REMEMBERED)
 
-    def open(self, first: bytes, last: bytes) -> Window:
+    def open(self, first: bytes, last: bytes, reverse: bool) -> Window | ReverseWindow:
+        if reverse:
+            self._latest_reverse.appendleft(ReverseWindow(first, last, self._latest_reverse))
+            return self._latest_reverse[0]
         depth = next((each.depth for each in self._latest if each.first <= first <= each.start), 0)
         window = Window(first, last, depth)
         self._latest.appendleft(window)

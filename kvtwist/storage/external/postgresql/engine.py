@@ -73,10 +73,11 @@ WHERE CASE WHEN current_setting('synchronous_commit') = 'off'
 """
 """Not in the function, because a database may keep that of an older gateway."""
 _SCAN: Final = f"""
-SELECT key, CASE WHEN sum(size) OVER (ORDER BY key) - size <= $4 THEN data END, revision FROM (
+SELECT key, CASE WHEN sum(size) OVER (ORDER BY key {{order}}) - size <= $4 THEN data END, revision
+FROM (
     SELECT key, data, revision, octet_length(key) + octet_length(data) AS size {_RANGE}
-    ORDER BY key LIMIT $3
-) AS page {_ON_STANDBY} ORDER BY 1
+    ORDER BY key {{order}} LIMIT $3
+) AS page {_ON_STANDBY} ORDER BY 1 {{order}}
 """
 _CHANGES: Final = f"""
 SELECT revision, CASE WHEN dense_rank() OVER (ORDER BY revision) <= 2
@@ -215,9 +216,12 @@ class Postgresql:
 
         return self._changing_id.run(None, change)
 
-    async def scan(self, start: bytes, end: bytes, entries_max: int, bytes_max: int) -> EntryPage:
+    async def scan(
+        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
+    ) -> EntryPage:
         revision = await self.revision()
-        rows = await self._of_primary(_SCAN, start, end, entries_max, bytes_max)
+        sql = _SCAN.format(order="DESC" if reverse else "ASC")
+        rows = await self._of_primary(sql, start, end, entries_max, bytes_max)
         entries = [(key, Entry(data, at)) for key, data, at in rows if data is not None]
         return EntryPage(entries, len(entries) == len(rows) < entries_max, revision)
 
