@@ -19,7 +19,7 @@ with importing():
     from kvtwist.daemon.log import LogWriter
     from kvtwist.daemon.options import ProgramOptions
     from kvtwist.daemon.program import Program, prepared_reactor
-    from kvtwist.errors import HasLeft, KvtwistError
+    from kvtwist.errors import ConfigurationError, HasLeft, KvtwistError
     from kvtwist.node.options import CHECKS, EXPLANATION, FLAGS, PARAMETERS, node_config
     from kvtwist.service import Node, NodeConfig
 
@@ -39,7 +39,20 @@ class Options(ProgramOptions):
 
     def configure(self) -> None:
         self.config = node_config(self)
+        if self.has_empty_file and not (self["peers"] or self["join"] or self["engine"]):
+            self._check_lone_start()
         self.name_files(self.config.name)
+
+    def _check_lone_start(self) -> None:
+        """A failed template leaves an empty file, which must not create a cluster."""
+        empty = f"--config={self['config']} sets no option"
+        if self.config.data_dir is None:  # a restart in memory looks the same, and has to work
+            complain(self.program, f"{empty}, so this node is a cluster of one")
+        elif not os.path.isfile(self.config.data_dir / "CURRENT"):
+            raise ConfigurationError(
+                f"{empty}, so this node would bootstrap a cluster of one: "
+                "set peers or join, or leave out the file"
+            )
 
 
 def makeService(options: Options) -> NodeProcess:

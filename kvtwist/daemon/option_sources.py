@@ -71,8 +71,8 @@ class OptionTable(NamedTuple):
 
 def read_sources(
     table: OptionTable, environment: Mapping[str, str], config: str | None
-) -> dict[str, Given]:
-    """All options in *environment*, and in the file that *config* or else the environment names.
+) -> tuple[dict[str, Given], dict[str, Given]]:
+    """The options in *environment*, and those in the file that *config* or else it names.
 
     :raises ConfigurationError: when a key is unknown, a value invalid, or the file unreadable.
     """
@@ -84,7 +84,7 @@ def read_sources(
     }
     if config is None and "config" in variables:
         config = variables["config"].value
-    return variables if config is None else _read_file(table, config) | variables
+    return variables, {} if config is None else _read_file(table, config)
 
 
 def with_sources(message: str, taken: Mapping[str, Given]) -> str:

@@ -32,6 +32,7 @@ class ProgramOptions(usage.Options):
     :cvar explanation: follows the options in its help.
     :cvar checks: as in `OptionTable`.
     :cvar refuses_unknown_variables: if not, they get a warning.
+    :ivar has_empty_file: whether ``--config`` names a file that sets no option.
     """
 
     synopsis = "[options]"
@@ -41,6 +42,7 @@ class ProgramOptions(usage.Options):
     optFlags: ClassVar[list[list[Any]]]
     checks: ClassVar[Mapping[str, Callable[[str], object]]]
     refuses_unknown_variables: ClassVar[bool] = True
+    has_empty_file = False
 
     def __init__(self) -> None:
         self._flags: set[str] = set()
@@ -59,9 +61,11 @@ class ProgramOptions(usage.Options):
             if self.refuses_unknown_variables:
                 raise ConfigurationError(f"the variable {name} is no option{hint}")
             complain(self.program, f"the variable {name} is no option, and is ignored{hint}")
-        found = read_sources(table, os.environ, self["config"])
+        variables, in_file = read_sources(table, os.environ, self["config"])
+        found = in_file | variables
         taken = {option: each for option, each in found.items() if option not in self._flags}
         self.update({option: each.value for option, each in taken.items()})
+        self.has_empty_file = not in_file and self["config"] not in (None, os.devnull)
         try:
             self.configure()
         except ConfigurationError as error:

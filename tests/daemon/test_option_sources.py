@@ -79,6 +79,22 @@ class SourcesTests(TapTestCase):
             self.assertEqual(self.parse(file=text.encode(encoding)).config, expected, encoding)
         self.assertEqual(self.parse(KVNODE_CONFIG=str(self.file)).config, expected)
 
+    def test_empty_file_creates_no_cluster(self):
+        data = Path(self.mktemp())
+        data.mkdir()
+        flag = f"--data-dir={data}"
+        self.parse("--memory", file="")
+        self.assertIn("sets no option", self.one_line())
+        for text in ("", "\ufeff\r\n", "# generated\n"):
+            self.assertIn("FILE sets no option", self.mistake(flag, file=text))
+        self.assertIn("FILE sets no option", self.mistake(flag, KVNODE_CONFIG=str(self.file)))
+        self.parse(flag, "--id=a", file="", KVNODE_PEERS=":8001")
+        self.parse(flag, "--id=a", "--join=:8002", file="")
+        self.parse(flag, file="id = 'a'", KVNODE_ID="b")
+        self.parse(flag, f"--config={os.devnull}")
+        (data / "CURRENT").touch()
+        self.parse(flag, file="")
+
     def test_home(self):
         for options in (
             self.parse("--data-dir=~/d", HOME="/home/a"),
