@@ -21,6 +21,7 @@ from kvtwist.core.rights import Principal
 from kvtwist.errors import HelloRefused
 from kvtwist.wire.amp.boxes import ERROR, ERROR_CODE, ERROR_DESCRIPTION, write_box
 from kvtwist.wire.codecs.error_codec import write_error
+from kvtwist.wire.connection.http_hint import http_hint
 from kvtwist.wire.connection.secure_transport import SecureTransport
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 from kvtwist.wire.tls import Tls
@@ -163,6 +164,8 @@ class _Caller(SecureTransport):
             self.transport.write(_refusal(_NO_CERTIFICATE))
             self.hang_up(HelloRefused("it has no certificate", reason="certificate"))
         else:
+            if hint := http_hint(data):
+                self.transport.write(hint)
             self.hang_up(HelloRefused("it does not speak TLS", reason="certificate"))
 
     def refuse(self, error: HelloRefused) -> None:

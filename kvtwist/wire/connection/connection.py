@@ -48,6 +48,7 @@ from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.calls import CallsInFlight
+from kvtwist.wire.connection.http_hint import http_hint
 from kvtwist.wire.connection.idle_check import IdleCheck
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.reader import BoxDispatcher
@@ -166,6 +167,7 @@ class Connection(Protocol):
             self._has_responders,
             self._continue_from_run_queue,
             self.drop,
+            self._drop_foreign,
         )
         self._dispatcher.run_queue = run_queue
         self._idle_check = IdleCheck(limits)
@@ -437,25 +439,39 @@ class Connection(Protocol):
             abort = getattr(self.transport, "abortConnection", self.transport.loseConnection)
             abort()
 
-    def disconnect(self, why: str) -> None:
-        """Close the connection at once. All requests in flight fail with *why*."""
+    def disconnect(self, why: str, reply: bytes = b"") -> None:
+        """Close the connection at once. All requests in flight fail with *why*.
+
+        :param reply: is sent before that. It must fit into the socket's buffer.
+        """
         if not self.drop_reason:
             self.drop_reason = why
             self.drop_cause = self.drop_cause or why
             self._down(None)
-            self.abort()
+            if reply:
+                self.transport.write(reply)
+                self.close()
+            else:
+                self.abort()
 
-    def drop(self, cause: str, more: str = "", logged: str = "") -> None:
+    def _drop_foreign(self, data: bytes, logged: str) -> None:
+        # After the first read there may be unread answers, which would keep the connection open.
+        reply = http_hint(data) if self._has_responders and self.reads == 1 else b""
+        logged = "it speaks HTTP, which is served at --http" if reply else logged
+        self.drop("it does not speak our protocol", "is it a kvtwist node?", logged, reply)
+
+    def drop(self, cause: str, more: str = "", logged: str = "", reply: bytes = b"") -> None:
         """Close the connection at once because the peer breaks a rule, and log that.
 
         :param more: follows *cause* in the errors of the requests in flight, and in the log.
         :param logged: takes the place of both in the log.
+        :param reply: as for `disconnect`.
         """
         if not self.drop_reason:
             why = f"{cause}: {more}" if more else cause
             self._rate_limited_log.warn(f"{self._peer()}: connection dropped: {logged or why}")
             self.drop_cause = cause
-            self.disconnect(why)
+            self.disconnect(why, reply)
 
     def _down(self, reason: Failure | None) -> None:
         """From now on nothing is sent or read."""

@@ -38,6 +38,7 @@ class BoxDispatcher:
     :param has_responders: whether this end answers requests.
     :param resume: called when the run queue reaches this connection.
     :param drop: ends the connection. It gets the reason, and more details for the log.
+    :param drop_foreign: the same for a chunk that is not AMP. It gets the chunk, and the details.
 
     :ivar run_queue: the connection waits here if the requests of one read take long. ``None``: it
         never waits.
@@ -54,6 +55,7 @@ class BoxDispatcher:
         has_responders: bool,
         resume: Callable[[], None],
         drop: Callable[[str, str, str], None],
+        drop_foreign: Callable[[bytes, str], None],
     ) -> None:
         self.reader = BoxReader(limits)
         self.joiner = Joiner(limits)
@@ -64,6 +66,7 @@ class BoxDispatcher:
         self.run_queue: RunQueue | None = None
         self._resume = resume
         self._drop = drop
+        self._drop_foreign = drop_foreign
         self._is_over = False
         self._invalid_boxes = 0
         self._waiting: list[Box] = []
@@ -86,7 +89,7 @@ class BoxDispatcher:
         try:
             boxes = self.reader.feed(data)
         except FramingError as error:
-            self._drop("it does not speak our protocol", "is it a kvtwist node?", str(error))
+            self._drop_foreign(data, str(error))
             return
         if self._writer.is_full:
             self._keep_waiting(boxes)

@@ -472,7 +472,8 @@ def _read(codec: Codec, box: Box) -> Arguments:
 
 def _too_large(box: OversizedBox) -> TooLarge:
     return TooLarge(
-        f"the box is over the limit {box.setting}={box.limit}: send less at once",
+        f"the box is over the limit {box.setting}={box.limit}: send less at once, "
+        "and no value over value_bytes_max",
         setting=box.setting,
         limit=box.limit,
         actual=box.actual,

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
+from unittest import mock
 
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
@@ -18,7 +20,7 @@ from kvtwist.core.rights import ALL_KEYS, Kind, Principal
 from kvtwist.core.state.commands import encode
 from kvtwist.core.state.steps import ABORT, Resolve
 from kvtwist.errors import ConfigurationError, Forbidden, ManyFailed, Unavailable
-from kvtwist.node.port.secure_port import PLACES
+from kvtwist.node.port.secure_port import PLACES, SecurePort
 from kvtwist.wire import commands
 from kvtwist.wire.amp.boxes import ERROR_CODE
 from kvtwist.wire.commands import TransactionStep
@@ -157,6 +159,14 @@ class RefusalTests(SecureCase):
 
     def test_no_certificate(self) -> None:
         self.assertIn("this node needs a certificate", self.trouble_of(insecure=True))
+
+    def test_http(self) -> None:
+        port = SecurePort(Clock(), Tls(self.certificates.node("node-1")), lambda *_: None)
+        caller, transport = port.buildProtocol(None), mock.Mock()
+        caller.makeConnection(transport)
+        caller.dataReceived(b"GET / HTTP/1.1\r\n\r\n")
+        self.assertIn(b"--http", transport.write.call_args.args[0])
+        transport.loseConnection.assert_called_once_with()
 
     def test_other_authority(self) -> None:
         self.assertIn("the certificate is refused", self.trouble_of(cert=Certificates().admin()))

@@ -972,9 +972,9 @@ class GarbageTests(ConnectionTestCase):
         return wire, [event["line"] for event in complaints(events)]
 
     def test_not_amp(self) -> None:
-        """A connection from a web browser or a scanner is dropped at once, with one line in the
+        """A connection from another program or a scanner is dropped at once, with one line in the
         log."""
-        for greeting in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01\x02\x00", b"SSH-2.0"):
+        for greeting in (b"*1\r\n$4\r\nPING\r\n", b"\x16\x03\x01\x02\x00", b"SSH-2.0"):
             wire, lines = self.dropped([greeting, greeting])
             self.assertFalse(wire.is_open)
             self.assertEqual(wire.server.closed, "aborted")
@@ -984,14 +984,14 @@ class GarbageTests(ConnectionTestCase):
         """The line in the log names the peer."""
         peer, server, wire = self.join_raw()
         with capturedLogs() as events:
-            peer.say_bytes(b"GET /")
+            peer.say_bytes(b"SSH-2")
             wire.pump()
         (event,) = complaints(events)
         self.assertIn("10.0.0.1:8001: ", event["line"])
         peer, server, wire = self.join_raw()
         server.handshake = Handshake(name="node-7", address="a:1")
         with capturedLogs() as events:
-            peer.say_bytes(b"GET /")
+            peer.say_bytes(b"SSH-2")
             wire.pump()
         (event,) = complaints(events)
         self.assertIn("node-7 at a:1: ", event["line"])

@@ -1157,6 +1157,29 @@ class SlowTests(FlowTestCase):
         self.assertTrue(transport.aborted)
 
 
+class HttpTests(FlowTestCase):
+    """``curl`` at the wrong port."""
+
+    def test_hint(self) -> None:
+        """It gets one response, the log gets one line, and the connection is closed."""
+        transport = self.server()
+        with warnings() as lines:
+            transport.say(b"GET / HTTP/1.1\r\n\r\n")
+        head, body = transport.take().split(b"\r\n\r\n")
+        self.assertRegex(head, rb"(?s)\AHTTP/1.1 400 .*Content-Length: %d\Z" % len(body))
+        self.assertIn(b"--http", body)
+        self.assertIsNotNone(transport.lost)
+        self.assertEqual(len(lines), 1)
+
+    def test_only_at_the_start(self) -> None:
+        """Later, unread answers could keep the connection open."""
+        transport = self.server()
+        with warnings():
+            transport.say(b"\0\0")
+            transport.say(b"GET / HTTP/1.1\r\n\r\n")
+        self.assertEqual((transport.aborted, transport.written), (True, 0))
+
+
 class LogTests(FlowTestCase):
     """T5: what peers can do to the log."""
 
