@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -35,6 +36,12 @@ CLIENT_IP = "127.0.1.1"
 STEP_SECONDS = 0.01
 FOUNDING_SECONDS_MAX = 30.0
 RESULT_SECONDS_MAX = 60.0
+
+_ASYNCIO_ERRORS = ("await wasn't used with future", "no running event loop", "Task got bad yield")
+_WRONG_STYLE = (
+    "SimulatedCluster has Twisted clients: pass each call to cluster.run(), or await it in a "
+    "coroutine that you pass. Test blocking and asyncio code with the fixture kvtwist_cluster."
+)
 
 _Result = TypeVar("_Result")
 
@@ -96,6 +103,7 @@ class SimulatedCluster:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        _note_wrong_style(error)
         self.close()
 
     def close(self) -> None:
@@ -135,6 +143,7 @@ class SimulatedCluster:
             raise TimeoutError(self._explain(seconds_max))
         result = outcome[0]
         if isinstance(result, Failure):
+            _note_wrong_style(result.value)
             result.raiseException()
         return result  # type: ignore[no-any-return]
 
@@ -278,6 +287,20 @@ def _machines(nodes: int, seed: int, network: Network) -> dict[str, Machine]:
         config.name: Machine(config, network, Random(f"{config.name} {seed}"), DiskQuality())
         for config in configs
     }
+
+
+def _note_wrong_style(error: BaseException | None) -> None:
+    """Explain the errors of blocking code, which takes a Deferred for a result, and of asyncio."""
+    if isinstance(error, AttributeError):
+        is_wrong = isinstance(error.obj, Deferred)
+    elif isinstance(error, TypeError):
+        is_wrong = bool(re.search(r"'(Deferred|Request|Scan|Watch|Lock)'", str(error)))
+    elif isinstance(error, RuntimeError):
+        is_wrong = str(error).startswith(_ASYNCIO_ERRORS)
+    else:
+        return
+    if is_wrong and _WRONG_STYLE not in getattr(error, "__notes__", ()):
+        error.add_note(_WRONG_STYLE)
 
 
 def _deferred(work: Any) -> Deferred[Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import unittest
 from pathlib import Path
@@ -75,6 +76,27 @@ class ProgramTests(ClusterCase):
         self.cluster.run(client.put(KEY, "alice"))
         self.cluster.run(client.close())
         self.assertEqual(self.get(), b"alice")
+
+    def test_blocking_and_asyncio_code(self) -> None:
+        """Their errors get a note that says what to use. Other errors get none."""
+
+        async def with_asyncio() -> None:
+            await self.client.get(KEY)
+
+        sleep = asyncio.sleep(1)
+        error = self.assertRaises(RuntimeError, self.cluster.run, sleep)
+        self.assertIn("kvtwist_cluster", error.__notes__[0])
+        self.patch(self.cluster, "close", lambda: None)
+        client: Any = self.client
+        for code, notes in (
+            (lambda: client.get(KEY).value, 1),
+            (lambda: list(client.scan()), 1),
+            (lambda: asyncio.run(with_asyncio()), 1),
+            (lambda: client.misspelt, 0),
+        ):
+            with self.assertRaises(Exception) as caught, self.cluster:
+                code()
+            self.assertEqual(len(getattr(caught.exception, "__notes__", ())), notes)
 
     def test_mistakes(self) -> None:
         """Errors say what to do."""
