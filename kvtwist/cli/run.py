@@ -73,12 +73,29 @@ def run(work: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
     task.react(main)
 
 
+def running_reactor() -> Any:
+    """For the timers of a command. ``kvcli shell`` has an asyncio loop in place of the reactor."""
+    import asyncio
+
+    from kvtwist.client.loops.reactor import LoopReactor
+
+    try:
+        return LoopReactor(asyncio.get_running_loop())
+    except RuntimeError:
+        from twisted.internet import reactor
+
+        return reactor
+
+
 async def exit_code_after(work: Coroutine[Any, Any, int]) -> int:
     """Return the exit code of *work*, or another one if its output cannot be written."""
     try:
         status = await work
     except OSError as error:
         status = _output_failed(error)
+    except MemoryError:
+        Printer(False).error("out of memory: if this was a write, its outcome is unknown")
+        status = EXIT_UNKNOWN
     return _flush(status)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import select
 import shutil
 import sys
@@ -32,9 +33,23 @@ class Printer:
         node."""
         _print(text.replace("\n", r"\n"), sys.stdout)
 
-    def text(self, text: str) -> None:
-        """Print text of any number of lines, for example a value."""
-        _print(text, sys.stdout)
+    def value(self, key: bytes, value: bytes) -> None:
+        """Print a value and a line end. A file or a pipe gets it unchanged, or there is a warning.
+
+        A pipe may end at a terminal, so control characters are escaped there, too.
+        """
+        lines = value.replace(b"\r\n", b"\n")
+        if sys.stdout.isatty():
+            _print(text_of(value), sys.stdout)
+        elif text_of(lines).encode() == lines:
+            sys.stdout.flush()
+            self.raw(value + os.linesep.encode())
+        else:
+            _print(text_of(value), sys.stdout)
+            self.error(
+                f"warning: {text_of(key)}: the value is printed with escapes; "
+                "get --raw and --json are exact"
+            )
 
     def object(self, fields: dict[str, Any]) -> None:
         """Print one JSON object on one line."""

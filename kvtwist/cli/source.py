@@ -23,6 +23,7 @@ LINE_BYTES_MAX: Final = 128 << 20
 BOM: Final = "\ufeff"
 _READ_BYTES: Final = 1 << 16
 _LINE_END: Final = re.compile(r"\r\n?|\n")
+_LONE_BRACKET: Final = re.compile(r"[\[{] *[\r\n]")
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 _NO_TEXT: Final = (
     (0, b"\x1f\x8b", "a gzip file: pipe it through zcat"),
@@ -49,7 +50,10 @@ def bad_input(place: int | str, cause: str, written: str | None = None) -> Confi
 
 
 def shown_line(text: str) -> str:
-    """The start of the first line of *text*, in quotes."""
+    """The start of the first line of *text*, in quotes. A lone bracket of indented JSON would say
+    nothing, so the lines after it are joined to it."""
+    if _LONE_BRACKET.match(text):
+        text = " ".join(map(str.strip, _LINE_END.split(text[:200]))).rstrip()
     return excerpt(_LINE_END.split(text[:200], 1)[0].encode(errors="surrogateescape"), 80)
 
 

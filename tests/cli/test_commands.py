@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import io
 import json
+import sys
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -35,6 +36,7 @@ from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
 
 PEERS = "10.0.0.1:8001,10.0.0.2:8001,10.0.0.3:8001"
+ESCAPED = "kvcli: warning: k: the value is printed with escapes; get --raw and --json are exact\n"
 
 Command = Callable[..., Coroutine[Any, Any, int]]
 
@@ -184,7 +186,7 @@ class DataTests(CommandTestCase):
         value = b"\x00\xff\x1b[2J\r\n"
         self.run_command(data.put, b"k", value)
         _, console = self.run_command(data.get, b"k", False)
-        self.assert_printed(console, "\\x00\\xff\\x1b[2J\\r\\n\n")
+        self.assert_printed(console, "\\x00\\xff\\x1b[2J\\r\\n\n", ESCAPED)
         _, console = self.run_command(data.get, b"k", True)
         self.assertEqual((console.raw, console.err), (value, ""))
         said = self.said(data.get, b"k", False)
@@ -195,7 +197,18 @@ class DataTests(CommandTestCase):
         """Control characters in a value do not reach the terminal."""
         self.run_command(data.put, b"k", b"\x1b]0;owned\x07")
         _, console = self.run_command(data.get, b"k", False)
-        self.assert_printed(console, "\\x1b]0;owned\\x07\n")
+        self.assert_printed(console, "\\x1b]0;owned\\x07\n", ESCAPED)
+
+    def test_line_ends(self) -> None:
+        """A file gets them unchanged. A terminal shows escapes, which need no warning."""
+        value = "a=\u00e9\r\nb=C:\\r\r\n".encode()
+        self.run_command(data.put, b"k", value)
+        _, console = self.run_command(data.get, b"k", False)
+        self.assertEqual((console.raw, console.err), (value + b"\n", ""))
+        console = Console(self)
+        self.patch(sys.stdout, "isatty", lambda: True)
+        Printer(False).value(b"k", b"\x1b\r\n")
+        self.assert_printed(console, "\\x1b\\r\n\n")
 
     def test_binary_key(self) -> None:
         """A key that is not text can be written and read."""

@@ -89,6 +89,7 @@ COMPLETE = {
     "touch": ["k", "30s"],
     "where": ["k"],
     "scan": ["k"],
+    "count": ["k"],
     "export": ["k"],
     "import": [],
     "watch": ["k"],
@@ -107,7 +108,7 @@ COMPLETE = {
 }
 """The commands that use a cluster, with as few arguments as possible."""
 
-TAKES_PREFIX = ("scan", "export")
+TAKES_PREFIX = ("scan", "count", "export")
 """These commands can do without their argument."""
 
 TAKES_NAMES = ("member decommission", "member recommission")
@@ -118,6 +119,7 @@ SAYING = {
     "get": ["Print the value of KEY", "exit with 1", "--raw"],
     "delete": ["Delete KEY", "exit with 1", "--version", "--prefix"],
     "scan": ["Print all keys", "order of their bytes", "--keys-only", "--limit"],
+    "count": ["number of keys", "--start", "--end"],
     "export": ["JSON lines", "no backup"],
     "watch": ["each change of KEY", "Ctrl-C", "--prefix"],
     "import": ["kvcli export", "standard input", "new version"],
@@ -506,36 +508,46 @@ class PassedOnTests(CommandLineTestCase):
     def test_bytes_of_arguments(self) -> None:
         """Keys and values that are not UTF-8 arrive unchanged."""
         client = self.calls_of("put", os.fsdecode(b"\xff\x80"), "caf\u00e9")
-        client.put.assert_called_once_with(b"\xff\x80", "caf\u00e9".encode(), ttl_seconds=None)
+        client.put.assert_called_once_with(
+            b"\xff\x80", "caf\u00e9".encode(), ttl_seconds=None, keep_ttl=False
+        )
 
     def test_empty_arguments(self) -> None:
         """An empty value can be written."""
-        self.calls_of("put", "k", "").put.assert_called_once_with(b"k", b"", ttl_seconds=None)
+        self.calls_of("put", "k", "").put.assert_called_once_with(
+            b"k", b"", ttl_seconds=None, keep_ttl=False
+        )
 
     def test_value_from_standard_input(self) -> None:
         """The value ``-`` is read from standard input, byte for byte."""
         data = b"\x00\xff\r\n-"
         client = self.calls_of("put", "k", "-", stdin=data)
-        client.put.assert_called_once_with(b"k", data, ttl_seconds=None)
+        client.put.assert_called_once_with(b"k", data, ttl_seconds=None, keep_ttl=False)
         client = self.calls_of("cas", "k", "-", "3", stdin=data)
-        client.compare_and_set.assert_called_once_with(b"k", data, 3)
+        client.compare_and_set.assert_called_once_with(
+            b"k", data, 3, ttl_seconds=None, keep_ttl=False
+        )
 
     def test_key_is_never_standard_input(self) -> None:
         """The key ``-`` is only a dash."""
         client = self.calls_of("put", "-", "v", stdin=b"x")
-        client.put.assert_called_once_with(b"-", b"v", ttl_seconds=None)
+        client.put.assert_called_once_with(b"-", b"v", ttl_seconds=None, keep_ttl=False)
 
     def test_dashes(self) -> None:
         """A value such as -1 can be written after ``--``."""
         client = self.calls_of("put", "--", "-k", "-1")
-        client.put.assert_called_once_with(b"-k", b"-1", ttl_seconds=None)
+        client.put.assert_called_once_with(b"-k", b"-1", ttl_seconds=None, keep_ttl=False)
 
     def test_versions(self) -> None:
         """Versions reach the client."""
         client = self.calls_of("cas", "k", "v", "0")
-        client.compare_and_set.assert_called_once_with(b"k", b"v", 0)
+        client.compare_and_set.assert_called_once_with(
+            b"k", b"v", 0, ttl_seconds=None, keep_ttl=False
+        )
         client = self.calls_of("cas", "k", "v", str((1 << 63) - 1))
-        client.compare_and_set.assert_called_once_with(b"k", b"v", (1 << 63) - 1)
+        client.compare_and_set.assert_called_once_with(
+            b"k", b"v", (1 << 63) - 1, ttl_seconds=None, keep_ttl=False
+        )
         client = self.calls_of("delete", "k", "--version=9")
         client.delete.assert_called_once_with(b"k", version=9)
         self.calls_of("delete", "k").delete.assert_called_once_with(b"k", version=None)
@@ -554,9 +566,9 @@ class PassedOnTests(CommandLineTestCase):
             ("30M", 1800),
         ):
             client = self.calls_of("put", "k", "v", "--ttl", text)
-            client.put.assert_called_once_with(b"k", b"v", ttl_seconds=seconds)
+            client.put.assert_called_once_with(b"k", b"v", ttl_seconds=seconds, keep_ttl=False)
             client = self.calls_of("touch", "k", text)
-            client.touch.assert_called_once_with(b"k", seconds)
+            client.touch.assert_called_once_with(b"k", seconds, version=None)
         for wrong in ("", "0", "0s", "-1s", "1y", "nan", "1e30s", "9" * 15 + "d", "\u0665s"):
             self.assert_usage_error("put", "k", "v", f"--ttl={wrong}", says="no duration")
             self.assert_usage_error("touch", "--", "k", wrong, says="no duration")
@@ -572,7 +584,7 @@ class PassedOnTests(CommandLineTestCase):
             ((f"--by={(1 << 63) - 1}",), (1 << 63) - 1),
         ):
             client = self.calls_of("incr", "k", *arguments)
-            client.increment.assert_called_once_with(b"k", delta)
+            client.increment.assert_called_once_with(b"k", delta, ttl_seconds=None)
         for wrong in ("1.5", "x", "", str(1 << 63)):
             self.assert_usage_error("incr", "k", f"--by={wrong}", says="--by")
         self.assert_usage_error("incr", "k", "2", "--by=1", says="exclude each other")
@@ -598,7 +610,7 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual(run_local.mock_calls, expected)
 
 
-async def _counted(*_: object) -> Counted:
+async def _counted(*_: object, **__: object) -> Counted:
     return Counted(version=7, number=7)
 
 

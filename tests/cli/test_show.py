@@ -118,7 +118,7 @@ class PrinterTests(SynchronousTestCase):
         """A line end in a node's name does not begin a line, but a value can have several lines."""
         console = Console(self)
         Printer(as_json=False).line("node-1\nnode-2")
-        Printer(as_json=False).text("one\ntwo")
+        Printer(as_json=False).value(b"k", b"one\ntwo")
         self.assertEqual(console.out, "node-1\\nnode-2\none\ntwo\n")
 
     def test_object(self) -> None:

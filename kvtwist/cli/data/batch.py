@@ -27,14 +27,14 @@ if TYPE_CHECKING:
     from kvtwist.api.records import BatchResult
     from kvtwist.client import Client, Condition
 
-_FORMS = {
-    "put": ("KEY VALUE [--ttl TIME]", 2, "--ttl"),
-    "incr": ("KEY [N]", 1, "--by"),
-    "get": ("KEY", 1, None),
-    "touch": ("KEY TIME", 2, None),
-    "delete": ("KEY", 1, None),
+_FORMS: dict[str, tuple[str, int, tuple[str, ...]]] = {
+    "put": ("KEY VALUE [--ttl TIME | --keep-ttl]", 2, ("--ttl", "--keep-ttl")),
+    "incr": ("KEY [N] [--ttl TIME]", 1, ("--by", "--ttl")),
+    "get": ("KEY", 1, ()),
+    "touch": ("KEY TIME", 2, ()),
+    "delete": ("KEY", 1, ()),
 }
-"""For each operation: its usage, the number of arguments that it needs, and its option."""
+"""For each operation: its usage, the number of arguments that it needs, and its options."""
 _COMMANDS_MAX = 10_000
 """Far more than either can have. Reading ends here, so that endless input needs no memory."""
 
@@ -50,8 +50,8 @@ def batch(invocation: Invocation, line_bytes_max: int) -> None:
 
     \b
     if {cart:7}:total 12          only if KEY is at this version
-    put {cart:7}:total 15         write a value; --ttl 30s may follow
-    incr {cart:7}:items 1         add to a number, and print the sum
+    put {cart:7}:total 15         write a value; --ttl 30s or --keep-ttl may follow
+    incr {cart:7}:items 1         add to a number, and print the sum; also with --ttl
     get {cart:7}:note             print the value
     touch {cart:7}:note 30s       set the time to live
     delete {cart:7}:old
@@ -148,17 +148,17 @@ def _operation(name: str, words: list[str]) -> Operation:
 
     if name not in _FORMS:
         raise ValueError(f"no operation (there are {', '.join(_FORMS)} and if)")
-    form, count, option = _FORMS[name]
+    form, count, options = _FORMS[name]
     # With just enough words, each is an argument, whatever it begins with.
-    arguments, given = (words, None) if len(words) == count else _take_option(words, option)
+    arguments, given = (words, {}) if len(words) == count else _take_options(words, options)
+    seconds = ttl_seconds(given.get("--ttl", "never"))
     match name, arguments:
-        case "put", [key, value]:
-            seconds = None if given is None else ttl_seconds(given)
-            return Put(os.fsencode(key), os.fsencode(value), ttl_seconds=seconds)
+        case "put", [key, value] if len(given) < 2:
+            return Put(os.fsencode(key), os.fsencode(value), seconds, "--keep-ttl" in given)
         case "incr", [key]:
-            return Increment(os.fsencode(key), 1 if given is None else _number(given, -(1 << 63)))
-        case "incr", [key, by] if given is None:
-            return Increment(os.fsencode(key), _number(by, -(1 << 63)))
+            return Increment(os.fsencode(key), _number(given.get("--by", "1"), -(1 << 63)), seconds)
+        case "incr", [key, by] if "--by" not in given:
+            return Increment(os.fsencode(key), _number(by, -(1 << 63)), seconds)
         case "touch", [key, ttl]:
             return Touch(os.fsencode(key), ttl_seconds(ttl))
         case (("get" | "delete"), [key]):
@@ -167,22 +167,25 @@ def _operation(name: str, words: list[str]) -> Operation:
 
 
 def _option_as_argument(name: str, words: list[str]) -> str | None:
-    """The word that looks like the option of the operation, but is needed as an argument."""
-    _, count, option = _FORMS.get(name, ("", 0, None))
-    alike = (word for word in words if word[:100].partition("=")[0].lower() == option)
+    """The word that looks like an option of the operation, but is needed as an argument."""
+    _, count, options = _FORMS.get(name, ("", 0, ()))
+    alike = (word for word in words if word[:100].partition("=")[0].lower() in options)
     return next(alike, None) if len(words) == count else None
 
 
-def _take_option(words: list[str], option: str | None) -> tuple[list[str], str | None]:
-    """The arguments among *words*, and the value of *option*."""
+def _take_options(words: list[str], options: tuple[str, ...]) -> tuple[list[str], dict[str, str]]:
+    """The arguments among *words*, and the values of those *options* that are there."""
     arguments: list[str] = []
-    given, rest = None, iter(words)
+    given: dict[str, str] = {}
+    rest = iter(words)
     for word in rest:
         name, equals, value = word.partition("=")
         if word == "--":
             arguments += rest
-        elif name.lower() == option:
-            given = value if equals else next(rest, "")
+        elif word.lower() == "--keep-ttl" and "--keep-ttl" in options:
+            given["--keep-ttl"] = ""
+        elif name.lower() in options and name.lower() != "--keep-ttl":
+            given[name.lower()] = value if equals else next(rest, "")
         else:
             arguments.append(word)
     return arguments, given
@@ -247,7 +250,7 @@ def _print(printer: Printer, key: bytes, result: BatchResult) -> None:
     from kvtwist.client import Counted, Record
 
     if isinstance(result, Record):
-        printer.text(text_of(result.value))
+        printer.value(key, result.value)
     elif isinstance(result, Counted):
         printer.line(str(result.number))
     elif result is None or result is False:

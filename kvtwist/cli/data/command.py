@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
+from io import BytesIO
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import click
@@ -21,6 +22,7 @@ from kvtwist.cli.group import DataCommand, Invocation, cli
 if TYPE_CHECKING:
     from kvtwist.client import Item, Record
 
+_READ_BYTES = 1 << 20
 _Command = TypeVar("_Command", bound=Callable[..., Coroutine[Any, Any, int]])
 
 
@@ -66,10 +68,25 @@ def binary_stdin() -> BinaryIO:
 
 
 def read_stdin() -> bytes:
+    """A value. Endless input is read only until no node could accept it."""
+    from kvtwist.wire.connection.limits import VALUE_BYTES_MAX_MAX
+
     try:
-        return binary_stdin().read()
+        with BytesIO() as value:
+            while piece := binary_stdin().read(_READ_BYTES):
+                value.write(piece)
+                if value.tell() > VALUE_BYTES_MAX_MAX:
+                    raise click.ClickException(
+                        f"the input has over {VALUE_BYTES_MAX_MAX >> 20} MiB, "
+                        "the highest value_bytes_max that a node can have"
+                    )
+                if len(piece) < _READ_BYTES:
+                    break  # a terminal would wait for a second Ctrl-D
+            return value.getvalue()
     except OSError as error:
         raise click.ClickException(f"cannot read the input: {error.strerror}") from error
+    except MemoryError:
+        raise click.ClickException("the input is too long for the memory of kvcli") from None
 
 
 def key_unless_prefix(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -12,23 +14,51 @@ from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fi
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, counted, field_of, json_of
-from kvtwist.errors import ConfigurationError
+from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError, Unavailable
 
 if TYPE_CHECKING:
-    from kvtwist.client import Client
+    from kvtwist.client import Change, Client
 
 AT_ONCE: Final = 1000
-"""So many keys are written or deleted together."""
+"""So many keys are written together."""
+
+_start_option = click.option("--start", metavar="KEY", help="The lowest key, with its PREFIX.")
+_end_option = click.option("--end", metavar="KEY", help="The first key that is too high.")
+
+
+def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> bytes | None:
+    key = None if given is None else os.fsencode(given)
+    if key and not key.startswith(prefix):
+        printer.error(
+            f"warning: {option} is a whole key, and does not begin with {excerpt(prefix)}"
+        )
+    return key
 
 
 @data_command()
 @bytes_argument("prefix", default="")
 @click.option("--keys-only", is_flag=True, help="Leave out the values.")
 @click.option("--limit", type=click.IntRange(0), metavar="N", help="Print N keys at most.")
+@_start_option
+@_end_option
+@click.option("--reverse", is_flag=True, help="Go from the highest key down.")
+@click.option(
+    "--no-helper-keys", is_flag=True, help="Leave out keys with :kvtwist-, as locks write."
+)
 @json_too
 async def scan(
-    client: Client, printer: Printer, prefix: bytes, keys_only: bool, limit: int | None
+    client: Client,
+    printer: Printer,
+    prefix: bytes,
+    keys_only: bool,
+    limit: int | None,
+    start: str | None = None,
+    end: str | None = None,
+    reverse: bool = False,
+    no_helper_keys: bool = False,
 ) -> int:
     """Print all keys with PREFIX, and their values.
 
@@ -36,7 +66,16 @@ async def scan(
     or deleted meanwhile may be missing. Tabs, line ends, backslashes and bytes that are no text are
     escaped as in Python.
     """
-    async for item in client.scan(prefix, limit=limit, keys_only=keys_only):
+    items = client.scan(
+        prefix,
+        start=_bound(printer, prefix, "--start", start),
+        end=_bound(printer, prefix, "--end", end),
+        limit=limit,
+        keys_only=keys_only,
+        reverse=reverse,
+        helper_keys=not no_helper_keys,
+    )
+    async for item in items:
         if printer.as_json:
             value = {} if keys_only else json_of("value", item.value)
             printer.object({**json_of("key", item.key), **value, **version_fields(item)})
@@ -44,6 +83,30 @@ async def scan(
             printer.line(field_of(item.key))
         else:
             printer.line(f"{field_of(item.key)}\t{field_of(item.value)}")
+    return EXIT_OK
+
+
+@data_command()
+@bytes_argument("prefix", default="")
+@_start_option
+@_end_option
+@json_too
+async def count(
+    client: Client, printer: Printer, prefix: bytes, start: str | None, end: str | None
+) -> int:
+    """Print the number of keys with PREFIX.
+
+    It reads all those keys, without their values. The exit code is 0 also if there is none.
+    """
+    number = await client.count(
+        prefix,
+        start=_bound(printer, prefix, "--start", start),
+        end=_bound(printer, prefix, "--end", end),
+    )
+    if printer.as_json:
+        printer.object({"count": number})
+    else:
+        printer.line(str(number))
     return EXIT_OK
 
 
@@ -62,9 +125,16 @@ async def export(client: Client, _: Printer, prefix: bytes) -> int:
 @data_command()
 @click.argument("key", required=False, callback=key_unless_prefix)
 @click.option("--prefix", is_eager=True, help="Watch all keys with this prefix.")
+@click.option(
+    "--for", "seconds", type=TIME_TO_LIVE, metavar="TIME", help="Exit with 0 after this time."
+)
 @json_too
 async def watch(
-    client: Client, printer: Printer, key: bytes | None = None, prefix: str | None = None
+    client: Client,
+    printer: Printer,
+    key: bytes | None = None,
+    prefix: str | None = None,
+    seconds: float | None = None,
 ) -> int:
     """Print each change of KEY, until Ctrl-C.
 
@@ -72,7 +142,29 @@ async def watch(
     "put", "deleted" or "expired". If a value is overwritten within moments, only the last one may
     be printed. Keys and values are escaped as by `kvcli scan`.
     """
-    async for change in client.watch(os.fsencode(prefix or "") if key is None else key):
+    from twisted.internet import defer
+
+    from kvtwist.cli.run import running_reactor
+
+    changes = client.watch(os.fsencode(prefix or "") if key is None else key)
+    async with aclosing(changes):
+        printing = defer.Deferred.fromCoroutine(_print_changes(changes, printer, key))
+        if seconds is not None:
+            printing.addTimeout(seconds, running_reactor())
+        try:
+            await printing
+        except defer.TimeoutError:
+            if changes.cursor is None:
+                raise Unavailable(
+                    f"the watch has not reached the cluster in {seconds:g} s"
+                ) from None
+    return EXIT_OK
+
+
+async def _print_changes(
+    changes: AsyncIterator[Change], printer: Printer, key: bytes | None
+) -> None:
+    async for change in changes:
         if key is not None and change.key != key:
             continue  # its key only begins with KEY
         has_value = change.kind == "put"
@@ -84,33 +176,32 @@ async def watch(
             value_too = [field_of(change.value)] if has_value else []
             printer.line("\t".join([change.kind, field_of(change.key), *value_too]))
         printer.flush()  # a signal ends the process, and would lose the line
-    return EXIT_OK
 
 
 async def delete_all(client: Client, printer: Printer, prefix: bytes) -> int:
-    """Delete all keys that begin with *prefix*.
+    """Delete all keys that begin with *prefix*, as `Client.delete_prefix` does, with progress.
 
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
+    from kvtwist.client.ranges import delete_keys
+
     if not prefix:
         raise ConfigurationError(
             "--prefix is empty, which would delete all keys: name at least one letter"
         )
     progress, deleted = ProgressLine(sys.stderr), 0
-    keys: list[bytes] = []
 
-    async def delete() -> int:
+    async def delete(keys: list[bytes]) -> dict[bytes, bool]:
+        nonlocal deleted
         existed = await client.delete_many(keys)
-        keys.clear()
-        return sum(existed.values())
+        deleted += sum(existed.values())
+        progress.show(f"{counted(deleted, 'key')} deleted")
+        return existed
 
-    async for item in client.scan(prefix, keys_only=True):
-        keys.append(item.key)
-        if len(keys) == AT_ONCE:
-            deleted += await delete()
-            progress.show(f"{counted(deleted, 'key')} deleted")
-    deleted += await delete()
-    progress.clear()
+    try:
+        await delete_keys(client.scan(prefix, keys_only=True), delete)
+    finally:
+        progress.clear()
     if printer.as_json:
         printer.object({"deleted": deleted})
     else:

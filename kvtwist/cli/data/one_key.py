@@ -21,15 +21,32 @@ _VERSION_MAX = (1 << 63) - 1
 _AMOUNT = click.IntRange(-(1 << 63), (1 << 63) - 1)
 
 
-@data_command(is_write=True)
-@bytes_argument("key")
-@bytes_argument("value")
-@click.option(
+def _unless_ttl(context: click.Context, _: click.Parameter, given: bool) -> bool:
+    if given and context.get_parameter_source("ttl") is click.core.ParameterSource.COMMANDLINE:
+        raise click.UsageError("--ttl and --keep-ttl exclude each other.", context)
+    return given
+
+
+_ttl_option = click.option(
     "--ttl",
     type=TIME_TO_LIVE,
+    is_eager=True,
     metavar="TIME",
     help="Delete KEY after this time: 90 (seconds), 500ms, 10m, 1h30m, 7d.",
 )
+_keep_ttl_option = click.option(
+    "--keep-ttl", is_flag=True, callback=_unless_ttl, help="Expire when the old value would have."
+)
+_version_option = click.option(
+    "--version", type=click.IntRange(1, _VERSION_MAX), help="Only if KEY is at this version."
+)
+
+
+@data_command(is_write=True)
+@bytes_argument("key")
+@bytes_argument("value")
+@_ttl_option
+@_keep_ttl_option
 @json_too
 async def put(
     client: Client,
@@ -37,13 +54,14 @@ async def put(
     key: bytes,
     value: bytes,
     ttl: float | None = None,
+    keep_ttl: bool = False,
 ) -> int:
     """Write VALUE under KEY, and replace an existing value.
 
     If VALUE is -, it is read from standard input, byte for byte. Write -- before a KEY or VALUE
     that starts with a dash and is no number. Prints nothing when done.
     """
-    version = await client.put(key, value, ttl_seconds=ttl)
+    version = await client.put(key, value, ttl_seconds=ttl, keep_ttl=keep_ttl)
     if printer.as_json:
         printer.object({**json_of("key", key), "version": version})
     return EXIT_OK
@@ -52,14 +70,17 @@ async def put(
 @data_command(is_write=True)
 @bytes_argument("key")
 @click.argument("time", type=TIME_TO_LIVE)
+@_version_option
 @json_too
-async def touch(client: Client, printer: Printer, key: bytes, time: float | None) -> int:
+async def touch(
+    client: Client, printer: Printer, key: bytes, time: float | None, version: int | None = None
+) -> int:
     """Set after what time KEY expires; exit with 1 if absent.
 
     A TIME is a duration such as 90 (seconds), 30s or 1h30m. With "never", KEY stays for ever.
     Its value and version stay as they are.
     """
-    touched = await client.touch(key, time)
+    touched = await client.touch(key, time, version=version)
     if printer.as_json:
         printer.object({**json_of("key", key), "touched": touched})
     if not touched:
@@ -78,7 +99,8 @@ async def touch(client: Client, printer: Printer, key: bytes, time: float | None
 async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bool = False) -> int:
     """Print the value of KEY; exit with 1 if there is none.
 
-    A value that is not UTF-8 text is shown with escapes, as in Python; --raw writes its bytes.
+    Control characters and values that are not UTF-8 are shown with escapes, as in Python; in a file
+    or a pipe with a warning. There, CRLF line ends stay as they are. --raw writes the exact bytes.
     --json has text as "value", and everything else as "value_base64". A key that expires has
     "ttl_seconds", the time that is left:
 
@@ -96,7 +118,7 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     elif raw:
         printer.raw(record.value)
     else:
-        printer.text(text_of(record.value))
+        printer.value(key, record.value)
     return EXIT_OK
 
 
@@ -107,9 +129,7 @@ def deletion_question(prefix: str | None, **_: object) -> str | None:
 
 @data_command(is_write=True, question=deletion_question)
 @click.argument("key", required=False, callback=key_unless_prefix)
-@click.option(
-    "--version", type=click.IntRange(1, _VERSION_MAX), help="Only if KEY is at this version."
-)
+@_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
 @json_too
 async def delete(
@@ -139,15 +159,27 @@ async def delete(
 @bytes_argument("key")
 @bytes_argument("value")
 @click.argument("version", type=click.IntRange(0, _VERSION_MAX))
+@_ttl_option
+@_keep_ttl_option
 @json_too
-async def cas(client: Client, printer: Printer, key: bytes, value: bytes, version: int) -> int:
+async def cas(
+    client: Client,
+    printer: Printer,
+    key: bytes,
+    value: bytes,
+    version: int,
+    ttl: float | None = None,
+    keep_ttl: bool = False,
+) -> int:
     """Write VALUE only if KEY is at VERSION (compare and set).
 
     VERSION 0 means: only if KEY does not exist. `kvcli get --json` shows versions. If VALUE is -,
     it is read from standard input. Prints the new version. If KEY is at another version, prints
     that version and its value, and exits with 1.
     """
-    new_version = await client.compare_and_set(key, value, version)
+    new_version = await client.compare_and_set(
+        key, value, version, ttl_seconds=ttl, keep_ttl=keep_ttl
+    )
     if printer.as_json:
         printer.object({**json_of("key", key), "version": new_version})
     else:
@@ -174,9 +206,20 @@ def _unless_by(context: click.Context, _: click.Parameter, given: int | None) ->
     metavar="N",
     help="The number to add, like the argument N; may be negative.",
 )
+@click.option(
+    "--ttl",
+    type=TIME_TO_LIVE,
+    metavar="TIME",
+    help="If KEY is new, delete it after this time. Otherwise it expires as before.",
+)
 @json_too
 async def incr(
-    client: Client, printer: Printer, key: bytes, by: int, amount: int | None = None
+    client: Client,
+    printer: Printer,
+    key: bytes,
+    by: int,
+    amount: int | None = None,
+    ttl: float | None = None,
 ) -> int:
     """Add to the number under KEY, and print the sum.
 
@@ -184,7 +227,7 @@ async def incr(
     2^63 - 1. If KEY has another value, or the sum is out of range, nothing changes and the exit
     code is 4.
     """
-    counted = await client.increment(key, by if amount is None else amount)
+    counted = await client.increment(key, by if amount is None else amount, ttl_seconds=ttl)
     if printer.as_json:
         number = {"number": counted.number, "version": counted.version}
         printer.object({**json_of("key", key), **number})

@@ -6,6 +6,7 @@ import io
 import json
 import signal
 import sys
+import tracemalloc
 from itertools import islice, product
 from pathlib import Path
 
@@ -160,6 +161,35 @@ class FormatTests(SynchronousTestCase):
                 error = self.assertRaises(ConfigurationError, read, f"{before}{line}\n{after}")
                 self.assertRegex(str(error), rf"\Aline 4\b.*{cause}.{{0,220}}\Z")
                 self.assertIn(line[:8], str(error))
+
+    def test_point_that_may_separate_thousands(self):
+        table = "key;value;ttl_seconds\na;b;"
+        error = self.assertRaises(ConfigurationError, read, table + "3.600")
+        self.assertRegex(str(error), r"line 2: .*write 3600 or 3\.600s")
+        for clear in ("3.600s", "3.6", "0.600", "3600.000"):
+            self.assertEqual(read(table + clear)[1], "")
+        for delimiter in ",\t|":
+            self.assertIn("decimal point", read(table.replace(";", delimiter) + "3.600")[1])
+        self.assertEqual(read('{"key":"a","value":"b","ttl_seconds":3.601}')[1], "")
+
+    def test_errors_name_the_key(self):
+        for item, indent in product(
+            (
+                {"key": "user:1", "value": None},
+                {"value": "v" * 300, "ttl_seconds": 0, "key": "user:1"},
+                ["user:1", "v"],
+            ),
+            (None, 2),
+        ):
+            error = self.assertRaises(ConfigurationError, read, json.dumps([item], indent=indent))
+            self.assertEqual(str(error).count("user:1"), 1, error)
+
+    def test_memory_for_an_array_of_numbers(self):
+        text = '{"key":"a","value":[' + "0," * 20_000 + "0]}"
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        read(text)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 20 * len(text))
 
     def test_hints(self):
         for data, format_, hint in (

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 from kvtwist.cli.data.importing.rows import Notes, Row
@@ -18,16 +19,23 @@ from kvtwist.errors import ConfigurationError
 class Number(str):
     """A JSON number as it was written: ``1.10`` stays ``1.10``."""
 
+    __slots__ = ()
+
 
 class Members(list[tuple[str, Any]]):
     """A JSON object, in which a name may come twice."""
 
+    __slots__ = ()
 
+
+_number: Final = lru_cache(1 << 14)(Number)
+"""Equal numbers share an object, which has fifty times the size of ``0,``."""
 _DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=Members, parse_int=Number, parse_float=Number, parse_constant=Number
+    object_pairs_hook=Members, parse_int=_number, parse_float=_number, parse_constant=Number
 )
 _SPACE: Final = re.compile("[ \t\r\n\ufeff]*")
 _RESPONSE: Final = re.compile(r'\{\s*"(header|kvs|count|more)"')
+_SHORT_LETTERS_MAX: Final = 1 << 10
 _TOKEN_LETTERS_MAX: Final = 16
 """An error or a number that is this near the end of the window may be a token that is cut off."""
 
@@ -130,6 +138,8 @@ def _value(source: Source) -> tuple[Any, str]:
         except MemoryError:
             raise source.too_long_for_memory() from None
         else:
+            if end - source.at > _SHORT_LETTERS_MAX:
+                _number.cache_clear()  # it must not keep long numbers
             length = end - source.at
             may_go_on = isinstance(value, Number) and end + _TOKEN_LETTERS_MAX > len(source.text)
             if may_go_on and source.grow():

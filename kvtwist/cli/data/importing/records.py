@@ -18,6 +18,7 @@ from kvtwist.cli.source import Source
 from kvtwist.core.text import excerpt
 
 _JSON_START: Final = re.compile(r'\s*(\[|\{\s*["}])')
+_MAYBE_THOUSANDS: Final = re.compile(r"\+?[1-9]\d{0,2}\.\d{3}")
 _OWN: Final = frozenset(("key", "key_base64", "value", "value_base64", "ttl_seconds"))
 _CONSUL_INDEXES: Final = frozenset(("createindex", "modifyindex", "lockindex"))
 _CONSUL: Final = _CONSUL_INDEXES | {"key", "value", "flags", "namespace", "partition", "session"}
@@ -113,9 +114,18 @@ def _own(fields: _Fields, row: Row, notes: Notes) -> Record:
     try:
         text = ttl if isinstance(ttl, str) else json_text(ttl)
         seconds = None if ttl is None or not text.strip() else ttl_seconds(text)
+        if type(ttl) is str and _MAYBE_THOUSANDS.fullmatch(ttl.strip()):
+            _doubt_point(ttl.strip(), row, notes)
     except ValueError as error:
         raise ValueError(f"ttl_seconds {error}") from error
     return Record(key, value, seconds, row.place)
+
+
+def _doubt_point(ttl: str, row: Row, notes: Notes) -> None:
+    """Where spreadsheets save with semicolons, ``3.600`` is an hour. Elsewhere it may be one."""
+    if row.delimiter == ";":
+        raise ValueError(f"{ttl!r} is ambiguous: write {ttl.replace('.', '')} or {ttl}s")
+    notes.add(row.place, "the point in ttl_seconds is read as a decimal point: 3.600 is 3.6 s")
 
 
 def _of_etcd(fields: _Fields, row: Row, notes: Notes) -> Record:

@@ -7,7 +7,8 @@ from collections import Counter
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from kvtwist.cli.source import bad_input
+from kvtwist.cli.source import bad_input, shown_line
+from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
 NOTES_MAX: Final = 20
@@ -19,14 +20,20 @@ class Row(NamedTuple):
     :ivar place: the line number, for messages; in an array also the number of the item.
     :ivar written: its start in the input.
     :ivar format: ``etcd``, ``csv`` or ``tsv`` if the document around it says so.
+    :ivar delimiter: of its table.
     """
 
     place: str
     fields: list[tuple[str, Any]]
     written: str
     format: str | None = None
+    delimiter: str = ""
 
     def bad(self, cause: str) -> ConfigurationError:
+        """The error for this row. It names the key if the start of the row does not show it."""
+        key = next((value for name, value in self.fields if plain_name(name[:100]) == "key"), None)
+        if isinstance(key, str) and key[:40] not in shown_line(self.written):
+            cause = f"key {excerpt(key.encode(errors='replace'), 40)}: {cause}"
         return bad_input(self.place, cause, self.written)
 
 

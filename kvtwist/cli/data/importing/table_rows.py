@@ -47,7 +47,7 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
             hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
             raise bad_input(number, cause + hint, written)
         else:
-            yield Row(str(number), _fields(names, cells), written, kind)
+            yield Row(str(number), _fields(names, cells), written, kind, layout.delimiter)
 
 
 def _numbered(source: Source) -> Iterator[_Line]:
