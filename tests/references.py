@@ -227,9 +227,12 @@ def signature(name, member):
 
 
 def members(cls):
+    """With those of the bases that have no table of their own."""
+    bases = [each for each in cls.__bases__ if each.__name__ == "Recipes"]
     return {
         name: signature(name, member)
-        for name, member in vars(cls).items()
+        for each in (cls, *bases)
+        for name, member in vars(each).items()
         if name[0] != "_" and (inspect.isroutine(member) or isinstance(member, property))
     }
 
@@ -270,7 +273,7 @@ def differences():
     for form in (blocking, aio):
         short = form.__name__.removeprefix("kvtwist.")
         texts.append(signature(f"{short}.Client", form.Client))
-        for name in ("Client", "Scan", "Watch"):
+        for name in ("Client", "Scan", "Watch", "Election", "Queue"):
             twisted = members(getattr(client, name)).values()
             same = [re.sub(r"-> Deferred\[(.*)\]$", r"-> \1", text) for text in twisted]
             own = members(getattr(form, name)).values()

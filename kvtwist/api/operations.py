@@ -68,8 +68,8 @@ class Put(Gives[int], InTransaction[None]):
     ttl_seconds: Duration | None = None
     keep_ttl: bool = False
 
-    def checked(self) -> log.Operation:
-        key, value = checked_bytes("key", self.key), checked_bytes("value", self.value)
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        key, value = prefix + checked_bytes("key", self.key), checked_bytes("value", self.value)
         return log.Put(key, value, checked_ttl(self.ttl_seconds, self.keep_ttl) or 0)
 
 
@@ -80,8 +80,8 @@ class Delete(Gives[bool], InTransaction[bool]):
     key: bytes | str
     version: int | None = None
 
-    def checked(self) -> log.Operation:
-        return log.Delete(checked_bytes("key", self.key), checked_version(self.version))
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        return log.Delete(prefix + checked_bytes("key", self.key), checked_version(self.version))
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +93,8 @@ class Increment(Gives[Counted], InTransaction[int]):
     delta: int = 1
     ttl_seconds: Duration | None = None
 
-    def checked(self) -> log.Operation:
-        key, ttl_ms = checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        key, ttl_ms = prefix + checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
         return log.Increment(key, checked_delta(self.delta), ttl_ms or 0)
 
 
@@ -107,8 +107,8 @@ class Touch(Gives[bool], InTransaction[bool]):
     ttl_seconds: Duration | None
     version: int | None = None
 
-    def checked(self) -> log.Operation:
-        key, ttl_ms = checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        key, ttl_ms = prefix + checked_bytes("key", self.key), checked_ttl(self.ttl_seconds)
         return log.Touch(key, ttl_ms or 0, checked_version(self.version))
 
 
@@ -119,8 +119,8 @@ class Get(Gives[Record | None], InTransaction[Record | None]):
 
     key: bytes | str
 
-    def checked(self) -> log.Operation:
-        return log.Get(checked_bytes("key", self.key))
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        return log.Get(prefix + checked_bytes("key", self.key))
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,24 +133,38 @@ class Condition:
     key: bytes | str
     version: int | None
 
-    def checked(self) -> VersionCondition:
+    def checked(self, prefix: bytes = b"") -> VersionCondition:
         version = EXISTS if self.version is None else checked_version(self.version)
         assert version is not None
-        return VersionCondition(checked_bytes("key", self.key), version)
+        return VersionCondition(prefix + checked_bytes("key", self.key), version)
+
+
+class Fence(Condition):
+    """The condition of ``held=``. Its key is whole, whatever the prefix of the writing client."""
+
+    __slots__ = ()
+
+    def checked(self, prefix: bytes = b"") -> VersionCondition:
+        return super().checked()
 
 
 Operation: TypeAlias = Put | Delete | Increment | Touch | Get
 
 
 def checked_batch(
-    operations: Sequence[Operation], when: Iterable[Condition], kind: str = "batch"
+    operations: Sequence[Operation],
+    when: Iterable[Condition],
+    kind: str = "batch",
+    prefix: bytes = b"",
 ) -> tuple[tuple[log.Operation, ...], tuple[VersionCondition, ...]]:
     """The operations and conditions of a batch or a transaction, for the log.
 
     :raises TooLarge: when there are too many.
     """
-    conditions = tuple([_checked(kind, Condition, each) for each in checked_list("when", when)])
-    parts = tuple([_checked(kind, Operation, each) for each in operations])
+    conditions = tuple(
+        [_checked(kind, Condition, each, prefix) for each in checked_list("when", when)]
+    )
+    parts = tuple([_checked(kind, Operation, each, prefix) for each in operations])
     if not parts and not conditions:
         raise ValueError(f"a {kind} needs an operation or a condition")
     is_batch = kind == "batch"
@@ -175,13 +189,13 @@ def checked_batch(
     return parts, conditions
 
 
-def _checked(method: str, kind: Any, part: Any) -> Any:
+def _checked(method: str, kind: Any, part: Any, prefix: bytes) -> Any:
     if not isinstance(part, kind):
         raise TypeError(
             f"call {method}(Put(...), Delete(...), when=[Condition(...)]), and not with a "
             f"{type(part).__name__}"
         )
-    return part.checked()
+    return part.checked(prefix)
 
 
 def checked_bytes(what: str, value: bytes | str) -> bytes:

@@ -13,7 +13,6 @@ from kvtwist.api.operations import (
 )
 from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
 from kvtwist.client.client import Client
-from kvtwist.client.locks import HeldLock, Lock
 from kvtwist.client.mirror import Mirror
 from kvtwist.client.scan import Scan
 from kvtwist.client.watch import Watch
@@ -21,10 +20,19 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.outcomes import Counted
+from kvtwist.recipes.acquisition import Acquisition
+from kvtwist.recipes.elections import Election, Leader
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.leases import Lease
+from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.queue import Queue
+from kvtwist.recipes.registrations import Registration
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 
 __all__ = [
+    "Acquisition",
     "Address",
     "BatchResult",
     "Change",
@@ -35,10 +43,14 @@ __all__ = [
     "Counted",
     "Delete",
     "Duration",
+    "Election",
     "Get",
     "HeldLock",
     "Increment",
     "Item",
+    "Job",
+    "Leader",
+    "Lease",
     "Lock",
     "Member",
     "Mirror",
@@ -46,7 +58,9 @@ __all__ = [
     "Operation",
     "PartitionMap",
     "Put",
+    "Queue",
     "Record",
+    "Registration",
     "Scan",
     "Touch",
     "TransactionResult",

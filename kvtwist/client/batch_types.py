@@ -12,7 +12,7 @@ from typing import Any, TypeAlias, TypedDict, TypeVar, Unpack, cast, overload
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import Condition, Gives
-from kvtwist.client.locks import HeldLock
+from kvtwist.recipes.held import HeldLock
 
 A = TypeVar("A")
 B = TypeVar("B")

@@ -26,7 +26,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
-from twisted.internet.defer import Deferred, gatherResults, succeed
+from twisted.internet.defer import Deferred, fail, gatherResults, succeed
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -55,8 +55,8 @@ from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
-from kvtwist.client.locks import TTL_SECONDS, HeldLock, Lock
-from kvtwist.client.mirror import ClusterProbe, Follower, Mirror
+from kvtwist.client.mirror import Follower, Mirror
+from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
@@ -69,10 +69,12 @@ from kvtwist.client.sending.runner import (
     RequestRunner,
 )
 from kvtwist.client.sending.scan_pages import ScanPages
+from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
-from kvtwist.client.transactions import Transactions, check_held
+from kvtwist.client.transactions import Transactions, check_held, endless_lock
 from kvtwist.client.turns import Turns
 from kvtwist.client.updates import Update
+from kvtwist.client.user_functions import result_of_call
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
@@ -86,9 +88,13 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.leases import Lease, write_leased
+from kvtwist.recipes.methods import Recipes
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.clock import elapsed_clock
+from kvtwist.wire.clock import elapsed_clock, lease_clock
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.observations import Observation
 from kvtwist.wire.tls import Tls
@@ -103,7 +109,7 @@ KeyOrText = TypeVar("KeyOrText", bytes, str)
 _Result = TypeVar("_Result")
 
 
-class Client:
+class Client(Recipes):
     """A client of one cluster. Every method returns a Deferred, which you can await.
 
     ::
@@ -123,6 +129,8 @@ class Client:
     A write can have ``held=``, a lock that this client has taken (`lock`). The cluster carries out
     the write only if the client still has the lock. Otherwise the method fails with `LockLost`. If
     a key has another tag than the lock, the write is a `transaction`.
+
+    With ``lease=`` (`lease`), the client keeps the key alive for as long as the lease lasts.
 
     These errors can come from every method:
 
@@ -162,6 +170,9 @@ class Client:
         insecure: bool = False,
         random: Callable[[], float] = random.random,
     ) -> None:
+        super().__init__()
+        self._prefix = b""
+        self._locks: dict[bytes, object] = {}
         self._reactor = reactor
         self._random = random
         self._seconds = seconds = elapsed_clock(reactor)
@@ -182,20 +193,23 @@ class Client:
         self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
         self._pages = ScanPages(self._calls.read_page, seconds)
         reads = AtomicReads(self._runner, self._leaders, self._links, random)
-        self._transactions = Transactions(self._runner, self._calls, reads, self._timeout_seconds)
+        self._transactions = Transactions(
+            self._runner, self._calls, reads, self._timeout_seconds, self._locks
+        )
         self._turns = Turns(reactor)
-        self._waits = KeyWaits(self._runner, self._leaders, seconds)
-        self._origin: Client | None = None  # of `with_timeout`: it must not count as dropped
+        self._waits = KeyWaits(self._runner, self._leaders, self._links, seconds)
+        self._origin: Client | None = None  # of a view: it must not count as dropped
         self._followers: list[Follower] = []
-        self._connect_anew = partial(
+        connect_anew = partial(
             Client,
             reactor,
             [str(address) for address in self._links.named],
+            timeout_seconds=self._timeout_seconds,
             cert=cert,
             insecure=insecure,
             random=random,
         )
-        self._probe = ClusterProbe()
+        self._successor = Successor(self._links, connect_anew)
         close_when_dropped(self, reactor, self._links, self._runner)
 
     @property
@@ -209,11 +223,15 @@ class Client:
 
         The result is cheap, and uses the connections of this client. Closing it does nothing.
         """
-        view = copy(self)
-        view._origin = self._origin or self
-        view._timeout_seconds = checked_timeout(timeout_seconds)
-        view._transactions = replace(self._transactions, timeout_seconds=view._timeout_seconds)
-        return view
+        return self._view(self._prefix, checked_timeout(timeout_seconds))
+
+    def with_prefix(self, prefix: bytes | str) -> Self:
+        """This client with *prefix* before all its keys. Results and changes come without it.
+
+        The result is a view, as that of `with_timeout`. A hash tag in *prefix* takes the place of
+        those in the keys, so they are all in one partition.
+        """
+        return self._view(checked_prefix(self._prefix, prefix), self._timeout_seconds)
 
     def get(
         self, key: bytes | str, *, consistency: Consistency | None = None
@@ -224,7 +242,7 @@ class Client:
 
         :param consistency: ``"linearizable"`` or ``"stale"``; by default the client's.
         """
-        arguments: Values = {"key": checked_bytes("key", key)}
+        arguments: Values = {"key": self._prefix + checked_bytes("key", key)}
         if consistency is not None or self._consistency:
             arguments["consistency"] = self._consistency_of(consistency)
         return self._runner.request(commands.Get, arguments, self._timeout_seconds)
@@ -237,16 +255,24 @@ class Client:
         ttl_seconds: Duration | None = None,
         keep_ttl: bool = False,
         held: HeldLock | None = None,
+        lease: Lease | None = None,
     ) -> Deferred[int]:
         """Write *value* under *key*, and replace an existing value. Returns the new version."""
+        if lease is not None:
+            write = partial(self.put, key, value, held=held)
+            return write_leased(
+                lease, self._context(), key, ttl_seconds is not None or keep_ttl, write
+            )
         if held is not None:
             return self._transactions.write_held(held, Put(key, value, ttl_seconds, keep_ttl))
         arguments: Values = {
-            "key": checked_bytes("key", key),
+            "key": self._prefix + checked_bytes("key", key),
             "value": checked_bytes("value", value),
         }
         if ttl_seconds is not None or keep_ttl:
             arguments["ttl_ms"] = checked_ttl(ttl_seconds, keep_ttl)
+        if self._locks and ttl_seconds is None and arguments["key"] in self._locks:
+            return fail(endless_lock(key))
         return self._runner.request(commands.Put, arguments, self._timeout_seconds)
 
     def delete(
@@ -260,7 +286,7 @@ class Client:
         if held is not None:
             return self._transactions.write_held(held, Delete(key, version))
         arguments = {
-            "key": checked_bytes("key", key),
+            "key": self._prefix + checked_bytes("key", key),
             "version": checked_version(version),
         }
         return self._runner.request(commands.Delete, arguments, self._timeout_seconds)
@@ -282,10 +308,14 @@ class Client:
         if held is not None:
             return self._transactions.write_held(held, Touch(key, ttl_seconds, version))
         arguments = {
-            "key": checked_bytes("key", key),
+            "key": self._prefix + checked_bytes("key", key),
             "version": checked_version(version),
             "ttl_ms": checked_ttl(ttl_seconds),
         }
+        if ttl_seconds is None and arguments["key"] in self._locks:
+            return fail(endless_lock(key))
+        if version is not None:
+            return self._runner.renew(arguments, self._timeout_seconds)
         return self._runner.request(commands.Touch, arguments, self._timeout_seconds)
 
     def add(
@@ -295,6 +325,7 @@ class Client:
         *,
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
+        lease: Lease | None = None,
     ) -> Deferred[int | None]:
         """Write *value* only if *key* does not exist. Returns the version, or ``None`` if the key
         exists already."""
@@ -303,7 +334,7 @@ class Client:
             failure.trap(VersionMismatch)
 
         added: Deferred[Any] = self.compare_and_set(
-            key, value, 0, ttl_seconds=ttl_seconds, held=held
+            key, value, 0, ttl_seconds=ttl_seconds, held=held, lease=lease
         )
         return added.addErrback(exists_already)
 
@@ -316,6 +347,7 @@ class Client:
         ttl_seconds: Duration | None = None,
         keep_ttl: bool = False,
         held: HeldLock | None = None,
+        lease: Lease | None = None,
     ) -> Deferred[int]:
         """Write *value* only if *key* has this *version*; 0 means that the key does not exist.
 
@@ -324,16 +356,23 @@ class Client:
         """
         if checked_version(version) is None:
             raise TypeError("compare_and_set needs a version: 0 if the key must not exist")
+        if lease is not None:
+            write = partial(self.compare_and_set, key, value, version, held=held)
+            return write_leased(
+                lease, self._context(), key, ttl_seconds is not None or keep_ttl, write
+            )
         if held is not None:
             return self._transactions.write_held(
                 held, Put(key, value, ttl_seconds, keep_ttl), Condition(key, version)
             )
         arguments = {
-            "key": checked_bytes("key", key),
+            "key": self._prefix + checked_bytes("key", key),
             "value": checked_bytes("value", value),
             "version": checked_version(version),
             "ttl_ms": checked_ttl(ttl_seconds, keep_ttl),
         }
+        if ttl_seconds is None and version and arguments["key"] in self._locks:
+            return fail(endless_lock(key))
         return self._runner.request(commands.CompareAndSet, arguments, self._timeout_seconds)
 
     def increment(
@@ -356,7 +395,7 @@ class Client:
         if held is not None:
             return self._transactions.write_held(held, Increment(key, delta, ttl_seconds))
         arguments = {
-            "key": checked_bytes("key", key),
+            "key": self._prefix + checked_bytes("key", key),
             "delta": checked_delta(delta),
             "ttl_ms": checked_ttl(ttl_seconds),
         }
@@ -410,7 +449,8 @@ class Client:
         :param ttl_seconds: the new time to live. ``None``: the key expires as before.
         """
         checked_function("change", change)
-        return self._started(self._update(ttl_seconds, held).one(checked_bytes("key", key), change))
+        update = self._update(ttl_seconds, held)
+        return self._started(update.one(checked_bytes("key", key), partial(result_of_call, change)))
 
     def update_many(
         self,
@@ -453,10 +493,13 @@ class Client:
         ttl_seconds: Duration | None = None,
         keep_ttl: bool = False,
         held: HeldLock | None = None,
+        lease: Lease | None = None,
     ) -> Deferred[int]:
         """`put` *value* as JSON. An ``int`` is then a number for `increment`, too."""
         text = to_json("value", value)
-        return self.put(key, text, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held)
+        return self.put(
+            key, text, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held, lease=lease
+        )
 
     def update_json(
         self,
@@ -476,13 +519,15 @@ class Client:
         checked_function("change", change)
         absent = to_json("default", default)
 
-        def change_text(record: Record | None) -> bytes:
-            value = change(from_json(key, absent if record is None else record.value))
+        async def change_text(record: Record | None) -> bytes:
+            text = absent if record is None else record.value
+            value = await result_of_call(change, from_json(key, text))
             if value is None:
                 raise TypeError("change must return the new value, not None")
             return to_json("the result of change", value)
 
-        updating: Deferred[Any] = self.update(key, change_text, ttl_seconds=ttl_seconds, held=held)
+        update = self._update(ttl_seconds, held)
+        updating: Deferred[Any] = self._started(update.one(checked_bytes("key", key), change_text))
         return updating.addCallback(lambda record: from_json(key, record.value))
 
     def get_many(
@@ -498,7 +543,11 @@ class Client:
         return self._get_many(_unique_keys("get", keys), self._consistency_of(consistency))
 
     def put_many(
-        self, mapping: Mapping[KeyOrText, bytes | str], *, ttl_seconds: Duration | None = None
+        self,
+        mapping: Mapping[KeyOrText, bytes | str],
+        *,
+        ttl_seconds: Duration | None = None,
+        lease: Lease | None = None,
     ) -> Deferred[dict[KeyOrText, int]]:
         """Write each value under its key. Returns the new version of each key.
 
@@ -509,8 +558,13 @@ class Client:
         """
         if not callable(getattr(mapping, "values", None)):
             raise TypeError(f"mapping is a dict of keys and values, not {type(mapping).__name__}")
+        if lease is not None:
+            write = partial(self.put_many, mapping)
+            return write_leased(lease, self._context(), None, ttl_seconds is not None, write)
         keys = list(mapping)
-        columns = _all_bytes("key", keys), _all_bytes("value", [*mapping.values()])
+        columns = self._whole(keys), _all_bytes("value", [*mapping.values()])
+        if self._locks and ttl_seconds is None and (own := self._locks.keys() & columns[0]):
+            return fail(endless_lock(min(own).removeprefix(self._prefix)))
         common: Values = {"ttl_ms": checked_ttl(ttl_seconds)}
         request = BulkRequest(commands.PutMany, keys, columns, results.versions, common)
         return self._send_bulk(request, commands.Put)
@@ -522,7 +576,7 @@ class Client:
         as `get_many` does.
         """
         unique_keys = _unique_keys("delete", keys)
-        columns = (_all_bytes("key", unique_keys),)
+        columns = (self._whole(unique_keys),)
         request = BulkRequest(commands.DeleteMany, unique_keys, columns, results.deletions, {})
         return self._send_bulk(request, commands.Delete)
 
@@ -574,11 +628,20 @@ class Client:
         :param helper_keys: ``False`` leaves out the keys that contain ``:kvtwist-``, which locks
             and other recipes write for themselves. They then do not count for *limit*.
         """
+        prefix = self._prefix + checked_bytes("prefix", prefix)
+        start = None if start is None else self._prefix + checked_bytes("start", start)
+        end = None if end is None else self._prefix + checked_bytes("end", end)
         wanted = checked_scan(prefix, start, end, limit, keys_only, reverse, helper_keys)
         position = Position()
         return Scan(self._scan(wanted, position), position)
 
-    def watch(self, prefix: bytes | str = b"", *, after: bytes | None = None) -> Watch:
+    def watch(
+        self,
+        prefix: bytes | str = b"",
+        *,
+        after: bytes | None = None,
+        timeout_seconds: Duration | None = None,
+    ) -> Watch:
         """Follow the changes of all keys that begin with *prefix*::
 
             async for change in client.watch("config/"):
@@ -588,13 +651,18 @@ class Client:
         overwritten within moments may be skipped. There is no order between keys, unless they have
         the same tag. A change that comes twice has the same version.
 
-        The watch begins when the loop does, and goes on when nodes fail. If a partition has no
+        The blocking client's watch begins at this call. The others begin when they are awaited or
+        entered, or else with the loop.
+
+        A watch goes on when nodes fail. If a partition has no
         leader for the client's timeout, it raises `Unavailable`. If the nodes have forgotten
         changes that it needs, it raises `Compacted`. Then scan the keys again, and watch from the
         cursor of that scan. It raises `Overloaded` if the client has more watches and waits than
         the nodes' ``parked_requests_max``.
 
         :param after: the ``cursor`` of an earlier watch or scan. The watch goes on from there.
+        :param timeout_seconds: if no change comes for so long, it raises `TimeoutError`, and can be
+            continued.
         """
         cluster = WatchedCluster(
             self._calls.watch,
@@ -602,9 +670,12 @@ class Client:
             self._find_leaders,
             self._seconds,
             self._timeout_seconds,
+            self._reactor,
+            self._prefix,
         )
+        seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         position = Position() if after is None else read_cursor(after)
-        return Watch(checked_bytes("prefix", prefix), position, cluster)
+        return Watch(checked_bytes("prefix", prefix), position, cluster, seconds)
 
     def mirror(
         self, prefix: bytes | str = b"", *, on_change: Callable[[Change], object] | None = None
@@ -618,7 +689,7 @@ class Client:
         mirror recovers from all errors by itself, until it or this client is closed.
 
         :param on_change: called after each change of the copy, also for its first keys. It runs on
-            the client's thread, so it must not block.
+            the event loop, so it must not block. Blocking clients have a thread for these.
         """
         if on_change is not None:
             checked_function("on_change", on_change)
@@ -626,8 +697,7 @@ class Client:
             checked_bytes("prefix", prefix),
             on_change,
             self,
-            partial(self._connect_anew, timeout_seconds=self._timeout_seconds),
-            self._probe,
+            self._latest,
             self._links,
             self._followers,
         )
@@ -647,42 +717,16 @@ class Client:
 
         :param version: the one that you know; 0 means that the key does not exist.
         :param timeout_seconds: after this time the method fails with `TimeoutError`. ``None`` means
-            that it waits for ever.
+            that it waits for ever, also during an outage.
         """
         known = checked_version(version)
         if known is None:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
-        waiting = self._waits.wait(checked_bytes("key", key), known, seconds, self._timeout_seconds)
+        waiting = self._waits.wait(
+            self._prefix, checked_bytes("key", key), known, seconds, self._timeout_seconds
+        )
         return self._started(waiting)
-
-    def lock(
-        self,
-        key: bytes | str,
-        *,
-        ttl_seconds: Duration = TTL_SECONDS,
-        wait_seconds: Duration | None = None,
-        value: bytes | str | None = None,
-    ) -> Lock:
-        """A lock that only one client has at a time::
-
-            async with client.lock("{report}:lock") as held:
-                await client.put("{report}:state", "begun", held=held)
-                await upload(report, fencing_token=held.token)
-
-        The client renews the lock until the block ends. If it cannot, the lock is lost before
-        another client can take it (`HeldLock`). At its end the block then raises `LockLost`.
-
-        Locks need a cluster on disk. In memory, a lock is free when its node restarts, and the next
-        token may be lower.
-
-        :param ttl_seconds: after a crash of this program, the lock is free after this time.
-        :param wait_seconds: how long to wait if another client has the lock. Then the block raises
-            `LockTaken`. ``None`` means for ever, and 0 means not at all.
-        :param value: of the key. Other clients can read it, for example to find the elected one. By
-            default it names this process.
-        """
-        return Lock(self, self._reactor, self._random, key, ttl_seconds, wait_seconds, value)
 
     def get_available(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Record | None]]:
         """For proxies: a `transaction` of `Get`s that goes on without the keys that fail.
@@ -690,16 +734,20 @@ class Client:
         It then fails with `ManyFailed`, whose results are of one moment. If a leader runs 0.2.0 or
         an earlier release, it fails with `UnknownCommand`.
         """
-        reads = self._transactions.reads
-        return self._started(reads.read_available(_key_list(keys), self._timeout_seconds))
+        reading = self._transactions.reads.read_available(
+            self._whole(_key_list(keys)), self._timeout_seconds
+        )
+        return stripped(self._prefix, self._started(reading))
 
     def observe(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Observation]]:
         """For proxies: find out later whether keys have changed, also ones that are absent again.
 
         ``later.confirms(earlier)`` tells that. Old leaders fail as for `get_available`.
         """
-        reads = self._transactions.reads
-        return self._started(reads.observe(_key_list(keys), self._timeout_seconds))
+        reading = self._transactions.reads.observe(
+            self._whole(_key_list(keys)), self._timeout_seconds
+        )
+        return stripped(self._prefix, self._started(reading))
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
@@ -749,8 +797,45 @@ class Client:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
         if self._origin is not None:
             return succeed(None)
-        closing = [each.stop() for each in self._followers.copy()]
-        return gatherResults([*closing, self._runner.close()]).addCallback(lambda _: None)
+        for follower in self._followers.copy():
+            follower.stop()
+        closing = [self._runner.close(), self._successor.close()]
+        return gatherResults(closing).addCallback(lambda _: None)
+
+    def _view(self, prefix: bytes, timeout_seconds: float) -> Self:
+        view = copy(self)
+        view._origin = self._origin or self
+        view._prefix, view._timeout_seconds = prefix, timeout_seconds
+        view._transactions = replace(
+            self._transactions, prefix=prefix, timeout_seconds=timeout_seconds
+        )
+        return view
+
+    def _whole(self, keys: Sequence[bytes | str]) -> Sequence[bytes]:
+        prefix, given = self._prefix, _all_bytes("key", keys)
+        return [prefix + each for each in given] if prefix else given
+
+    async def _latest(self) -> Client:
+        """This view of the cluster that is at the user's addresses now."""
+        client = await self._successor.find()
+        return self if client is None else client._view(self._prefix, self._timeout_seconds)
+
+    def _context(self, has_prefix: bool = True) -> Context:
+        async def successor() -> Context:
+            return (await self._latest())._context()
+
+        store = self if has_prefix else self._view(b"", self._timeout_seconds)
+        return Context(
+            store=store,
+            prefix=store._prefix,
+            timeout_seconds=self._timeout_seconds,
+            reactor=self._reactor,
+            seconds=lease_clock(self._reactor),
+            random=self._random,
+            connections=self._links,
+            locks=self._locks,
+            successor=successor,
+        )
 
     def _update(self, ttl_seconds: Duration | None, held: HeldLock | None) -> Update:
         checked_ttl(ttl_seconds)
@@ -761,7 +846,7 @@ class Client:
     def _get_many(
         self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None
     ) -> Deferred[dict[KeyOrText, Record | None]]:
-        columns, common = (_all_bytes("key", keys),), {"consistency": consistency}
+        columns, common = (self._whole(keys),), {"consistency": consistency}
         request = BulkRequest(commands.GetMany, keys, columns, results.records, common)
         return self._send_bulk(request, commands.Get, deadline)
 
@@ -794,9 +879,10 @@ class Client:
         partition_map = self._leaders.partition_map or await self._runner.topology(
             self._timeout_seconds
         )
+        hidden = len(self._prefix)
         read_page = partial(self._pages.read, self._timeout_seconds)
         async for item in scan(wanted, partition_map, read_page, position):
-            yield item
+            yield Item(item.key[hidden:], *item[1:]) if hidden else item
 
     async def _find_leaders(self, attempt: int) -> PartitionMap:
         """The partition map. After a failed attempt, wait a little and look for a later one."""

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
 from kvtwist.client.client import TIMEOUT_SECONDS, Client, peer_addresses
 from kvtwist.client.loops.reactor import LoopReactor
+from kvtwist.client.prefixes import checked_prefix
 from kvtwist.client.sending.links import abandon
 
 _AT_ONCE: Final = 500
@@ -66,6 +67,7 @@ class LoopClient:
         checked_consistency(consistency)
         self._consistency: Consistency = consistency
         self._timeout_seconds = checked_timeout(timeout_seconds)
+        self._prefix = b""
         self._cert = cert
         self._insecure = insecure
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -82,13 +84,19 @@ class LoopClient:
         view._timeout_seconds = checked_timeout(timeout_seconds)
         return view
 
+    def with_prefix(self, prefix: bytes | str) -> Self:
+        """This client with *prefix* before all its keys: `kvtwist.client.Client.with_prefix`."""
+        view = self.with_timeout(self._timeout_seconds)
+        view._prefix = checked_prefix(self._prefix, prefix)
+        return view
+
     def _core(self) -> Client:
         """The client that does the work. It connects as soon as it exists.
 
         :raises RuntimeError: when it works on another event loop.
         """
         if self._origin is not None:
-            return self._origin._core().with_timeout(self._timeout_seconds)
+            return self._origin._core()._view(self._prefix, self._timeout_seconds)
         loop, core = asyncio.get_running_loop(), self._made
         if core is None or core.is_inherited or (self._loop and self._loop.is_closed()):
             if core is not None:

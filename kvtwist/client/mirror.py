@@ -5,18 +5,16 @@ Rule 1: a scan fills a new dictionary, which replaces the old one in one step.
 Rule 2: readers in other threads take no lock. Each reads one entry, or copies the dictionary, and
 both are atomic.
 
-Rule 3: a client never leaves its cluster, and a restored cluster is another one. So after an error
-the follower asks the user's addresses with a new client. If they have another cluster, it keeps
-that client.
+Rule 3: after an error, the follower looks for a restored cluster (`kvtwist.client.successor`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from typing import Any, Final, Protocol, Self
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -24,8 +22,8 @@ from kvtwist.api.operations import checked_bytes
 from kvtwist.api.records import Change
 from kvtwist.client.scan import Scan
 from kvtwist.client.sending.links import Links, abandon, log_if_bug
+from kvtwist.client.user_functions import result_of_call
 from kvtwist.client.watch import Watch
-from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import Compacted, KvtwistError, Overloaded, Unavailable
 
 PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
@@ -41,44 +39,12 @@ class Source(Protocol):
 
     def scan(self, prefix: bytes) -> Scan: ...
     def watch(self, prefix: bytes, *, after: bytes | None) -> Watch: ...
-    def topology(self) -> Deferred[PartitionMap]: ...
-    def close(self) -> Deferred[None]: ...
-
-
-class ClusterProbe:
-    """Asks which cluster is at the user's addresses. The mirrors of a client fail together, and
-    share one question: each question opens connections."""
-
-    def __init__(self) -> None:
-        self._callers: list[Deferred[str]] = []
-        self._asking: Deferred[None] | None = None
-
-    def cluster_id(self, connect: Callable[[], Source]) -> Deferred[str]:
-        client = None if self._callers else connect()  # first, because it may raise
-        caller: Deferred[str] = Deferred(self._forget)
-        self._callers.append(caller)
-        if client is not None:
-            self._asking = client.topology().addBoth(self._answered, client)
-        return caller
-
-    def _forget(self, caller: Deferred[str]) -> None:
-        if caller in self._callers:
-            self._callers.remove(caller)
-            if not self._callers and self._asking is not None:
-                self._asking.cancel()
-
-    def _answered(self, result: PartitionMap | Failure, client: Source) -> None:
-        client.close()
-        callers, self._callers = self._callers, []
-        for caller in callers:
-            if not caller.called:  # the callback of another one may have cancelled it
-                caller.callback(result if isinstance(result, Failure) else result.cluster_id)
 
 
 class Follower:
     """Keeps the copy up to date, on the client's thread.
 
-    :param connect: makes a new client for the user's addresses.
+    :param successor: gives the client to go on with after an error.
     :param links: of *client*.
     :param running: the followers of *client*. This one is in it from `start` to `stop`.
     """
@@ -88,8 +54,7 @@ class Follower:
         prefix: bytes,
         on_change: Callable[[Change], object] | None,
         client: Source,
-        connect: Callable[[], Source],
-        probe: ClusterProbe,
+        successor: Callable[[], Awaitable[Source]],
         links: Links,
         running: list[Follower],
     ) -> None:
@@ -101,29 +66,23 @@ class Follower:
         self._prefix = prefix
         self._on_change = on_change
         self._client = client
-        self._connect = connect
-        self._probe = probe
+        self._successor = successor
         self._running = running
-        self._own_client: Source | None = None
-        self._cluster_id = ""
         self._following: Deferred[None] | None = None
 
     def start(self) -> Deferred[None]:
         """Fires after the first scan, or fails with its error."""
         return Deferred.fromCoroutine(self._start())
 
-    def stop(self) -> Deferred[None]:
+    def stop(self) -> None:
         self.is_closed = True
-        if self not in self._running:
-            return succeed(None)
-        self._running.remove(self)
-        if self._following and not (self.links.is_inherited or self.links.has_no_reactor):
-            abandon(self._following)
-        return succeed(None) if self._own_client is None else self._own_client.close()
+        if self in self._running:
+            self._running.remove(self)
+            if self._following and not (self.links.is_inherited or self.links.has_no_reactor):
+                abandon(self._following)
 
     async def _start(self) -> None:
         cursor = await self._scan()
-        self._cluster_id = self.links.cluster_id
         self._running.append(self)
         self._following = Deferred.fromCoroutine(self._follow(cursor)).addErrback(self._ended)
 
@@ -147,7 +106,7 @@ class Follower:
                 await self.links.pause(factor * self.links.draw(PAUSES_SECONDS))
                 if not isinstance(self.error, Compacted | Overloaded):
                     with suppress(KvtwistError):
-                        await self._look_for_successor()
+                        self._client = await self._successor()
 
     async def _scan(self) -> bytes | None:
         """Replace the copy. Returns the cursor."""
@@ -158,10 +117,10 @@ class Follower:
         self.values, self._versions, self.error = values, versions, None
         for key in old_values:
             if key not in values:
-                self._tell(Change("deleted", key, b"", 0))
+                await self._tell(Change("deleted", key, b"", 0))
         for key, value in values.items():
             if (value, versions[key]) != (old_values.get(key), old_versions.get(key)):
-                self._tell(Change("put", key, value, versions[key]))
+                await self._tell(Change("put", key, value, versions[key]))
         return scan.cursor
 
     async def _watch(self, cursor: bytes | None) -> None:
@@ -170,13 +129,13 @@ class Follower:
             async for change in watch:
                 if self.is_closed:
                     break
-                self._apply(change)
+                await self._apply(change)
         except Exception:  # not `finally`, which the garbage collector would run, too
             await watch.aclose()
             raise
         await watch.aclose()
 
-    def _apply(self, change: Change) -> None:
+    async def _apply(self, change: Change) -> None:
         kind, key, value, version = change
         if version <= self._versions.get(key, 0):
             return  # the scan has seen this change, or a later one
@@ -186,32 +145,16 @@ class Follower:
             del self.values[key], self._versions[key]
         else:
             return
-        self._tell(change)
+        await self._tell(change)
 
-    def _tell(self, change: Change) -> None:
+    async def _tell(self, change: Change) -> None:
         if self._on_change is not None and not self.is_closed:
             try:
-                self._on_change(change)
+                await result_of_call(self._on_change, change)
+            except CancelledError:
+                raise
             except Exception:
                 _log.failure("on_change of a mirror has failed")
-
-    async def _look_for_successor(self) -> None:
-        """Rule 3."""
-        if await self._probe.cluster_id(self._connect) == self._cluster_id:
-            return
-        client = self._connect()
-        try:
-            cluster_id = (await client.topology()).cluster_id
-        except Exception:
-            client.close()
-            raise
-        if cluster_id == self._cluster_id or self.is_closed:
-            client.close()
-            return
-        if self._own_client is not None:
-            self._own_client.close()
-        self._client = self._own_client = client
-        self._cluster_id = cluster_id
 
 
 class Mirror(Mapping[bytes | str, bytes]):

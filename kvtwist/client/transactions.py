@@ -9,8 +9,9 @@ A transaction that only reads is none for the nodes: `kvtwist.client.atomic_read
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from twisted.internet.defer import Deferred, DeferredList, fail
@@ -19,7 +20,7 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Condition, Operation, checked_batch, checked_list
 from kvtwist.api.records import BatchResult, Record, TransactionResult
 from kvtwist.client.atomic_reads import AtomicReads, record_of
-from kvtwist.client.locks import HeldLock
+from kvtwist.client.prefixes import stripped
 from kvtwist.client.results import batch_error
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.request import Request
@@ -29,9 +30,11 @@ from kvtwist.core.cluster.cluster_version import FIRST_VERSION, SINCE, Support, 
 from kvtwist.core.ring import tag
 from kvtwist.core.state import operations as log
 from kvtwist.core.state.outcomes import Counted, Mismatch, without_large_values
-from kvtwist.core.state.records import EXISTS
+from kvtwist.core.state.records import EXISTS, KEEP_TTL
 from kvtwist.core.state.steps import Begin, size_bytes
+from kvtwist.core.text import quoted
 from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
+from kvtwist.recipes.held import HeldLock
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.batches import check_tags
@@ -46,12 +49,17 @@ their work is lost when they end, so short ones would make a busy cluster collap
 
 @dataclass(frozen=True, slots=True)
 class Transactions:
-    """Sends them for one client. A *deadline* is that of a call that has begun earlier."""
+    """Sends them for one client. A *deadline* is that of a call that has begun earlier.
+
+    :ivar locks: the whole keys of the locks that the client holds.
+    """
 
     runner: RequestRunner
     calls: NodeCalls
     reads: AtomicReads
     timeout_seconds: float
+    locks: Collection[bytes]
+    prefix: bytes = b""
 
     def batch(
         self,
@@ -60,11 +68,7 @@ class Transactions:
         held: HeldLock | None,
         deadline: float | None = None,
     ) -> Deferred[tuple[BatchResult, ...]]:
-        if held is None:
-            return self._batch(operations, when, None, deadline)
-        check_held(held)
-        others = checked_list("when", when)
-        return held.guard(lambda fence: self._batch(operations, others, fence, deadline))
+        return self._fenced(held, when, partial(self._batch, operations, deadline))
 
     def write_held(
         self, held: HeldLock, operation: Operation, *when: Condition, deadline: float | None = None
@@ -81,16 +85,46 @@ class Transactions:
         fails_early: bool = False,
     ) -> Deferred[tuple[TransactionResult, ...]]:
         """:param fails_early: `ConditionsFailed` need not have all failures."""
-        if held is not None:
-            check_held(held)
-            others = checked_list("when", when)
-            return held.guard(
-                lambda fence: self.transaction(
-                    operations, (fence, *others), None, deadline, fails_early
-                )
-            )
+        return self._fenced(
+            held, when, partial(self._transaction, operations, deadline, fails_early)
+        )
+
+    def _fenced(
+        self,
+        held: HeldLock | None,
+        when: Iterable[Condition],
+        send: Callable[[Iterable[Condition], Condition | None], Deferred[Any]],
+    ) -> Deferred[Any]:
+        if held is None:
+            return stripped(self.prefix, send(when, None))
+        check_held(held)
+        return stripped(self.prefix, held.guard(partial(send, checked_list("when", when))))
+
+    def _checked(
+        self,
+        kind: str,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        fence: Condition | None,
+    ) -> tuple[tuple[log.Operation, ...], tuple[log.VersionCondition, ...]]:
+        when = when if fence is None else (fence, *when)
+        parts, conditions = checked_batch(operations, when, kind, self.prefix)
+        for each in parts if self.locks or fence else ():
+            is_lock = each.key in self.locks or (fence is not None and each.key == fence.key)
+            if is_lock and getattr(each, "ttl_ms", None) in (0, KEEP_TTL):
+                raise endless_lock(each.key.removeprefix(self.prefix))
+        return parts, conditions
+
+    def _transaction(
+        self,
+        operations: Sequence[Operation],
+        deadline: float | None,
+        fails_early: bool,
+        when: Iterable[Condition],
+        fence: Condition | None,
+    ) -> Deferred[tuple[TransactionResult, ...]]:
         try:
-            parts, conditions = checked_batch(operations, when, "transaction")
+            parts, conditions = self._checked("transaction", operations, when, fence)
         except Refused as error:
             return fail(error)
         home = _home(parts, conditions)
@@ -123,12 +157,12 @@ class Transactions:
     def _batch(
         self,
         operations: Sequence[Operation],
+        deadline: float | None,
         when: Iterable[Condition],
         fence: Condition | None,
-        deadline: float | None,
     ) -> Deferred[tuple[BatchResult, ...]]:
         try:
-            parts, conditions = checked_batch(operations, when if fence is None else (fence, *when))
+            parts, conditions = self._checked("batch", operations, when, fence)
             keys = [part.key for part in (*parts, *conditions[0 if fence is None else 1 :])]
             check_tags(keys)
         except Refused as error:
@@ -169,6 +203,14 @@ class Transactions:
         if why := blockers(SINCE[Begin], supports):
             raise Refused(f"{what}: {why}")
         raise Unavailable(f"{what}, and has reached a node just before its upgrade: try again")
+
+
+def endless_lock(key: bytes | str) -> Refused:
+    """The error of a holder's write to its own lock, if that has no TTL."""
+    return Refused(
+        f"this client holds and renews {quoted(key)}: the write would lose it, and could block it "
+        "for ever. Use another key, or set_value of an election"
+    )
 
 
 def check_held(held: object) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, TypeAlias, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.api.operations import (
     Condition,
@@ -24,9 +24,9 @@ from kvtwist.api.operations import (
     checked_ttl,
 )
 from kvtwist.api.records import Record
-from kvtwist.client.locks import HeldLock
 from kvtwist.client.transactions import Transactions
 from kvtwist.client.turns import Turns
+from kvtwist.client.user_functions import result_of_call
 from kvtwist.core.backoff import backoff
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
@@ -39,6 +39,7 @@ from kvtwist.errors import (
     TooLarge,
     VersionMismatch,
 )
+from kvtwist.recipes.held import HeldLock
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 
@@ -68,12 +69,12 @@ class Update:
     deadline: float
 
     async def one(
-        self, key: bytes, change: Callable[[Record | None], bytes | str | None]
+        self, key: bytes, change: Callable[[Record | None], Awaitable[bytes | str | None]]
     ) -> Record | None:
         ttl_ms = checked_ttl(self.ttl_seconds)
         for attempt in count():
             record: Record | None = await self._request(commands.Get, {"key": key})
-            value = change(record)
+            value = await change(record)
             try:
                 if value is None:
                     if record is not None:
@@ -109,7 +110,9 @@ class Update:
             )
         wait_seconds = (1 - RESERVE_PART_MAX) * self.transactions.timeout_seconds
         work = partial(self._many, keys, read, function)
-        return await turns.run(frozenset(keys.values()), wait_seconds, work)
+        return await turns.run(
+            frozenset(self.transactions.prefix + each for each in keys.values()), wait_seconds, work
+        )
 
     async def _many(
         self,
@@ -130,7 +133,10 @@ class Update:
             when = [Condition(key, each.version if each else 0) for key, each in records.items()]
             raised = None
             try:
-                changes = _checked_changes(function(dict(records)), {*keys.values()})
+                result = await result_of_call(function, dict(records))
+                changes = _checked_changes(result, {*keys.values()})
+            except CancelledError:
+                raise
             except Exception as error:
                 changes, raised = {}, error
             try:
@@ -190,6 +196,7 @@ class Update:
 
     def _request(self, command: type[commands.DataCommand], arguments: Values) -> Deferred[Any]:
         sender = self.transactions
+        arguments["key"] = sender.prefix + arguments["key"]
         return sender.runner.request(command, arguments, sender.timeout_seconds, self.deadline)
 
 

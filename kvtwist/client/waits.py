@@ -1,6 +1,6 @@
 """Waits until a key has another version than the one that the caller knows.
 
-1. Read the key like any other read, with all retries. If its version differs, this is the result.
+1. Read the key like any other read, and go on during an outage. Another version is the result.
 2. Otherwise ask the leader to answer when the key changes (`kvtwist.wire.commands.Wait`).
 3. If the answer has no change, or there is no answer, begin again.
 
@@ -17,9 +17,10 @@ from kvtwist.api.records import Record
 from kvtwist.client.results import result_of
 from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, ParkedCall
 from kvtwist.client.sending.leaders import LeaderGuesses
+from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner, whole_ms
 from kvtwist.core.text import quoted
-from kvtwist.errors import KvtwistError, NotLeader, Unavailable
+from kvtwist.errors import KvtwistError, NotLeader, Overloaded, Unavailable
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
 
@@ -40,23 +41,39 @@ class KeyWaits:
     """
 
     def __init__(
-        self, runner: RequestRunner, leaders: LeaderGuesses, seconds: Callable[[], float]
+        self,
+        runner: RequestRunner,
+        leaders: LeaderGuesses,
+        links: Links,
+        seconds: Callable[[], float],
     ) -> None:
         self._runner = runner
+        self._links = links
         self._leaders = leaders
         self._seconds = seconds
 
     async def wait(
-        self, key: bytes, version: int, wait_seconds: float, timeout_seconds: float
+        self, prefix: bytes, name: bytes, version: int, wait_seconds: float, timeout_seconds: float
     ) -> Record | None:
-        """The record of *key* as soon as it has another version.
+        """The record of the key *prefix* + *name*, as soon as it has another version.
 
         :raises TimeoutError: after *wait_seconds*, which may be infinite.
-        :raises Unavailable: when no leader can be reached for *timeout_seconds*.
+        :raises Unavailable: after *timeout_seconds* of an outage that cannot end.
         """
-        refusals, end_seconds = 0, self._seconds() + wait_seconds
+        key, refusals, end_seconds = prefix + name, 0, self._seconds() + wait_seconds
         while True:
-            record = await self._read(key, min(wait_seconds, timeout_seconds), end_seconds)
+            seconds = min(wait_seconds, timeout_seconds)
+            try:
+                record = await self._read(key, seconds, end_seconds)
+            except (Unavailable, Overloaded) as error:
+                if self._links.may_recover:
+                    await self._runner.pause(0, end_seconds)
+                if self._seconds() >= end_seconds:
+                    text = f"{quoted(name)} could not be read in this time: {error}"
+                    raise TimeoutError(text) from error
+                if not self._links.may_recover:
+                    raise
+                continue
             if _version(record) == version:
                 began = self._seconds()
                 record = await self._wait_at_leader(key, record, end_seconds)
@@ -65,20 +82,15 @@ class KeyWaits:
             if _version(record) != version:
                 return record
             if self._seconds() >= end_seconds:
-                raise _timeout_error(key, version)
+                raise _timeout_error(name, version)
             await self._runner.pause(refusals, end_seconds)
             refusals = min(refusals + 1, REFUSALS_MAX)
 
     async def _read(self, key: bytes, seconds: float, end_seconds: float) -> Record | None:
         deadline = min(end_seconds, self._seconds() + seconds)
-        try:
-            record: Record | None = await self._runner.request(
-                commands.Get, {"key": key}, seconds, deadline
-            )
-        except Unavailable as error:
-            if self._seconds() < end_seconds:
-                raise
-            raise TimeoutError(f"{quoted(key)} could not be read in this time: {error}") from error
+        record: Record | None = await self._runner.request(
+            commands.Get, {"key": key}, seconds, deadline
+        )
         return record
 
     async def _wait_at_leader(

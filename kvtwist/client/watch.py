@@ -19,9 +19,10 @@ error. The program can then go on with the same watch.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple, Self
 
 from twisted.internet.defer import Deferred, DeferredQueue
@@ -42,6 +43,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
+from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import STALE
@@ -63,6 +65,7 @@ class WatchedCluster(NamedTuple):
         each time, and asks for a later map.
     :ivar seconds: the clock for deadlines.
     :ivar timeout_seconds: for so long the watch looks for a leader.
+    :ivar hidden: begins each key, and the program does not see it.
     """
 
     ask: Callable[[Address, Values, float], Deferred[Values]]
@@ -70,6 +73,8 @@ class WatchedCluster(NamedTuple):
     find_leaders: Callable[[int], Coroutine[Any, Any, PartitionMap]]
     seconds: Callable[[], float]
     timeout_seconds: float
+    reactor: Any
+    hidden: bytes
 
 
 @dataclass(slots=True)
@@ -99,11 +104,16 @@ class Watch(AsyncIterator[Change]):
 
     It does nothing by itself. Results wait in a queue until the program wants the next change.
 
-    :param position: where it begins. If this is empty, it begins now.
+    :param position: where it begins. If this is empty, it begins when it is started: by
+        ``await``, by ``async with``, or by the first wait for a change.
+    :param wait_seconds: for each change.
     """
 
-    def __init__(self, prefix: bytes, position: Position, cluster: WatchedCluster) -> None:
-        self._prefix = prefix
+    def __init__(
+        self, prefix: bytes, position: Position, cluster: WatchedCluster, wait_seconds: float
+    ) -> None:
+        self._prefix = cluster.hidden + prefix
+        self._wait_seconds = wait_seconds
         self._position = position
         self._cluster = cluster
         self._map: PartitionMap | None = None
@@ -125,6 +135,18 @@ class Watch(AsyncIterator[Change]):
         """
         return self._position.cursor
 
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        """Start it: no later change is missed."""
+        while not self._position.is_complete and not self._is_closed:
+            await self._step(inf)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
     def __aiter__(self) -> Self:
         return self
 
@@ -134,6 +156,7 @@ class Watch(AsyncIterator[Change]):
         :raises Compacted: when changes since the last one are forgotten.
         :raises Unavailable: when a partition has had no leader for too long. Calling it again goes
             on.
+        :raises TimeoutError: when none has come in the time to wait. The same.
         """
         away_seconds = self._cluster.seconds() - self._returned_seconds
         for trouble in self._troubles.values():
@@ -151,20 +174,34 @@ class Watch(AsyncIterator[Change]):
         self._results.put(lambda: None)
 
     async def _next(self) -> Change:
-        if self._map is None and not self._is_closed:
-            self._begin(await self._cluster.find_leaders(0))
+        end_seconds = self._cluster.seconds() + self._wait_seconds
+        await self.__aenter__()
         while not self._is_closed:
-            if self._changes:
-                change = await self._take_change()
-                if change is not None:
-                    return change
-            else:
-                self._position.revisions.update(self._reached)
-                self._reached = {}
-                self._ask_leaders()
-                handle_result = await self._results.get()
-                handle_result()
+            if not self._changes:
+                await self._step(end_seconds)
+            elif (change := await self._take_change()) is not None:
+                return change
         raise StopAsyncIteration
+
+    async def _step(self, end_seconds: float) -> None:
+        """Send what is due, and handle one result."""
+        cluster = self._cluster
+        if self._map is None:
+            self._begin(await cluster.find_leaders(0))
+        elif self._reached:
+            self._position.revisions.update(self._reached)
+            self._reached = {}
+        else:
+            self._ask_leaders()
+            waiting = self._results.get()
+            if end_seconds < inf:
+                seconds = max(0.0, end_seconds - cluster.seconds())
+                waiting.addTimeout(seconds, cluster.reactor, self._timed_out)
+            (await waiting)()
+
+    def _timed_out(self, *_: object) -> None:
+        prefix = quoted(self._prefix.removeprefix(self._cluster.hidden))
+        raise TimeoutError(f"no change of {prefix} has come within {self._wait_seconds:g} s")
 
     def _begin(self, partition_map: PartitionMap) -> None:
         position = self._position
@@ -192,6 +229,7 @@ class Watch(AsyncIterator[Change]):
         self._changes.popleft()
         assert self._map is not None
         self._position.revisions[self._map.partition_of(key)] = version
+        key = key.removeprefix(self._cluster.hidden)
         return None if value is None else Change(KINDS[kind], key, value, version)
 
     # -- requests -------------------------------------------------------------------------------

@@ -52,7 +52,8 @@ class TimeoutTests(ClusterCase):
                         call is calls[-2],
                     )
         self.cluster.advance(20)
-        self.assertEqual(len(ended), 6 * len(calls))
+        # A client that has known its cluster goes on with `wait` and `lock`.
+        self.assertEqual(len(ended), 6 * len(calls) - 3 * 2)
         for error, at, seconds, is_lock in ended:
             (error,) = error.errors.values() if isinstance(error, ManyFailed) else [error]
             self.assertIsInstance(error, Unavailable)

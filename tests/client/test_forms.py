@@ -354,11 +354,9 @@ class BlockingTests(Suite, NodeCase):
         kv.close()
 
     def test_callback_calls(self) -> None:
-        """A function that the client calls cannot wait for the client: that would last for ever."""
+        """The function of an update runs on the caller's thread, and can use the client."""
         with blocking.Client(self.node.peers) as kv:
-            with self.assertRaisesRegex(RuntimeError, "must not use a blocking client"):
-                kv.update("fig", lambda _: str(kv.get("kiwi")))
-            kv.put("fig", "green")
+            self.assertEqual(kv.update("fig", lambda _: str(kv.get("kiwi"))).value, b"None")
 
     def test_peers_of_the_environment(self) -> None:
         """``KVTWIST_PEERS`` names the nodes, as for kvcli."""

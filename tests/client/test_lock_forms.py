@@ -167,7 +167,7 @@ class BlockingTests(NodeCase):
 
     def test_interrupted_at_the_last_moment(self) -> None:
         """If Ctrl-C comes just when a program gets the lock, it gives the lock back."""
-        worker = blocking._worker
+        worker = blocking.calls.worker
         call = worker.call
 
         def interrupted(function: Any) -> Any:

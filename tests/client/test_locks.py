@@ -18,7 +18,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock, deferLater
 
 from kvtwist.client import Client, Condition, Delete, HeldLock, Lock, Put
-from kvtwist.client.lock_claim import SUFFIX
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import (
     ConditionsFailed,
@@ -27,6 +26,7 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
+from kvtwist.recipes.lock_claim import SUFFIX
 from kvtwist.wire.clock import lease_clock
 from tests.certificates import Certificates
 from tests.cluster import CLIENT_IP, PORT, ip_of

@@ -323,7 +323,11 @@ class LockedKeyTests(Case):
             for name, call in self.calls(self.client.with_timeout(seconds)).items():
                 if seconds < 0.3 and name in ("scan", "participant"):
                     continue  # it ends before the locked partition has answered once
-                error = self.failure(Exception, call())
+                if name == "wait":
+                    waiting = self.client.wait("bob", 0, timeout_seconds=seconds)
+                    error = self.failure(TimeoutError, waiting).__cause__
+                else:
+                    error = self.failure(Exception, call())
                 if isinstance(error, ManyFailed):
                     self.assertEqual(len(error.results), 1)
                     error = error.errors["bob"]

@@ -262,11 +262,16 @@ class DiskTests(MemoryTests):
         self.assertEqual(waiting.answer.value, b"light")
 
     def test_no_leader(self) -> None:
-        """Without a leader, the wait ends after the client's timeout."""
-        waiting = self.wait("theme", 0)
+        """Without a leader, a wait lasts as long as it was asked to."""
+        waiting, limited = self.wait("theme", 0), self.wait("theme", 0, timeout_seconds=20)
         for number in (1, 2):
             self.cluster.crash(number)
-        self.cluster.run(4.0)
-        self.assertEqual(waiting.ends, 0)
-        self.cluster.run(7.0)
-        self.assertIsInstance(waiting.error, Unavailable)
+        self.cluster.run(18.0)
+        self.assertEqual((waiting.ends, limited.ends), (0, 0))
+        self.cluster.run(3.0)
+        self.assertIsInstance(limited.error, TimeoutError)
+        self.cluster.start_node(1)
+        self.cluster.run(5.0)
+        self.result(self.client.put("theme", "dark"))
+        self.cluster.run(2.0)
+        self.assertEqual(waiting.answer.value, b"dark")

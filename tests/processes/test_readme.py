@@ -41,6 +41,9 @@ class DocumentTests(SynchronousTestCase):
         """A node in memory refuses writes over its limit."""
         self.assert_runs("docs/consistency.md")
 
+    def test_recipes(self) -> None:
+        self.assert_runs("docs/recipes.md")
+
     def test_clients(self) -> None:
         """The programs with each form of the client work."""
         self.assert_runs("docs/clients.md")

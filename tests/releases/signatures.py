@@ -12,7 +12,10 @@ from pathlib import Path
 
 import kvtwist
 
-NEVER_CONSTRUCTED = ("HeldLock", "Lock", "Mirror", "RealCluster", "Scan", "SimulatedNode", "Watch")
+NEVER_CONSTRUCTED = (
+    *("Mirror", "RealCluster", "Scan", "SimulatedNode", "Watch", "Acquisition", "ClaimedJob"),
+    *("Election", "HeldLock", "Job", "Leader", "Lease", "Lock", "Queue", "Registration"),
+)
 OPAQUE = ("ExternalEngine", "Storage")
 """Programs only pass these on. Their members are internal (``docs/api.md``)."""
 INTERNAL_MEMBERS = {

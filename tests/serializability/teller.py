@@ -12,7 +12,6 @@ from twisted.internet.task import deferLater
 
 from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
-from kvtwist.client.locks import HeldLock
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
     ConditionsFailed,
@@ -22,7 +21,8 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
-from kvtwist.wire.clock import lease_clock
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.renewal import Renewal
 from tests.serializability.banks import STAMP_MAX, Bank, Banks, transfer
 from tests.serializability.history import PRESENT, Not
 
@@ -287,10 +287,11 @@ class Teller:
         """A holder that neither renews nor doubts its lease, so only the cluster can stop it."""
         if lock is None:
             return None
-        reactor = self._client._reactor
-        held = HeldLock(self._client, reactor, bank.lock, lock.version, 1e6, lease_clock(reactor)())
-        held._renewing.cancel()
-        return held
+        context = self._client._context()
+        renewal = Renewal(context, "the lock", bank.lock, lock.version, 1e6, context.seconds())
+        renewal._next.cancel()
+        renewal._next = None
+        return HeldLock(renewal)
 
     def _count(self, kind: str, lock: Record | None, outcome: str) -> None:
         self._banks.counts[f"{'held' if lock else kind}: {outcome}"] += 1

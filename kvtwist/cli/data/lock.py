@@ -59,7 +59,7 @@ async def lock(
     from twisted.internet.threads import deferToThread
 
     from kvtwist.cli.data.job import Job
-    from kvtwist.client.locks import RETRY_PART, SAFE_PART
+    from kvtwist.recipes.renewal import RETRY_PART, SAFE_PART
     from kvtwist.wire.clock import Ticker
 
     try:

@@ -246,6 +246,15 @@ class Links:
             for theirs in (link.handshake for link in self.connected_links())
         )
 
+    @property
+    def may_recover(self) -> bool:
+        """Whether it is worth waiting for the end of an outage. It is not if the client has never
+        reached a node, or if most addresses lead to another cluster, as after a restore."""
+        if self.is_stopped or self.followed is None:
+            return False
+        refusals = sum(each.direct.refused is not None for each in self.all())
+        return 2 * refusals <= len(self._routes) or self.reaches_a_member
+
     def all(self) -> list[Route]:
         return list(self._routes.values())
 

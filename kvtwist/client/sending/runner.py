@@ -31,7 +31,7 @@ from kvtwist.client.sending.links import Links, log_if_bug
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
-from kvtwist.client.sending.window import LATENCIES_TO_ANSWER, Windows
+from kvtwist.client.sending.window import LATENCIES_TO_ANSWER, RENEWALS, Windows
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of
@@ -133,6 +133,13 @@ class RequestRunner:
         if end_seconds is None:
             end_seconds = self._seconds() + timeout_seconds
         return self.run(Request(self, command, arguments, end_seconds, timeout_seconds, attempts))
+
+    def renew(self, arguments: Values, seconds: float) -> Request:
+        """Start a `Touch` that goes ahead of other writes."""
+        end, attempts = self._seconds() + seconds, WriteAttempts(self.sessions)
+        request = Request(self, commands.Touch, arguments, end, seconds, attempts)
+        request.kind = RENEWALS
+        return self.run(request)
 
     def run(self, request: Request) -> Request:
         """Make the first attempt, as soon as the request has a place in its window.

@@ -32,8 +32,9 @@ from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
 
-WRITES, READS, STALE_READS = range(3)
-"""These have separate windows: their latencies differ, and each can work while another does not."""
+WRITES, READS, STALE_READS, RENEWALS = range(4)
+"""These have separate windows: their latencies differ, and each can work while another does not.
+A renewal, which is a `Touch` of one version, must not wait behind the client's other writes."""
 
 START_TOTAL: Final = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
@@ -326,7 +327,7 @@ class Windows:
         self.reserve_seconds = min(RESERVE_SECONDS, part_seconds)
         self._disk_seconds_max = DISK_TIMEOUT_PART * timeout_seconds
         self.on_slow_answer: Callable[[], None] = lambda: None
-        self.by_kind: tuple[list[Window], ...] = [], [], []
+        self.by_kind: tuple[list[Window], ...] = [], [], [], []
         self._for_boxes: dict[Hashable, Window] = {}
         self._shed: deque[tuple[Window, Waiter]] = deque()
         self._shedding: Any = None

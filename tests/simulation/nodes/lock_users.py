@@ -10,9 +10,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client, Get, HeldLock, Put
-from kvtwist.client.locks import _LEASE_OVER
 from kvtwist.core.address import Address
 from kvtwist.errors import KvtwistError, LockLost
+from kvtwist.recipes.renewal import LEASE_OVER
 from kvtwist.testing.network import Host, Network
 from tests.simulation.nodes.history import History
 
@@ -70,7 +70,7 @@ class LockUsers:
             except CancelledError:
                 pass
             except LockLost as error:
-                if _LEASE_OVER not in str(error):  # nobody else deletes the key
+                if LEASE_OVER not in str(error):  # nobody else deletes the key
                     raise AssertionError(f"a program has counted on its lock: {error}") from error
             except KvtwistError:
                 if self._random.random() < 0.3:  # all members may have moved

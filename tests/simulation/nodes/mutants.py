@@ -12,7 +12,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.client import Client, HeldLock
+from kvtwist.client import Client
 from kvtwist.client.scan import _Partition
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.sessions import WriteAttempts
@@ -53,6 +53,7 @@ from kvtwist.node.replication.reads import ExpiredReads, Reads
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests import router
+from kvtwist.recipes.renewal import Renewal
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import MAP
@@ -61,7 +62,6 @@ from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.snapshots import SnapshotWriter
 from kvtwist.storage.states import StoredState
 from kvtwist.storage.store import Store
-from kvtwist.wire.clock import lease_clock
 from kvtwist.wire.codecs.raft_codec import read_messages
 from tests.simulation.planting import Mutants, Patch, instead
 
@@ -905,12 +905,12 @@ def lease_begins_with_the_answer(patch: Patch) -> None:
     """A client counts the lease of its lock from the answer, which can be late."""
 
     def made(before: Any) -> Any:
-        def init(self: HeldLock, client: Any, reactor: Any, *lock: Any) -> None:
-            before(self, client, reactor, *lock[:-1], lease_clock(reactor)())
+        def init(self: Renewal, context: Any, *lock: Any) -> None:
+            before(self, context, *lock[:-1], context.seconds())
 
         return init
 
-    patch.replace(HeldLock, "__init__", made)
+    patch.replace(Renewal, "__init__", made)
 
 
 @mutant

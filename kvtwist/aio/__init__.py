@@ -11,13 +11,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Self, cast
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
+from kvtwist.aio.calls import awaited, wrapped
+from kvtwist.aio.recipes import Election, Job, Leader, Loss, Queue, entered
+from kvtwist.api.operations import checked_bytes
 from kvtwist.client import (
     BatchResult,
     Change,
@@ -30,23 +32,24 @@ from kvtwist.client import (
     HeldLock,
     Increment,
     Item,
+    Lease,
     Mirror,
     Operation,
     Put,
     Record,
+    Registration,
     Touch,
     TransactionResult,
 )
 from kvtwist.client import Client as Core
-from kvtwist.client import Lock as CoreLock
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.dropped import close_watch_when_dropped
-from kvtwist.client.locks import TTL_SECONDS
-from kvtwist.client.loop_client import Batches, LoopClient, described
+from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
-from kvtwist.errors import LockLost
+from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, checked_queue
 
 __all__ = [
     "BatchResult",
@@ -57,65 +60,25 @@ __all__ = [
     "Counted",
     "Delete",
     "Duration",
+    "Election",
     "Get",
     "HeldLock",
     "Increment",
     "Item",
+    "Job",
+    "Leader",
+    "Lease",
     "Mirror",
     "Operation",
     "Put",
+    "Queue",
     "Record",
+    "Registration",
     "Scan",
     "Touch",
     "TransactionResult",
     "Watch",
 ]
-
-_P = ParamSpec("_P")
-_Result = TypeVar("_Result")
-_Wrapped = TypeVar("_Wrapped")
-
-
-def _awaited(
-    method: Callable[Concatenate[Core, _P], Deferred[_Result]],
-) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _Result]]:
-    """The method for asyncio."""
-
-    @described(method, is_blocking=False)
-    async def call(self: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Result:
-        # `Deferred.asFuture` makes a dozen more objects. In a large gather, the garbage collector
-        # spends more time on them than the client on its calls.
-        future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-        called = method(self._core(), *args, **kwargs).addBoth(_settle, future)
-        try:
-            return await future
-        except asyncio.CancelledError:
-            called.cancel()
-            raise
-
-    return call
-
-
-def _settle(result: object, future: asyncio.Future[Any]) -> None:
-    if future.cancelled():
-        return
-    if isinstance(result, Failure):
-        assert result.value is not None
-        future.set_exception(result.value)
-    else:
-        future.set_result(result)
-
-
-def _wrapped(
-    method: Callable[Concatenate[Core, _P], _Result], wrap: Callable[[_Result], _Wrapped]
-) -> Callable[Concatenate[Any, _P], _Wrapped]:
-    """The method for asyncio, if it returns no Deferred."""
-
-    @described(method, is_blocking=False)
-    def call(self: Client, /, *args: _P.args, **kwargs: _P.kwargs) -> _Wrapped:
-        return wrap(method(self._core(), *args, **kwargs))
-
-    return call
 
 
 class Scan(AsyncIterator[Item]):
@@ -167,53 +130,44 @@ class Watch(AsyncIterator[Change]):
         """End the watch."""
         await self._watch.aclose()
 
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
 
-@asynccontextmanager
-async def _held(lock: CoreLock, cancel: bool) -> AsyncGenerator[HeldLock]:
-    loop = asyncio.get_running_loop()
-    try:
-        held = await lock.take().asFuture(loop)
-        async with asyncio.timeout(None) as limit:
-            if cancel:
-                held.when_lost().addCallback(lambda _: limit.reschedule(loop.time()))
-            yield held
-    except BaseException as error:
-        # If the program was cancelled at the last moment, it has the lock and does not know it.
-        try:
-            await lock.give_back().asFuture(loop)
-        except LockLost:
-            if isinstance(error, TimeoutError) and limit.expired():
-                raise
-        raise
-    await lock.give_back().asFuture(loop)
+    async def __aenter__(self) -> Self:
+        await Deferred.fromCoroutine(self._watch.__aenter__()).asFuture(asyncio.get_running_loop())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
 
 
 class Client(LoopClient):
     """A client of one cluster, which belongs to the event loop of its first call."""
 
-    get = _awaited(Core.get)
-    put = _awaited(Core.put)
-    delete = _awaited(Core.delete)
-    touch = _awaited(Core.touch)
-    add = _awaited(Core.add)
-    compare_and_set = _awaited(Core.compare_and_set)
-    increment = _awaited(Core.increment)
-    batch = typed_as(AsyncioBatch)(_awaited(cast("Any", Core.batch)))
-    transaction = typed_as(AsyncioTransaction)(_awaited(cast("Any", Core.transaction)))
-    update = _awaited(Core.update)
-    update_many = _awaited(Core.update_many)
-    get_json = _awaited(Core.get_json)
-    put_json = _awaited(Core.put_json)
-    update_json = _awaited(Core.update_json)
-    get_many = _awaited(Core.get_many)
-    put_many = _awaited(Core.put_many)
-    delete_many = _awaited(Core.delete_many)
-    delete_prefix = _awaited(Core.delete_prefix)
-    count = _awaited(Core.count)
-    wait = _awaited(Core.wait)
-    mirror = _awaited(Core.mirror)
-    scan = _wrapped(Core.scan, Scan)
-    watch = _wrapped(Core.watch, Watch)
+    get = awaited(Core.get)
+    put = awaited(Core.put)
+    delete = awaited(Core.delete)
+    touch = awaited(Core.touch)
+    add = awaited(Core.add)
+    compare_and_set = awaited(Core.compare_and_set)
+    increment = awaited(Core.increment)
+    batch = typed_as(AsyncioBatch)(awaited(cast("Any", Core.batch)))
+    transaction = typed_as(AsyncioTransaction)(awaited(cast("Any", Core.transaction)))
+    update = awaited(Core.update)
+    update_many = awaited(Core.update_many)
+    get_json = awaited(Core.get_json)
+    put_json = awaited(Core.put_json)
+    update_json = awaited(Core.update_json)
+    get_many = awaited(Core.get_many)
+    put_many = awaited(Core.put_many)
+    delete_many = awaited(Core.delete_many)
+    delete_prefix = awaited(Core.delete_prefix)
+    count = awaited(Core.count)
+    wait = awaited(Core.wait)
+    mirror = awaited(Core.mirror)
+    scan = wrapped(Core.scan, Scan)
+    watch = wrapped(Core.watch, Watch)
+    register = wrapped(Core.register, entered)
 
     def lock(
         self,
@@ -222,6 +176,7 @@ class Client(LoopClient):
         ttl_seconds: Duration = TTL_SECONDS,
         wait_seconds: Duration | None = None,
         value: bytes | str | None = None,
+        on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[HeldLock]:
         """As `kvtwist.client.Client.lock`, but the lock ends the block if it is lost.
@@ -232,10 +187,49 @@ class Client(LoopClient):
         :param cancel: ``False`` lets the block go on. `HeldLock.check` says whether the lock is
             lost.
         """
+        loss = Loss(on_lost, cancel)
         lock = self._core().lock(
-            key, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, value=value
+            key, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, value=value, on_lost=loss
         )
-        return _held(lock, cancel)
+        return loss.ends(lock)
+
+    def lease(
+        self,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> AbstractAsyncContextManager[Lease]:
+        """As `kvtwist.client.Client.lease`. *cancel* is as for `lock`."""
+        loss = Loss(on_lost, cancel)
+        return loss.ends(self._core().lease(ttl_seconds=ttl_seconds, on_lost=loss))
+
+    def semaphore(
+        self,
+        name: bytes | str,
+        limit: int,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> AbstractAsyncContextManager[HeldLock]:
+        """As `kvtwist.client.Client.semaphore`. *cancel* is as for `lock`."""
+        loss = Loss(on_lost, cancel)
+        permit = self._core().semaphore(
+            name, limit, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
+        )
+        return loss.ends(permit)
+
+    def election(self, key: bytes | str) -> Election:
+        """As `kvtwist.client.Client.election`."""
+        checked_bytes("key", key)
+        return Election(lambda: self._core().election(key))
+
+    def queue(self, name: bytes | str, *, attempts_max: int | None = ATTEMPTS_MAX) -> Queue:
+        """As `kvtwist.client.Client.queue`."""
+        checked_queue(name, attempts_max)
+        return Queue(lambda: self._core().queue(name, attempts_max=attempts_max))
 
     async def close(self) -> None:
         """Close all connections. Requests in flight fail."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.defer import TimeoutError as TimedOut
@@ -27,9 +27,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.api.records import Record
 from kvtwist.errors import KvtwistError, VersionMismatch
-
-if TYPE_CHECKING:
-    from kvtwist.client.client import Client
+from kvtwist.recipes.context import Store
 
 SUFFIX: Final = b":kvtwist-waiter"
 PATIENCE_SECONDS: Final = 0.25
@@ -55,7 +53,7 @@ class Claim:
 
     def __init__(
         self,
-        client: Client,
+        client: Store,
         reactor: Any,
         random: Callable[[], float],
         lock_key: bytes,

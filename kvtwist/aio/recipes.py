@@ -1,0 +1,179 @@
+"""`kvtwist.recipes` for asyncio.
+
+A block whose lock is lost is cancelled at its next ``await``, as by ``asyncio.timeout``, and then
+raises `LockLost`. With ``cancel=False`` it goes on.
+
+An election or a queue makes its core object for each call. So it can be a global that is made
+before the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from kvtwist import client as core
+from kvtwist.aio.calls import awaited, wrapped
+from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation, TransactionResult
+from kvtwist.errors import LockLost
+from kvtwist.recipes.acquisition import checked_callback
+from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.queues.jobs import ClaimedJob
+from kvtwist.recipes.queues.queue import CLAIM_TTL_SECONDS
+
+_Held = TypeVar("_Held")
+_Wrapped = TypeVar("_Wrapped")
+
+
+class Loss:
+    """The ``on_lost`` of a core object: calls the program's, and cancels the block."""
+
+    def __init__(self, on_lost: Callable[[], object] | None, cancel: bool) -> None:
+        self._on_lost = checked_callback(on_lost)
+        self._cancel = cancel
+        self._has_happened = False
+        self._limit: asyncio.Timeout | None = None
+
+    def __call__(self) -> None:
+        self._has_happened = True
+        self._on_lost()
+        self._arm(self._limit)
+
+    def ends(self, acquisition: Acquisition[_Held]) -> AbstractAsyncContextManager[_Held]:
+        return self.ends_as(acquisition, lambda held: held)
+
+    @asynccontextmanager
+    async def ends_as(
+        self, acquisition: Acquisition[_Held], wrap: Callable[[_Held], _Wrapped]
+    ) -> AsyncGenerator[_Wrapped]:
+        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        try:
+            held = await acquisition.take().asFuture(loop)
+            async with limit:
+                self._arm(limit)
+                try:
+                    yield wrap(held)
+                finally:
+                    self._arm(None)
+        except BaseException as error:
+            # If the program was cancelled at the last moment, it has the lock and does not know it.
+            loss = LockLost("the lease has ended during the block")
+            try:
+                await acquisition.give_back().asFuture(loop)
+            except LockLost as known:
+                loss = known
+            if isinstance(error, TimeoutError) and limit.expired():
+                raise loss from error
+            raise
+        await acquisition.finish().asFuture(loop)
+
+    def _arm(self, limit: asyncio.Timeout | None) -> None:
+        self._limit = limit
+        if limit is not None and self._has_happened and self._cancel:
+            limit.reschedule(asyncio.get_running_loop().time())
+
+
+def entered(acquisition: Acquisition[_Held]) -> AbstractAsyncContextManager[_Held]:
+    return Loss(None, False).ends(acquisition)
+
+
+class Leader(HeldLock):
+    """`kvtwist.client.Leader` for asyncio."""
+
+    def __init__(self, leader: core.Leader) -> None:
+        super().__init__(leader)
+        self._core = lambda: leader
+
+    set_value = awaited(core.Leader.set_value)
+
+
+class Job(ClaimedJob):
+    """`kvtwist.client.Job` for asyncio."""
+
+    def __init__(self, job: core.Job) -> None:
+        super().__init__(job, job.id, job.value, job.attempt)
+        self._core = lambda: job
+
+    _done = awaited(core.Job.done)
+    _retry = awaited(core.Job.retry)
+
+    def done(
+        self, *operations: Operation, when: Iterable[Condition] = ()
+    ) -> Coroutine[Any, Any, tuple[TransactionResult, ...]]:
+        """As `kvtwist.client.Job.done`."""
+        self._core()._was_called = True  # a forgotten ``await`` must not drop the job
+        return self._done(*operations, when=when)
+
+    def retry(self, delay_seconds: Duration = 0) -> Coroutine[Any, Any, None]:
+        """As `kvtwist.client.Job.retry`."""
+        self._core()._was_called = True
+        return self._retry(delay_seconds)
+
+
+class _Values(AsyncIterator[bytes | None]):
+    def __init__(self, values: AsyncIterator[bytes | None]) -> None:
+        self._values = values
+
+    async def __anext__(self) -> bytes | None:
+        return await Deferred.fromCoroutine(self._next()).asFuture(asyncio.get_running_loop())
+
+    async def _next(self) -> bytes | None:
+        return await anext(self._values)
+
+
+class Election:
+    """`kvtwist.client.Election` for asyncio."""
+
+    def __init__(self, make: Callable[[], core.Election]) -> None:
+        self._core = make
+
+    leader = awaited(core.Election.leader)
+    observe = wrapped(core.Election.observe, _Values)
+
+    def lead(
+        self,
+        value: bytes | str | None = None,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> AbstractAsyncContextManager[Leader]:
+        """As `kvtwist.client.Election.lead`. *cancel* is as for a lock."""
+        loss = Loss(on_lost, cancel)
+        leading = self._core().lead(
+            value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
+        )
+        return loss.ends_as(leading, Leader)
+
+
+class Queue:
+    """`kvtwist.client.Queue` for asyncio."""
+
+    def __init__(self, make: Callable[[], core.Queue]) -> None:
+        self._core = make
+
+    @property
+    def dead_letters(self) -> Queue:
+        """The jobs that have used up their attempts."""
+        return Queue(lambda: self._core().dead_letters)
+
+    put = awaited(core.Queue.put)
+    count = awaited(core.Queue.count)
+
+    def take(
+        self,
+        *,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> AbstractAsyncContextManager[Job]:
+        """As `kvtwist.client.Queue.take`. *cancel* is as for a lock."""
+        loss = Loss(on_lost, cancel)
+        taking = self._core().take(ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss)
+        return loss.ends_as(taking, Job)

@@ -1,0 +1,203 @@
+"""The client for blocking programs: Django, Flask, Celery, scripts, the Python prompt::
+
+    from kvtwist.blocking import Client
+
+    with Client(":8001,:8002,:8003") as kv:
+        kv.put("user:42", "alice")
+
+Any number of threads can share one client: their requests travel together. It works on one thread
+of its own in each process, also after a fork.
+
+`kvtwist.client.Client` does the work, and describes methods, arguments and errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Any, Self, cast
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.api.operations import checked_bytes
+from kvtwist.blocking import calls
+from kvtwist.blocking.calls import blocked, wrapped
+from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
+from kvtwist.client import (
+    BatchResult,
+    Change,
+    Condition,
+    Consistency,
+    Counted,
+    Delete,
+    Duration,
+    Get,
+    HeldLock,
+    Increment,
+    Item,
+    Lease,
+    Mirror,
+    Operation,
+    Put,
+    Record,
+    Registration,
+    Touch,
+    TransactionResult,
+)
+from kvtwist.client import Client as Core
+from kvtwist.client import Scan as CoreScan
+from kvtwist.client import Watch as CoreWatch
+from kvtwist.client.batch_types import BlockingBatch, typed_as
+from kvtwist.client.dropped import close_watch_when_dropped
+from kvtwist.client.loop_client import Batches, LoopClient
+from kvtwist.client.transaction_types import BlockingTransaction
+from kvtwist.errors import KvtwistError
+from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, checked_queue
+
+__all__ = [
+    "BatchResult",
+    "Change",
+    "Client",
+    "Condition",
+    "Consistency",
+    "Counted",
+    "Delete",
+    "Duration",
+    "Election",
+    "Get",
+    "HeldLock",
+    "Increment",
+    "Item",
+    "Job",
+    "Leader",
+    "Lease",
+    "Mirror",
+    "Operation",
+    "Put",
+    "Queue",
+    "Record",
+    "Registration",
+    "Scan",
+    "Touch",
+    "TransactionResult",
+    "Watch",
+]
+
+
+class Scan(Iterator[Item]):
+    """`kvtwist.client.Scan` for blocking programs."""
+
+    def __init__(self, scan: CoreScan) -> None:
+        self._scan = scan
+        self._worker = calls.worker
+        self._items = self._take(Batches(scan))
+
+    @property
+    def cursor(self) -> bytes | None:
+        """Where a watch can go on."""
+        return self._scan.cursor
+
+    def __next__(self) -> Item:
+        return next(self._items)
+
+    def close(self) -> None:
+        """End the scan."""
+        self._items.close()
+
+    def _take(self, batches: Batches[Item]) -> Generator[Item]:
+        try:
+            while batch := self._worker.call(batches.take):
+                yield from batch
+        finally:
+            self._worker.end(batches.close)
+
+
+class Watch(Iterator[Change]):
+    """`kvtwist.client.Watch` for blocking programs."""
+
+    def __init__(self, watch: CoreWatch) -> None:
+        self._watch = watch
+        self._worker = calls.worker
+        close_watch_when_dropped(self, watch, calls.worker.loop)
+        self._error: KvtwistError | None = None
+        try:
+            self._worker.call(lambda: Deferred.fromCoroutine(watch.__aenter__()))
+        except KvtwistError as error:  # programs expect the errors of a watch from its loop
+            self._error = error
+
+    @property
+    def cursor(self) -> bytes | None:
+        """Where another watch can go on."""
+        return self._watch.cursor
+
+    def __next__(self) -> Change:
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+        try:
+            return self._worker.call(lambda: Deferred.fromCoroutine(self._watch.__anext__()))
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def close(self) -> None:
+        """End the watch."""
+        self._worker.end(lambda: Deferred.fromCoroutine(self._watch.aclose()))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Client(LoopClient):
+    """A client of one cluster, for any number of threads."""
+
+    get = blocked(Core.get)
+    put = blocked(Core.put)
+    delete = blocked(Core.delete)
+    touch = blocked(Core.touch)
+    add = blocked(Core.add)
+    compare_and_set = blocked(Core.compare_and_set)
+    increment = blocked(Core.increment)
+    batch = typed_as(BlockingBatch)(blocked(cast("Any", Core.batch)))
+    transaction = typed_as(BlockingTransaction)(blocked(cast("Any", Core.transaction)))
+    update = blocked(Core.update)
+    update_many = blocked(Core.update_many)
+    get_json = blocked(Core.get_json)
+    put_json = blocked(Core.put_json)
+    update_json = blocked(Core.update_json)
+    get_many = blocked(Core.get_many)
+    put_many = blocked(Core.put_many)
+    delete_many = blocked(Core.delete_many)
+    delete_prefix = blocked(Core.delete_prefix)
+    count = blocked(Core.count)
+    wait = blocked(Core.wait)
+    mirror = blocked(Core.mirror)
+    scan = wrapped(Core.scan, Scan)
+    watch = wrapped(Core.watch, Watch)
+    lock = wrapped(Core.lock, entered_lock)
+    semaphore = wrapped(Core.semaphore, entered_lock)
+    lease = wrapped(Core.lease, entered)
+    register = wrapped(Core.register, entered)
+
+    def election(self, key: bytes | str) -> Election:
+        """As `kvtwist.client.Client.election`."""
+        checked_bytes("key", key)
+        return Election(lambda: self._core().election(key))
+
+    def queue(self, name: bytes | str, *, attempts_max: int | None = ATTEMPTS_MAX) -> Queue:
+        """As `kvtwist.client.Client.queue`."""
+        checked_queue(name, attempts_max)
+        return Queue(lambda: self._core().queue(name, attempts_max=attempts_max))
+
+    def close(self) -> None:
+        """Close all connections. Requests in flight fail."""
+        core = self._made
+        if core is not None and not core.is_inherited:
+            calls.worker.end(core.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,204 @@
+"""Carries calls to the I/O thread, and keeps the program's own code away from it.
+
+All clients of a process share that thread, so anything slow on it would cost them their locks.
+
+================================  ===============================================
+iterables and mappings            are read by the caller, before anything is sent
+functions of updates              run on the caller's thread, which waits anyway
+``on_change``                     runs on one thread for all mirrors, in order
+``on_lost``                       runs on a new thread, so that nothing delays it
+================================  ===============================================
+"""
+
+from __future__ import annotations
+
+import _thread
+import inspect
+import os
+import queue
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from twisted.internet.defer import Deferred, DeferredQueue, succeed
+from twisted.python.failure import Failure
+
+from kvtwist.api.operations import checked_function, checked_list
+from kvtwist.client.loop_client import described
+from kvtwist.client.loops.thread import LoopThread
+from kvtwist.client.user_functions import Elsewhere
+from kvtwist.recipes.acquisition import checked_callback
+
+_P = ParamSpec("_P")
+_Result = TypeVar("_Result")
+_Wrapped = TypeVar("_Wrapped")
+_Function = Callable[[Any], object]
+
+
+class _MirrorThread:
+    """Starts with the first change. Each mirror waits for its function, which bounds the queue."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        self._calls: queue.Queue[tuple[_Function, object, Elsewhere]] | None = None
+
+    def call(self, function: _Function, change: object) -> Elsewhere:
+        if self._calls is None:
+            self._calls = queue.Queue()
+            _thread.start_new_thread(self._run, (worker,))
+        result = Elsewhere()
+        self._calls.put((function, change, result))
+        return result
+
+    def _run(self, own: LoopThread) -> None:
+        assert self._calls is not None
+        self.number = threading.get_ident()
+        while True:
+            function, change, result = self._calls.get()
+            if own.is_inherited:  # a greenlet survives a fork
+                return
+            try:
+                outcome = _outcome(function, change)
+            except BaseException as error:  # the other mirrors need this thread
+                outcome = Failure(RuntimeError(f"on_change has raised {error!r}"))
+            own.loop.call_soon_threadsafe(result.callback, outcome)
+            del function, change, result, outcome
+
+
+worker = LoopThread()
+_mirrors = _MirrorThread()
+_inherited: list[LoopThread] = []
+"""Never freed: closing the parent's event loop would change the selector that they share."""
+
+
+def _forked() -> None:
+    global worker, _mirrors
+    worker.is_inherited = True
+    _inherited.append(worker)
+    worker, _mirrors = LoopThread(), _MirrorThread()
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no forks
+    os.register_at_fork(after_in_child=_forked)
+
+
+def blocked(
+    method: Callable[Concatenate[Any, _P], Deferred[_Result]],
+) -> Callable[Concatenate[Any, _P], _Result]:
+    """The same method for blocking programs. ``self._core()`` must give its object."""
+    return _translated(method, method, None)
+
+
+def wrapped(
+    method: Callable[Concatenate[Any, _P], _Result], wrap: Callable[[_Result], _Wrapped]
+) -> Callable[Concatenate[Any, _P], _Wrapped]:
+    """The same for a method that returns no Deferred."""
+    return _translated(method, lambda *args, **kwargs: succeed(method(*args, **kwargs)), wrap)
+
+
+def _translated(
+    method: Callable[..., Any], begin: Callable[..., Deferred[Any]], wrap: _Function | None
+) -> Callable[..., Any]:
+    special = [
+        (each.name, None if each.kind == each.KEYWORD_ONLY else position)
+        for position, each in enumerate(inspect.signature(method).parameters.values(), -1)
+        if each.name in (*_PREPARE, *_UPDATING)
+    ]
+    is_updating = any(name in _UPDATING for name, _ in special)
+
+    @described(method, is_blocking=True)
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        given, lender = [*args], _Lender() if is_updating else None
+        for name, position in special:
+            prepare = partial(lender.lend, name) if lender and name in _UPDATING else _PREPARE[name]
+            if name in kwargs:
+                kwargs[name] = prepare(kwargs[name])
+            elif position is not None and position < len(given):
+                given[position] = prepare(given[position])
+        result = (lender or worker).call(lambda: begin(self._core(), *given, **kwargs))
+        return result if wrap is None else wrap(result)
+
+    return call
+
+
+class _Lender:
+    """Lends the caller's thread to its function, during one call."""
+
+    def __init__(self) -> None:
+        self._steps: DeferredQueue[tuple[Elsewhere | None, Any]] = DeferredQueue()
+
+    def lend(self, name: str, function: _Function) -> _Function:
+        checked_function(name, function)
+
+        def ask(argument: object) -> Elsewhere:
+            result = Elsewhere()
+            self._steps.put((result, partial(_outcome, function, argument)))
+            return result
+
+        return ask
+
+    def call(self, begin: Callable[[], Deferred[_Result]]) -> _Result:
+        own, running = worker, []
+
+        def start() -> Deferred[Any]:
+            running.append(begin().addBoth(lambda result: self._steps.put((None, result))))
+            return self._steps.get()
+
+        def resume(asked: Elsewhere, outcome: tuple[Any] | Failure) -> Deferred[Any]:
+            asked.callback(outcome)
+            return self._steps.get()
+
+        try:
+            asked, step = own.call(start)
+            while asked is not None:
+                asked, step = own.call(partial(resume, asked, step()))
+        except BaseException:  # Ctrl-C
+            if not own.is_inherited:
+                own.loop.call_soon_threadsafe(lambda: running[0].cancel() if running else None)
+            raise
+        if isinstance(step, Failure):
+            step.raiseException()
+        return cast("_Result", step)
+
+
+def _outcome(function: _Function, argument: object) -> tuple[Any] | Failure:
+    try:
+        return (function(argument),)
+    except Exception as error:
+        return Failure(error)
+
+
+def on_new_thread(function: Callable[..., object], *arguments: object) -> None:
+    _thread.start_new_thread(function, arguments)
+
+
+def _on_change(function: _Function | None) -> _Function | None:
+    if function is None:
+        return None
+    checked_function("on_change", function)
+    if threading.get_ident() == _mirrors.number:
+        raise RuntimeError(
+            "on_change must not make a mirror with on_change: it would wait for ever"
+        )
+    return partial(_mirrors.call, function)
+
+
+def _copied(mapping: Any) -> Any:
+    """The method refuses what is no mapping."""
+    if type(mapping) is dict or not callable(getattr(mapping, "values", None)):
+        return mapping
+    return dict(zip([*mapping], mapping.values(), strict=True))
+
+
+_UPDATING = ("change", "function")
+_PREPARE: dict[str, _Function] = {
+    "keys": lambda keys: keys if isinstance(keys, str | bytes) else checked_list("keys", keys),
+    "when": partial(checked_list, "when"),
+    "mapping": _copied,
+    "on_change": _on_change,
+    "on_lost": lambda call: (
+        None if call is None else partial(on_new_thread, checked_callback(call))
+    ),
+}
+"""By the name of the parameter."""

@@ -1,0 +1,135 @@
+"""`kvtwist.recipes` for blocking programs.
+
+An election or a queue makes its core object for each call. So it can be a global that is made
+before a fork.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from itertools import repeat
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred
+
+from kvtwist import client as core
+from kvtwist.blocking import calls
+from kvtwist.blocking.calls import blocked, wrapped
+from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
+from kvtwist.client.loops.thread import LoopThread
+from kvtwist.errors import LockLost, Unavailable
+from kvtwist.recipes.queues.jobs import ClaimedJob
+
+_Held = TypeVar("_Held")
+_Wrapped = TypeVar("_Wrapped")
+
+
+def entered(acquisition: Acquisition[_Held]) -> AbstractContextManager[_Held]:
+    return _held_on(calls.worker, lambda held: held, acquisition)
+
+
+def entered_as(
+    wrap: Callable[[_Held], _Wrapped],
+) -> Callable[[Acquisition[_Held]], AbstractContextManager[_Wrapped]]:
+    return lambda acquisition: _held_on(calls.worker, wrap, acquisition)
+
+
+@contextmanager
+def _held_on(
+    worker: LoopThread, wrap: Callable[[_Held], _Wrapped], acquisition: Acquisition[_Held]
+) -> Generator[_Wrapped]:
+    try:
+        yield wrap(worker.call(acquisition.take))
+    except BaseException:
+        # After Ctrl-C at the last moment, the program has the lock and does not know it.
+        with suppress(LockLost):
+            worker.end(acquisition.give_back)
+        raise
+    worker.end(acquisition.finish)
+
+
+class _Lock(HeldLock):
+    def when_lost(self) -> Deferred[LockLost]:
+        """Fires on a new thread when the lock is lost."""
+        lost: Deferred[LockLost] = Deferred()
+        waiting = super().when_lost()
+        if waiting.called:
+            return waiting
+        waiting.addCallback(partial(calls.on_new_thread, lost.callback))
+        return lost
+
+    def _own(self, held: _Held) -> _Held:
+        """:raises Unavailable: after a fork, which has left the timers to the parent."""
+        connections = self._renewal.context.connections
+        if connections.is_stopped:
+            raise Unavailable(connections.why_stopped)
+        return held
+
+
+def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[HeldLock]:
+    return _held_on(calls.worker, _Lock, lock)
+
+
+class Leader(_Lock):
+    """`kvtwist.client.Leader` for blocking programs."""
+
+    def __init__(self, leader: core.Leader) -> None:
+        super().__init__(leader)
+        self._core = partial(self._own, leader)
+
+    set_value = blocked(core.Leader.set_value)
+
+
+class Job(_Lock, ClaimedJob):
+    """`kvtwist.client.Job` for blocking programs."""
+
+    def __init__(self, job: core.Job) -> None:
+        ClaimedJob.__init__(self, job, job.id, job.value, job.attempt)
+        self._core = partial(self._own, job)
+        self._job = job
+
+    _done = blocked(core.Job.done)
+    retry = blocked(core.Job.retry)
+
+    def done(
+        self, *operations: Operation, when: Iterable[Condition] = ()
+    ) -> tuple[TransactionResult, ...]:
+        """As `kvtwist.client.Job.done`."""
+        self._job._was_called = True  # also if *when* fails on this thread
+        return self._done(*operations, when=when)
+
+
+def _values(values: AsyncIterator[bytes | None]) -> Iterator[bytes | None]:
+    async def following() -> bytes | None:
+        return await anext(values)
+
+    return map(calls.worker.call, repeat(lambda: Deferred.fromCoroutine(following())))
+
+
+class Election:
+    """`kvtwist.client.Election` for blocking programs."""
+
+    def __init__(self, make: Callable[[], core.Election]) -> None:
+        self._core = make
+
+    lead = wrapped(core.Election.lead, entered_as(Leader))
+    leader = blocked(core.Election.leader)
+    observe = wrapped(core.Election.observe, _values)
+
+
+class Queue:
+    """`kvtwist.client.Queue` for blocking programs, and any number of threads."""
+
+    def __init__(self, make: Callable[[], core.Queue]) -> None:
+        self._core = make
+
+    @property
+    def dead_letters(self) -> Queue:
+        """The jobs that have used up their attempts."""
+        return Queue(lambda: self._core().dead_letters)
+
+    put = blocked(core.Queue.put)
+    take = wrapped(core.Queue.take, entered_as(Job))
+    count = blocked(core.Queue.count)

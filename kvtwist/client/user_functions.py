@@ -1,0 +1,21 @@
+"""Calls the program's functions. The blocking client runs them on other threads than its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
+
+_Result = TypeVar("_Result")
+
+
+class Elsewhere(Deferred[tuple[Any]]):
+    """Stands for the result of a function that runs on another thread."""
+
+
+async def result_of_call(function: Callable[[Any], _Result], argument: object) -> _Result:
+    result = function(argument)
+    if isinstance(result, Elsewhere):
+        (result,) = await result
+    return result

@@ -1,0 +1,144 @@
+"""The form of every recipe: something is taken once, and given back at the end of a block."""
+
+from __future__ import annotations
+
+import os
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from inspect import signature
+from types import TracebackType
+from typing import Any, Generic, TypeVar
+from uuid import uuid4
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvtwist.api.operations import checked_function
+from kvtwist.errors import KvtwistError, LockLost, OutcomeUnknown
+from kvtwist.recipes.context import Store
+
+_Held = TypeVar("_Held")
+_Result = TypeVar("_Result")
+
+_log = Logger(namespace="kvtwist.client")
+
+
+class Acquisition(ABC, Generic[_Held]):
+    """Use it in ``async with``, or call `take` and `give_back`.
+
+    :param call: has made it, for errors.
+    """
+
+    def __init__(self, call: str) -> None:
+        self._call = call
+        self._is_used = False
+        self._held: _Held | None = None
+
+    def take(self) -> Deferred[_Held]:
+        """Take it. If another client has it, wait.
+
+        :raises LockTaken: when another client had it for all of the time to wait.
+        """
+        if self._is_used:
+            raise RuntimeError(f"call {self._call} again: each result can be taken once")
+        self._is_used = True
+        return Deferred.fromCoroutine(self._take()).addCallback(self._taken)
+
+    def give_back(self) -> Deferred[None]:
+        """Free it. If it was not taken, nothing happens.
+
+        :raises LockLost: when it was lost before.
+        """
+        held = self._held
+        return succeed(None) if held is None else Deferred.fromCoroutine(self._give_back(held))
+
+    def finish(self) -> Deferred[None]:
+        """End the block without an exception. Except for a job, that is `give_back`."""
+        return self.give_back()
+
+    async def __aenter__(self) -> _Held:
+        return await self.take()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        leaving = self.finish() if error is None else self.give_back()
+        if isinstance(error, GeneratorExit):  # nobody runs the coroutine any more
+            leaving.addErrback(lambda _: None)
+            return
+        try:
+            await leaving
+        except LockLost:
+            if error is None:  # otherwise the program's own error is more important
+                raise
+
+    def _taken(self, held: _Held) -> _Held:
+        self._held = held
+        return held
+
+    @abstractmethod
+    async def _take(self) -> _Held: ...
+
+    @abstractmethod
+    async def _give_back(self, held: _Held) -> None: ...
+
+
+def shielded(
+    work: Deferred[_Result], undo: Callable[[_Result], Deferred[Any] | None] = lambda _: None
+) -> Deferred[_Result]:
+    """The result of *work*. If this is cancelled, *work* goes on, and *undo* gets its result."""
+    waiting: Deferred[_Result] = Deferred()
+
+    def ended(result: _Result | Failure) -> Deferred[Any] | Failure | None:
+        if not waiting.called:
+            waiting.callback(result)
+            return None
+        return result if isinstance(result, Failure) else undo(result)
+
+    work.addBoth(ended).addErrback(lambda failure: failure.trap(KvtwistError))
+    return waiting
+
+
+async def add_key(store: Store, key: bytes, value: bytes, ttl_seconds: float) -> int | None:
+    """Returns the version, or ``None`` if the key exists, or if there is no answer.
+
+    After a cancellation the key is deleted again. Otherwise it would be taken until it expires.
+    """
+    try:
+        return await shielded(
+            store.add(key, value, ttl_seconds=ttl_seconds),
+            lambda version: store.delete(key, version=version) if version else None,
+        )
+    except OutcomeUnknown:
+        return None
+
+
+def checked_callback(on_lost: Callable[[], object] | None) -> Callable[[], None]:
+    """A function that calls *on_lost*, if there is one, and logs its exceptions."""
+    if on_lost is None:
+        return lambda: None
+    checked_function("on_lost", on_lost)
+    try:
+        signature(on_lost).bind()
+    except TypeError as error:  # otherwise it would show only in an outage
+        raise TypeError(f"on_lost is called without arguments: {error}") from None
+    except ValueError:  # some built-in functions have no signature
+        pass
+
+    def call() -> None:
+        try:
+            on_lost()
+        except Exception:
+            _log.failure("on_lost has failed")
+
+    return call
+
+
+def unique_name() -> bytes:
+    """The usual value of a lock: who has it, and a random part that tells it from all others."""
+    return f"{socket.gethostname()} {os.getpid()} {uuid4().hex[:16]}".encode()

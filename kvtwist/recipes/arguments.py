@@ -1,0 +1,43 @@
+"""Checks the arguments that recipes share, before anything is sent."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from kvtwist.api.operations import Duration, checked_bytes, checked_seconds, checked_ttl
+from kvtwist.core.ring import tag
+from kvtwist.core.text import quoted
+
+TTL_SECONDS: Final = 10.0
+TTL_SECONDS_MIN: Final = 1.0
+"""A shorter lease could end during an ordinary request."""
+
+
+def checked_lease(ttl_seconds: Duration | None, what: str) -> float:
+    if ttl_seconds is None or checked_seconds("ttl_seconds", ttl_seconds) < TTL_SECONDS_MIN:
+        raise ValueError(f"a {what} has a time to live of {TTL_SECONDS_MIN:g} second or more")
+    checked_ttl(ttl_seconds)
+    return checked_seconds("ttl_seconds", ttl_seconds)
+
+
+def checked_wait(wait_seconds: Duration | None) -> float:
+    return inf if wait_seconds is None else checked_seconds("wait_seconds", wait_seconds)
+
+
+def checked_count(name: str, number: int, highest: int) -> int:
+    if type(number) is not int:
+        raise TypeError(f"{name} is an int, not {type(number).__name__}")
+    if not 1 <= number <= highest:
+        raise ValueError(f"{name} is between 1 and {highest:,}, not {number}")
+    return number
+
+
+def helper_prefix(kind: str, name: bytes | str) -> bytes:
+    """Of all keys of one semaphore or queue. It begins with *name*, so the rights for that are
+    enough. Its hash tag is that in *name*, or else *name* itself."""
+    given = checked_bytes("name", name)
+    prefix = b"%s:kvtwist-%s{%s}:" % (given, kind.encode(), given)
+    if tag(prefix) == prefix:
+        raise ValueError(f"a {kind} cannot be called {quoted(given)}: its hash tag would be empty")
+    return prefix

@@ -1,0 +1,113 @@
+"""What a recipe needs of its client."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, Final, Protocol, Self, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorCore
+
+from kvtwist.api.operations import Consistency
+from kvtwist.api.records import Change, Item, Record
+from kvtwist.core.backoff import backoff
+from kvtwist.errors import OutcomeUnknown, Overloaded, Unavailable
+
+OUTAGES: Final = (Unavailable, Overloaded, OutcomeUnknown)
+RETRY_SECONDS: Final = 0.05
+RETRY_SECONDS_MAX: Final = 1.0
+
+_Result = TypeVar("_Result")
+_Item_co = TypeVar("_Item_co", covariant=True)
+
+
+class Stream(Protocol[_Item_co]):
+    """A scan or a watch."""
+
+    @property
+    def cursor(self) -> bytes | None: ...
+    def __aiter__(self) -> Self: ...
+    def __anext__(self) -> Awaitable[_Item_co]: ...
+    async def aclose(self) -> None: ...
+
+
+class Store(Protocol):
+    """Public methods of `kvtwist.client.Client`."""
+
+    def get(self, key: bytes, *, consistency: Consistency) -> Deferred[Record | None]: ...
+    def put(self, key: bytes, value: bytes, *, ttl_seconds: float) -> Deferred[int]: ...
+    def add(self, key: bytes, value: bytes, *, ttl_seconds: float) -> Deferred[int | None]: ...
+    def compare_and_set(
+        self, key: bytes, value: bytes, version: int, *, ttl_seconds: float
+    ) -> Deferred[int]: ...
+    def touch(self, key: bytes, ttl_seconds: float, *, version: int) -> Deferred[bool]: ...
+    def delete(self, key: bytes, *, version: int) -> Deferred[bool]: ...
+    @property
+    def batch(self) -> Callable[..., Deferred[tuple[Any, ...]]]: ...
+    @property
+    def transaction(self) -> Callable[..., Deferred[tuple[Any, ...]]]: ...
+    def scan(
+        self, prefix: bytes, *, start: bytes | None = None, limit: int | None = None
+    ) -> Stream[Item]: ...
+    def watch(self, prefix: bytes, *, after: bytes | None) -> Stream[Change]: ...
+    def wait(
+        self, key: bytes, version: int, *, timeout_seconds: float | None = None
+    ) -> Deferred[Record | None]: ...
+    def with_timeout(self, timeout_seconds: float) -> Self: ...
+
+
+class Connections(Protocol):
+    """`kvtwist.client.sending.links.Links`."""
+
+    is_stopped: bool
+    why_stopped: str
+
+    @property
+    def may_recover(self) -> bool: ...
+    def pause(self, seconds: float) -> Deferred[None]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """One client, or one view of it.
+
+    :ivar prefix: what *store* puts before each key.
+    :ivar seconds: the `kvtwist.wire.clock.lease_clock`.
+    :ivar locks: who holds which of this client's locks, by whole key.
+    :ivar successor: the same view of the cluster that is at the user's addresses now.
+    """
+
+    store: Store
+    prefix: bytes
+    timeout_seconds: float
+    reactor: Any
+    seconds: Callable[[], float]
+    random: Callable[[], float]
+    connections: Connections
+    locks: dict[bytes, object]
+    successor: Callable[[], Awaitable[Context]]
+
+    def wall_seconds(self) -> float:
+        return time.time() if IReactorCore.providedBy(self.reactor) else self.seconds()
+
+    def read(self, key: bytes) -> Deferred[Record | None]:
+        return self.store.get(key, consistency="linearizable")
+
+    def pause_up_to(self, seconds: float) -> Deferred[None]:
+        return self.connections.pause(max(0.0, seconds) * self.random())
+
+    async def persist(self, work: Callable[[], Awaitable[_Result]], end_seconds: float) -> _Result:
+        """Repeat *work* during an outage. At *end_seconds*, raise its error."""
+        for attempt in count():
+            try:
+                return await work()
+            except OUTAGES:
+                left_seconds = end_seconds - self.seconds()
+                seconds = backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX)
+                if left_seconds <= 0 or not self.connections.may_recover:
+                    raise
+                await self.pause_up_to(min(seconds, left_seconds))
+        raise AssertionError("unreachable: counting never ends")

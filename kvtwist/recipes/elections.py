@@ -1,0 +1,85 @@
+"""An election is a lock whose value tells the others about the leader."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from math import inf
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.api.operations import Duration, checked_bytes
+from kvtwist.recipes.acquisition import Acquisition
+from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.locks import Lock
+
+
+class Leader(HeldLock):
+    """The lock of the elected one."""
+
+    def set_value(self, value: bytes | str) -> Deferred[None]:
+        """Publish another value. The token stays, and fenced writes in flight go on.
+
+        :raises LockLost: when this client no longer leads.
+        """
+        return self._renewal.set_value(checked_bytes("value", value))
+
+
+class Election:
+    """`kvtwist.client.Client.election`."""
+
+    def __init__(self, context: Context, key: bytes | str) -> None:
+        self._context = context
+        self._key = checked_bytes("key", key)
+
+    def lead(
+        self,
+        value: bytes | str | None = None,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Acquisition[Leader]:
+        """Wait to be elected, and lead until the block ends. The arguments are those of a lock."""
+        return _Leading(Lock(self._context, self._key, ttl_seconds, wait_seconds, value, on_lost))
+
+    def leader(self) -> Deferred[bytes | None]:
+        """The value of the leader; ``None`` if there is none."""
+        return self._context.read(self._key).addCallback(
+            lambda record: None if record is None else record.value
+        )
+
+    def observe(self) -> AsyncIterator[bytes | None]:
+        """Yield `leader` now, and after each change. It waits during an outage."""
+        return _Observer(self._context, self._key)
+
+
+class _Leading(Acquisition[Leader]):
+    def __init__(self, lock: Lock) -> None:
+        super().__init__("lead()")
+        self._lock = lock
+
+    async def _take(self) -> Leader:
+        return Leader(await self._lock.take())
+
+    async def _give_back(self, held: Leader) -> None:
+        await held.give_back()
+
+
+class _Observer(AsyncIterator[bytes | None]):
+    """Unlike a generator, it goes on after a cancelled call."""
+
+    def __init__(self, context: Context, key: bytes) -> None:
+        self._context = context
+        self._key = key
+        self._version: int | None = None
+
+    async def __anext__(self) -> bytes | None:
+        context = self._context
+        if self._version is None:
+            record = await context.persist(lambda: context.read(self._key), inf)
+        else:
+            record = await context.store.wait(self._key, self._version)
+        self._version = 0 if record is None else record.version
+        return None if record is None else record.value

@@ -1,0 +1,183 @@
+"""Locks: only one client at a time has a lock, and it has to renew it.
+
+A lock is a key. Its value names the holder, and its time to live is the *lease*. Its version is the
+*fencing token*, which is higher for each later holder. So a lock needs only ordinary requests:
+
+* take: `Client.add`.
+* renew and give back: `kvtwist.recipes.renewal`.
+* wait for it: `Client.wait`. If the key is still free after a short pause, `Client.add`.
+
+A client that has waited long gets the next turn (`kvtwist.recipes.lock_claim`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from twisted.internet.defer import TimeoutError as TimedOut
+
+from kvtwist.api.operations import (
+    Duration,
+    checked_bytes,
+)
+from kvtwist.api.records import Record
+from kvtwist.core.backoff import backoff
+from kvtwist.core.text import quoted
+from kvtwist.errors import (
+    LockTaken,
+    OutcomeUnknown,
+    VersionMismatch,
+)
+from kvtwist.recipes.acquisition import Acquisition, add_key, checked_callback, unique_name
+from kvtwist.recipes.arguments import checked_lease, checked_wait
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.lock_claim import Claim
+from kvtwist.recipes.renewal import Renewal, is_in_time
+
+PAUSE_SECONDS: Final = 0.005
+"""All waiting clients notice at once that a lock is free. Each of them waits for a random part of
+this time. Then most of them see that another client has the lock, and write nothing. The time
+doubles whenever another client was faster, so it fits the number of clients."""
+PAUSE_SECONDS_MAX: Final = 0.04
+YIELD_SECONDS: Final = 0.1
+"""While another waiter has claimed a free lock, a client looks at the claim this often."""
+
+
+def hold(
+    context: Context,
+    what: str,
+    key: bytes,
+    version: int,
+    ttl_seconds: float,
+    began: float,
+    on_lost: Callable[[], None],
+) -> HeldLock:
+    """Keep a key that this client has just added. The arguments are those of a `Renewal`."""
+    renewal = Renewal(context, what, key, version, ttl_seconds, began)
+    renewal.protect()
+    renewal.when_lost().addCallback(lambda _: on_lost())
+    return HeldLock(renewal)
+
+
+class Lock(Acquisition[HeldLock]):
+    """A lock that this client wants to take once. `Client.lock` makes it."""
+
+    def __init__(
+        self,
+        context: Context,
+        key: bytes | str,
+        ttl_seconds: Duration,
+        wait_seconds: Duration | None,
+        value: bytes | str | None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        self._key = checked_bytes("key", key)
+        super().__init__(f"lock({quoted(self._key)})")
+        self._context = context
+        self._client = context.store
+        self._seconds = context.seconds
+        self._what = f"the lock {quoted(self._key)}"
+        self._ttl_seconds = checked_lease(ttl_seconds, "lock")
+        self._wait_seconds = checked_wait(wait_seconds)
+        self._on_lost = checked_callback(on_lost)
+        self._name = unique_name()
+        self._value = self._name if value is None else checked_bytes("value", value)
+        self._claim = Claim(
+            context.store, context.reactor, context.random, self._key, self._name, self._ttl_seconds
+        )
+
+    async def _take(self) -> HeldLock:
+        end_seconds = self._seconds() + self._wait_seconds
+        try:
+            held = await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
+        except LockTaken:
+            await self._claim.leave()  # the program may exit next
+            raise
+        except Exception:
+            self._claim.leave()
+            raise
+        self._claim.leave()
+        return held
+
+    async def _give_back(self, held: HeldLock) -> None:
+        await held.give_back()
+
+    async def _compete(self, end_seconds: float) -> HeldLock:
+        context, key, ttl_seconds, lost_races = self._context, self._key, self._ttl_seconds, 0
+        while True:
+            if await self._claim.is_anothers():
+                record = await context.read(key) or await self._wait_until_taken(end_seconds)
+            else:
+                began = self._seconds()
+                version = await add_key(self._client, key, self._value, ttl_seconds)
+                if version is not None and is_in_time(context, began, ttl_seconds):
+                    return hold(
+                        context, self._what, key, version, ttl_seconds, began, self._on_lost
+                    )
+                record = await context.read(key)
+                if record is not None and (record.version == version or record.value == self._name):
+                    # The answer was late or lost, and the lease may end at any time.
+                    with suppress(VersionMismatch, OutcomeUnknown):
+                        await self._client.delete(key, version=record.version)
+                    continue
+            pause_seconds = backoff(lost_races, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
+            while record is not None:
+                self._claim.join(record.version)
+                record = await self._wait_until_free(record, end_seconds, pause_seconds)
+            lost_races += 1
+
+    async def _wait_until_taken(self, end_seconds: float) -> Record | None:
+        """Leave the free lock to the claimant. Returns the next holder, or ``None`` when it is time
+        to look at the claim again.
+
+        :raises LockTaken: at *end_seconds*.
+        """
+        left_seconds = end_seconds - self._seconds()
+        if left_seconds <= 0:
+            raise LockTaken(f"another client has waited longer for the lock {quoted(self._key)}")
+        try:
+            return await self._client.wait(
+                self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS)
+            )
+        except TimeoutError:
+            return None
+
+    async def _wait_until_free(
+        self, holder: Record, end_seconds: float, pause_seconds: float
+    ) -> Record | None:
+        """Wait until *holder* no longer has the lock, and for a part of *pause_seconds*. Returns
+        the next holder, or ``None`` if the lock is still free.
+
+        :raises LockTaken: at *end_seconds*.
+        """
+        left_seconds = end_seconds - self._seconds()
+        try:
+            record = await self._client.wait(
+                self._key, holder.version, timeout_seconds=left_seconds
+            )
+        except TimeoutError as error:
+            raise self._taken_by(holder) from error
+        if record is not None or self._claim.is_mine:
+            return record
+        waiting = self._client.wait(self._key, 0)
+        waiting.addTimeout(self._context.random() * pause_seconds, self._context.reactor)
+        try:
+            return await waiting
+        except TimedOut:
+            return None
+
+    def _taken_by(self, holder: Record) -> LockTaken:
+        if self._context.prefix + self._key in self._context.locks:
+            return LockTaken(
+                f"this client has {self._what} already, which is not reentrant: "
+                f"{quoted(holder.value)}"
+            )
+        if holder.ttl_seconds is None:
+            return LockTaken(
+                f"{self._what} has no TTL, so it is taken until somebody deletes its key: "
+                f"{quoted(holder.value)}"
+            )
+        return LockTaken(f"another client has {self._what}: {quoted(holder.value)}")

@@ -1,0 +1,133 @@
+"""The methods of the client that make recipes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvtwist.api.operations import Duration
+from kvtwist.recipes.acquisition import Acquisition
+from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.elections import Election
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.leases import Lease, Leasing
+from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.queues.finder import Finder
+from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, Queue, checked_queue
+from kvtwist.recipes.registrations import Registering, Registration
+from kvtwist.recipes.semaphores import Permit
+
+
+class Recipes:
+    """The base of `kvtwist.client.Client`."""
+
+    def __init__(self) -> None:
+        self._finders: dict[bytes, Finder] = {}
+
+    def _context(self, has_prefix: bool = True) -> Context:
+        raise NotImplementedError
+
+    def lock(
+        self,
+        key: bytes | str,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        value: bytes | str | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lock:
+        """A lock that only one client has at a time::
+
+            async with client.lock("{report}:lock") as held:
+                await client.put("{report}:state", "begun", held=held)
+                await upload(report, fencing_token=held.token)
+
+        The client renews the lock until the block ends. If it cannot, the lock is lost before
+        another client can take it (`HeldLock`). At its end the block then raises `LockLost`.
+
+        Locks need a cluster on disk. In memory, a lock is free when its node restarts, and the next
+        token may be lower.
+
+        :param ttl_seconds: after a crash of this program, the lock is free after this time.
+        :param wait_seconds: how long to wait if another client has the lock. Then the block raises
+            `LockTaken`. ``None`` means for ever, and 0 means not at all. It also waits so long
+            for the end of an outage, and then raises `Unavailable`.
+        :param value: of the key. Other clients can read it, for example to find the elected one. By
+            default it names this process.
+        :param on_lost: called without arguments when the lock is lost: on the event loop, or by the
+            blocking client on a new thread.
+        """
+        return Lock(self._context(), key, ttl_seconds, wait_seconds, value, on_lost)
+
+    def lease(
+        self, *, ttl_seconds: Duration = TTL_SECONDS, on_lost: Callable[[], object] | None = None
+    ) -> Acquisition[Lease]:
+        """Keys that end with the block, or *ttl_seconds* after this process::
+
+            async with client.lease() as lease:
+                await client.put("hosts/web-1/http", "10.0.0.1:80", lease=lease)
+
+        A key that somebody overwrites or deletes leaves the lease. If one cannot be renewed in
+        time, the lease is lost with all its keys, and the block raises `LockLost` at its end.
+
+        :param on_lost: as for `lock`.
+        """
+        return Leasing(self._context(has_prefix=False), ttl_seconds, on_lost)
+
+    def register(
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+    ) -> Acquisition[Registration]:
+        """A key that ends as that of a `lease`, but comes back after an outage or a restore::
+
+            async with client.register("services/web/1", "10.0.0.1:80"):
+                await serve()
+
+        :param wait_seconds: as for `lock`. The key is never overwritten, so a program that has
+            crashed waits for its earlier registration to expire.
+        """
+        return Registering(self._context(), key, value, ttl_seconds, wait_seconds)
+
+    def election(self, key: bytes | str) -> Election:
+        """Elects one of many processes, and tells the others about it::
+
+            async with client.election("scheduler").lead("10.0.0.1:80") as leader:
+                await client.put("schedule", plan, held=leader)
+
+        It is the `lock` with this key.
+        """
+        return Election(self._context(), key)
+
+    def semaphore(
+        self,
+        name: bytes | str,
+        limit: int,
+        *,
+        ttl_seconds: Duration = TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Acquisition[HeldLock]:
+        """A `lock` that up to *limit* holders have at a time::
+
+            async with client.semaphore("crawler", 4):
+                await crawl()
+
+        While it is held with another limit, the block raises `Refused`.
+        """
+        return Permit(self._context(), name, limit, ttl_seconds, wait_seconds, on_lost)
+
+    def queue(self, name: bytes | str, *, attempts_max: int | None = ATTEMPTS_MAX) -> Queue:
+        """A durable queue, whose jobs have their effects in the store exactly once::
+
+            jobs = client.queue("mail")
+            await jobs.put("order 7", Put("order:7", "paid"))
+            async with jobs.take() as job:
+                await job.done(Increment("mails-sent"))
+
+        :param attempts_max: then a worker makes the job a dead letter. ``None``: never.
+        """
+        return Queue(self._context(), self._finders, name, *checked_queue(name, attempts_max))

@@ -1,0 +1,129 @@
+"""A key that exists while its process is alive, and comes back after an outage.
+
+It is only ever added, never overwritten. So two processes do not fight for a key: the second waits.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvtwist.api.operations import Duration, checked_bytes
+from kvtwist.core.text import quoted
+from kvtwist.errors import KvtwistError, LockTaken, Unavailable, VersionMismatch
+from kvtwist.recipes.acquisition import Acquisition, add_key
+from kvtwist.recipes.arguments import checked_lease, checked_wait
+from kvtwist.recipes.context import RETRY_SECONDS_MAX, Context
+from kvtwist.recipes.renewal import Renewal, is_in_time
+
+
+class Registration:
+    """The state of a registered key. It is the same in all clients, and for any thread."""
+
+    def __init__(self, renewal: Renewal) -> None:
+        self._renewal = renewal
+        self._error: KvtwistError | None = None
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the key exists, as far as this client knows."""
+        return self.error is None
+
+    @property
+    def error(self) -> KvtwistError | None:
+        """Why it does not."""
+        try:
+            self._renewal.check()
+        except KvtwistError as error:
+            return self._error or error
+        return None
+
+
+class Registering(Acquisition[Registration]):
+    """`kvtwist.client.Client.register`."""
+
+    def __init__(
+        self,
+        context: Context,
+        key: bytes | str,
+        value: bytes | str,
+        ttl_seconds: Duration,
+        wait_seconds: Duration | None,
+    ) -> None:
+        self._key = checked_bytes("key", key)
+        super().__init__(f"register({quoted(self._key)})")
+        self._first = self._context = context
+        self._value = checked_bytes("value", value)
+        self._ttl_seconds = checked_lease(ttl_seconds, "registration")
+        self._wait_seconds = checked_wait(wait_seconds)
+        self._version: int | None = None
+        self._keeping: Deferred[None] | None = None
+
+    async def _take(self) -> Registration:
+        end_seconds = self._context.seconds() + self._wait_seconds
+        renewal = await self._context.persist(lambda: self._write(end_seconds), end_seconds)
+        registration = Registration(renewal)
+        self._keeping = Deferred.fromCoroutine(self._keep(registration))
+        self._keeping.addErrback(lambda failure: failure.trap(CancelledError))
+        return registration
+
+    async def _give_back(self, held: Registration) -> None:
+        assert self._keeping is not None
+        self._keeping.cancel()
+        held._renewal.stop()
+        if self._version is not None:
+            with suppress(KvtwistError):
+                await self._context.store.delete(self._key, version=self._version)
+
+    async def _keep(self, registration: Registration) -> None:
+        while not self._first.connections.is_stopped:
+            await registration._renewal.when_lost()
+            try:
+                registration._renewal, registration._error = await self._write(inf), None
+            except KvtwistError as error:
+                registration._error = error
+                await self._first.pause_up_to(RETRY_SECONDS_MAX)
+                if isinstance(error, Unavailable):
+                    with suppress(KvtwistError):
+                        self._context = await self._first.successor()
+
+    async def _write(self, end_seconds: float) -> Renewal:
+        context, key, ttl_seconds = self._context, self._key, self._ttl_seconds
+        while True:
+            began = context.seconds()
+            if not await self._is_still_there():
+                self._version = await add_key(context.store, key, self._value, ttl_seconds)
+            if self._version is None:
+                await self._wait_for_other(end_seconds)
+            elif is_in_time(context, began, ttl_seconds):
+                what = f"the registration {quoted(key)}"
+                renewal = Renewal(context, what, key, self._version, ttl_seconds, began)
+                renewal.protect()
+                return renewal
+            elif context.seconds() >= end_seconds:
+                raise Unavailable(f"writing {quoted(key)} took as long as its ttl_seconds")
+
+    async def _is_still_there(self) -> bool:
+        """A TTL stands still while its partition has no leader, so a key outlasts most outages."""
+        if self._version is not None:
+            with suppress(VersionMismatch):
+                store = self._context.store
+                return await store.touch(self._key, self._ttl_seconds, version=self._version)
+        return False
+
+    async def _wait_for_other(self, end_seconds: float) -> None:
+        context, key = self._context, self._key
+        record = await context.read(key)
+        if record is None:
+            return
+        if record.ttl_seconds is None:
+            raise LockTaken(f"{quoted(key)} exists, and has no TTL: delete it, or use another key")
+        try:
+            seconds = end_seconds - context.seconds()
+            await context.store.wait(key, record.version, timeout_seconds=seconds)
+        except TimeoutError:
+            raise LockTaken(
+                f"{quoted(key)} is registered already: {quoted(record.value)}"
+            ) from None

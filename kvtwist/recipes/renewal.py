@@ -1,0 +1,247 @@
+"""Keeps a key with a TTL alive, and knows how long the client can count on it.
+
+The TTL is the *lease*. Every third of it, the key is touched on condition of its version.
+
+1. The client counts the lease from *before* the request that wrote or renewed the key. The answer
+   to a retry may be the answer to an earlier attempt.
+2. The key counts as lost after 0.9 of the lease. Until then it cannot have expired, even if the
+   clocks of the two machines run differently. A loss is final.
+3. The lease goes on while the machine sleeps (`kvtwist.wire.clock.lease_clock`).
+4. While the holder itself changes the key, a request that finds another version proves no loss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import TimeoutError as TimedOut
+from twisted.python.failure import Failure
+
+from kvtwist.api.operations import Condition, Fence
+from kvtwist.core.text import quoted
+from kvtwist.errors import (
+    ConditionsFailed,
+    KvtwistError,
+    LockLost,
+    OutcomeUnknown,
+    VersionMismatch,
+)
+from kvtwist.recipes.acquisition import shielded
+from kvtwist.recipes.context import Context
+from kvtwist.semaphore import Semaphore
+
+SAFE_PART: Final = 0.9
+"""The client counts on the key for this part of the lease."""
+RENEWAL_PART: Final = 1 / 3
+RETRY_PART: Final = 1 / 30
+"""The pause after a failed renewal, as a part of the lease."""
+
+LEASE_OVER: Final = "its lease expired before it could be renewed"
+GIVEN_BACK: Final = "it was given back"
+_DELETED: Final = "its key was deleted, or has expired"
+
+_Result = TypeVar("_Result")
+
+
+class Renewal:
+    """One key that this client has written. `check` and `seconds_left` work in any thread.
+
+    :param what: the key stands for, in errors.
+    :param began: when the request that wrote it has begun.
+    :ivar token: its first version.
+    :ivar why_over: empty while it is renewed.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        what: str,
+        key: bytes,
+        version: int,
+        ttl_seconds: float,
+        began: float,
+    ) -> None:
+        self.context = context
+        self.key = key
+        self.token = self.version = version
+        self.why_over = ""
+        self._what = what
+        self._whole_key = context.prefix + key
+        self._ttl_seconds = ttl_seconds
+        self._end_seconds = began + SAFE_PART * ttl_seconds
+        self._waiting: list[Deferred[LockLost]] = []
+        self._changes = 0
+        self._turns = Semaphore(1)
+        self._next: Any = None  # a timer, or a request
+        self._renew_at(began + RENEWAL_PART * ttl_seconds)
+
+    @property
+    def seconds_left(self) -> float:
+        return 0.0 if self.why_over else max(0.0, self._end_seconds - self.context.seconds())
+
+    def check(self) -> None:
+        if not self.seconds_left:
+            raise self._loss(self.why_over or LEASE_OVER)
+
+    def when_lost(self) -> Deferred[LockLost]:
+        if self.why_over:
+            return succeed(self._loss(self.why_over))
+        waiting: Deferred[LockLost] = Deferred(self._waiting.remove)
+        self._waiting.append(waiting)
+        return waiting
+
+    def protect(self) -> None:
+        """Let the client refuse writes that would take the key's TTL away."""
+        self.context.locks[self._whole_key] = self
+
+    def stop(self, reason: str = GIVEN_BACK) -> None:
+        """Renew the key no more, and leave it as it is. `when_lost` does not fire."""
+        self.why_over = self.why_over or reason
+        if self.context.locks.get(self._whole_key) is self:
+            del self.context.locks[self._whole_key]
+        pending, self._next = self._next, None
+        if pending is not None:
+            pending.cancel()
+
+    def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
+        """Call *send* with the condition that the key is unchanged, which must be its first.
+
+        If `set_value` has overtaken the request, it is sent again, and the next one waits for it.
+        """
+        try:
+            self.check()
+        except LockLost as error:
+            return fail(error)
+        version = self.version
+
+        def failed(failure: Failure, is_last: bool = False) -> Any:
+            error = failure.value
+            if not isinstance(error, ConditionsFailed) or error.failures[0].key != self._whole_key:
+                return failure
+            if not is_last and (self._turns.tokens == 0 or version != self.version):
+                return self._turns.run(again)
+            self._lose(_reason(error))
+            return Failure(self._loss(self.why_over))
+
+        def again() -> Deferred[_Result]:
+            self.check()
+            return send(Fence(self._whole_key, self.version)).addErrback(failed, True)
+
+        return send(Fence(self._whole_key, version)).addErrback(failed)
+
+    def set_value(self, value: bytes) -> Deferred[None]:
+        """Without its answer the version would be unknown. So the write may take the rest of the
+        lease, and goes on when its caller has given up."""
+
+        def late(*_: object) -> None:
+            raise OutcomeUnknown(f"{self._what} may or may not get its new value: no answer yet")
+
+        context = self.context
+        setting = shielded(self._turns.run(self._set_value, value))
+        return setting.addTimeout(context.timeout_seconds, context.reactor, late)
+
+    async def end_with(self, deleting: Deferred[_Result], reason: str) -> _Result:
+        """Wait for a write of the holder that deletes the key. If it fails, renewals go on."""
+        self._changes += 1
+        try:
+            result = await deleting
+        finally:
+            self._changes -= 1
+        self.stop(reason)
+        return result
+
+    async def give_back(self) -> None:
+        """Delete the key. If no node can be reached, it is left to expire.
+
+        :raises LockLost: when it was lost before.
+        """
+        if not self.seconds_left:
+            self._lose(LEASE_OVER)
+            raise self._loss(self.why_over)
+        self.stop()
+        context = self.context
+        deleting = self._turns.run(lambda: context.store.delete(self.key, version=self.version))
+        try:
+            if await deleting.addTimeout(context.timeout_seconds, context.reactor):
+                return
+            reason = _DELETED
+        except VersionMismatch as error:
+            reason = _reason(error)
+        except (KvtwistError, TimedOut):
+            return
+        if context.seconds() < self._end_seconds:  # otherwise it may have expired just now
+            raise self._loss(reason)
+
+    async def _set_value(self, value: bytes) -> None:
+        self.check()
+        began, store = self.context.seconds(), self.context.store.with_timeout(self.seconds_left)
+        self._changes += 1
+        try:
+            self.version = await store.compare_and_set(
+                self.key, value, self.version, ttl_seconds=self._ttl_seconds
+            )
+        except VersionMismatch as error:
+            self._lose(_reason(error))
+            raise self._loss(self.why_over) from None
+        except OutcomeUnknown:
+            self._lose("the change of its value got no answer")
+            raise
+        finally:
+            self._changes -= 1
+        self._extend(began)
+
+    def _renew_at(self, seconds: float) -> None:
+        # Timers stand still while the machine sleeps. So only the clock says what is left.
+        pause_seconds = min(seconds, self._end_seconds) - self.context.seconds()
+        self._next = self.context.reactor.callLater(max(0.0, pause_seconds), self._renew)
+
+    def _renew(self) -> None:
+        self._next, context, began = None, self.context, self.context.seconds()
+        if began >= self._end_seconds:
+            self._lose(LEASE_OVER)
+            return
+        self._next = context.store.touch(self.key, self._ttl_seconds, version=self.version)
+        self._next.addTimeout(self._end_seconds - began, context.reactor)
+        self._next.addBoth(self._answered, self.version, began)
+
+    def _answered(self, result: bool | Failure, version: int, began: float) -> None:
+        self._next = None
+        if self.why_over:
+            return
+        error = result.value if isinstance(result, Failure) else None
+        is_proof = not self._changes and version == self.version  # rule 4
+        if result is True:
+            self._extend(began)
+            self._renew_at(began + RENEWAL_PART * self._ttl_seconds)
+        elif is_proof and isinstance(error, VersionMismatch | None):
+            self._lose(_DELETED if error is None else _reason(error))
+        else:
+            self._renew_at(self.context.seconds() + RETRY_PART * self._ttl_seconds)
+            if isinstance(result, Failure):
+                result.trap(KvtwistError, TimedOut)
+
+    def _extend(self, began: float) -> None:
+        if self.seconds_left:  # otherwise `check` may have reported the loss already
+            self._end_seconds = max(self._end_seconds, began + SAFE_PART * self._ttl_seconds)
+
+    def _lose(self, reason: str) -> None:
+        if not self.why_over:
+            self.stop(reason if self.seconds_left else LEASE_OVER)  # which is why the key is gone
+            while self._waiting:
+                self._waiting.pop(0).callback(self._loss(self.why_over))
+
+    def _loss(self, reason: str) -> LockLost:
+        return LockLost(f"{self._what} is lost: {reason}")
+
+
+def is_in_time(context: Context, began: float, ttl_seconds: float) -> bool:
+    """Whether a key that was requested at *began* can still be counted on."""
+    return context.seconds() < began + SAFE_PART * ttl_seconds
+
+
+def _reason(error: VersionMismatch) -> str:
+    if not error.version:
+        return _DELETED
+    return "another client has it" + ("" if error.value is None else f": {quoted(error.value)}")

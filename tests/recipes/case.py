@@ -1,0 +1,72 @@
+"""A cluster in virtual time, with clients on machines of their own."""
+
+from contextlib import contextmanager
+from functools import wraps
+from random import Random
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
+
+from kvtwist.client import Client
+from tests.cluster import PORT, ip_of
+from tests.durable import DurableCase
+
+start = Deferred.fromCoroutine
+
+
+def together(coroutines):
+    return gatherResults([*map(start, coroutines)], consumeErrors=True)
+
+
+def simulated(test):
+    @wraps(test)
+    def run(self):
+        self.cluster.network.result_of(start(test(self)), 600)
+
+    del run.__wrapped__
+    return run
+
+
+class RecipeCase(DurableCase):
+    partitions = 4
+
+    def setUp(self):
+        super().setUp()
+        self.hosts = {}
+        self.kv, self.other = self.new_client(), self.new_client()
+
+    def new_client(self):
+        number = len(self.hosts)
+        ip = f"10.1.{number // 200}.{number % 200 + 1}"
+        host = self.cluster.network.boot(ip, 1.0)
+        client = Client(host, f"{ip_of(1)}:{PORT}", insecure=True, random=Random(number).random)
+        self.hosts[client] = ip
+        return client
+
+    @property
+    def now(self):
+        return self.cluster.network.clock.now
+
+    def sleep(self, seconds):
+        return deferLater(self.client._reactor, seconds)
+
+    def kill(self, client):
+        self.cluster.network.crash(self.hosts[client])
+
+    def cut_off(self, client, one_way=False):
+        return self.cluster.network.cut(ip_of(1), self.hosts[client], one_way)
+
+    @contextmanager
+    def frozen(self, client):
+        client._reactor.freeze()
+        yield
+        client._reactor.thaw()
+
+    async def contents(self, prefix=""):
+        return {each.key.decode(): each.value.decode() async for each in self.client.scan(prefix)}
+
+    def calls(self, name):
+        """A list that gets the arguments of each call of this method, by any client."""
+        made, method = [], getattr(Client, name)
+        self.patch(Client, name, lambda *args, **more: made.append(args) or method(*args, **more))
+        return made

@@ -1,0 +1,116 @@
+"""Recipes in blocking and asyncio programs, and the threads of a blocking program's code."""
+
+import asyncio
+from collections import UserDict
+from queue import SimpleQueue
+from threading import Event, get_ident
+
+from kvtwist import aio, blocking
+from kvtwist.client import Condition, Increment
+from kvtwist.errors import LockLost
+from tests.client.test_forms import NodeCase
+
+
+class BlockingTests(NodeCase):
+    def setUp(self):
+        super().setUp()
+        self.kv = self.enterContext(blocking.Client(self.node.peers)).with_prefix("{t}")
+
+    def test_recipes(self):
+        kv, jobs, election = self.kv, self.kv.queue("q", attempts_max=1), self.kv.election("e")
+        with kv.lease() as lease, kv.register("r", ""), kv.semaphore("s", 2) as permit:
+            kv.put("a", "", lease=lease, held=permit)
+            self.assertEqual([each.key for each in kv.scan(helper_keys=False)], [b"a", b"r"])
+        with election.lead("a") as leader:
+            leader.set_value("b")
+            self.assertEqual((election.leader(), next(election.observe())), (b"b", b"b"))
+            jobs.put("job", held=leader)
+        with jobs.take() as job, self.assertRaises(TypeError):
+            job.done(when=7)
+        with jobs.dead_letters.take(wait_seconds=0) as job:
+            self.assertEqual((job.value, job.done(Increment("n"))), (b"job", (1,)))
+        self.assertEqual(kv.count(), 1)
+
+    def test_the_callers_code_runs_on_its_thread(self):
+        kv, threads = self.kv, []
+
+        def noted(result):
+            threads.append(get_ident())
+            return result
+
+        class Lazy(UserDict):
+            def __getitem__(self, key):
+                return noted("1")
+
+        kv.put_many(Lazy(a=None))
+        kv.get_many(keys=map(noted, "a"))
+        kv.batch(when=map(noted, [Condition("a", None)]))
+        kv.update_json("a", noted)
+        kv.update("a", change=lambda _: noted("2"))
+        kv.update_many(map(noted, "a"), lambda _: noted({}))
+        self.assertEqual(threads, [get_ident()] * 7)
+        self.assertEqual(kv.delete_many(each.key for each in kv.scan()), {b"a": True})
+
+    def test_ctrl_c_in_a_function(self):
+        def interrupted(_):
+            raise KeyboardInterrupt
+
+        self.assertRaises(KeyboardInterrupt, self.kv.update_many, ["a"], interrupted)
+        self.assertEqual(self.kv.update_many(["a"], lambda _: {"a": "1"}), {"a": b"1"})
+
+    def test_hanging_callbacks_stop_nothing(self):
+        kv, hanging, over = self.kv, SimpleQueue(), Event()
+        self.addCleanup(over.set)
+
+        def hang(*_):
+            hanging.put(kv.get("a").value)
+            over.wait()
+
+        self.enterContext(kv.mirror("a", on_change=hang))
+        kv.put("a", "1")
+        with self.assertRaises(LockLost), kv.lock("l", on_lost=hang) as held:
+            held.when_lost().addCallback(hang)
+            kv.delete("l")
+            kv.put("b", "", held=held)
+        self.assertEqual([hanging.get(timeout=20) for _ in range(3)], [b"1"] * 3)
+
+    def test_a_watch_starts_at_the_call(self):
+        with self.kv.watch(timeout_seconds=20) as watch:
+            self.kv.put("a", "")
+            self.assertEqual(next(watch).key, b"a")
+
+
+class AioTests(NodeCase):
+    def test_recipes(self):
+        client = aio.Client(self.node.peers)
+        kv = client.with_prefix("{t}")
+        jobs, election = kv.queue("q"), kv.election("e")
+
+        async def test():
+            watch = await kv.watch("a", timeout_seconds=20)
+            async with kv.lease() as lease, kv.register("r", ""), kv.semaphore("s", 2) as permit:
+                await kv.put("a", "", lease=lease, held=permit)
+                self.assertEqual((await anext(watch)).key, b"a")
+            async with election.lead("a") as leader:
+                await leader.set_value("b")
+                self.assertEqual(await anext(election.observe()), b"b")
+                await jobs.put("job", held=leader)
+            async with jobs.take() as job:
+                job.done(Increment("n")).close()  # as if it were not awaited
+            async with jobs.take(wait_seconds=0) as job:
+                self.assertEqual((job.attempt, await job.done(Increment("n"))), (2, (1,)))
+            self.assertEqual(await kv.count(), 1)
+            await client.close()
+
+        asyncio.run(test())
+
+    def test_a_lock_that_is_just_lost_logs_nothing(self):
+        async def test():
+            async with aio.Client(self.node.peers) as kv:
+                with self.assertRaisesRegex(LockLost, "lease expired"):
+                    async with kv.lock("l", on_lost=lambda: lost.append(1)) as held:
+                        held._renewal._end_seconds = 0  # as after a freeze, before any timer
+
+        lost = []
+        asyncio.run(test())
+        self.assertEqual((lost, self.flushLoggedErrors()), ([1], []))

@@ -1,0 +1,129 @@
+"""Queues."""
+
+import contextlib
+
+from twisted.internet.defer import gatherResults
+
+from kvtwist.client import Condition, Increment, Put
+from kvtwist.errors import ConditionsFailed, LockLost
+from tests.recipes.case import RecipeCase, simulated, together
+
+
+class QueueTests(RecipeCase):
+    def setUp(self):
+        super().setUp()
+        self.jobs = self.kv.queue("q", attempts_max=2)
+
+    async def drain(self, jobs, wait_seconds=0):
+        values = []
+        with contextlib.suppress(TimeoutError):
+            while True:
+                async with jobs.take(wait_seconds=wait_seconds) as job:
+                    values.append(job.value)
+        return values
+
+    @simulated
+    async def test_order_and_sizes(self):
+        values = [b"", bytes(100_000), *(b"%d" % each for each in range(60))]
+        await gatherResults([*map(self.jobs.put, values)])
+        self.assertEqual(await self.jobs.count(), 62)
+        self.assertEqual(await self.drain(self.jobs), values)
+        self.assertEqual(await self.contents(), {})
+
+    @simulated
+    async def test_effects(self):
+        """A job whose effects have failed is not done, even if the worker ignores that."""
+        new = [Condition("order", 0)]
+        job_id = await self.jobs.put("a", Put("order", "paid"), when=new)
+        with self.assertRaises(ConditionsFailed):
+            await self.jobs.put("b", when=new)
+        async with self.jobs.take() as job:
+            with self.assertRaises(ConditionsFailed):
+                await job.done(Increment("sent"), when=new)
+        async with self.jobs.take() as job:
+            self.assertEqual((job.id, job.attempt), (job_id, 2))
+            self.assertEqual(await job.done(Increment("sent")), (1,))
+            self.assertRaises(RuntimeError, job.done)
+        self.assertEqual(await self.contents(), {"order": "paid", "sent": "1"})
+
+    @simulated
+    async def test_the_cluster_fences_a_late_worker(self):
+        await self.jobs.put("a")
+        first = await self.jobs.take().take()
+        await self.other.delete_many(key for key in await self.contents() if key.endswith("claim"))
+        async with self.other.queue("q").take() as second:
+            with self.assertRaises(LockLost):
+                await first.done(Increment("sent"))
+            await second.done(Increment("sent"))
+        self.assertEqual(await self.contents(), {"sent": "1"})
+
+    @simulated
+    async def test_delays(self):
+        began = self.now
+        await self.jobs.put("late", delay_seconds=20)
+        await self.jobs.put("soon", delay_seconds=5)
+        async with self.jobs.take() as job:
+            self.assertEqual((job.value, (self.now - began) // 2.5), (b"soon", 2))
+            await job.retry(30)
+        for wanted in ((b"late", 1, 8), (b"soon", 2, 14)):
+            async with self.jobs.take() as job:
+                self.assertEqual((job.value, job.attempt, (self.now - began) // 2.5), wanted)
+
+    @simulated
+    async def test_dead_letters(self):
+        await self.jobs.put("raises")
+        for _ in range(2):
+            with self.assertRaises(ValueError):
+                async with self.jobs.take():
+                    raise ValueError
+        await self.jobs.put("kills")
+        for _ in range(2):
+            client = self.new_client()
+            await client.queue("q").take(ttl_seconds=1).take()
+            await self.sleep(0)
+            self.kill(client)
+        self.assertEqual(await self.drain(self.jobs, 3), [])
+        self.assertEqual(await self.drain(self.jobs.dead_letters), [b"raises", b"kills"])
+        self.assertEqual(await self.contents(), {})
+
+    @simulated
+    async def test_a_job_comes_back_under_a_backlog(self):
+        await gatherResults([self.jobs.put(str(each)) for each in range(100)])
+        await self.other.queue("q").take(ttl_seconds=1).take()
+        await self.sleep(0)
+        self.kill(self.other)
+        attempts = []
+        for _ in range(25):
+            async with self.jobs.take() as job:
+                attempts.append(job.attempt)
+                await self.sleep(0.2)
+        self.assertIn(2, attempts)
+
+    @simulated
+    async def test_workers_do_not_race_for_the_head(self):
+        await gatherResults([self.jobs.put(str(each)) for each in range(1000)])
+        batches = self.calls("batch")
+        taken = await together(self.drain(self.new_client().queue("q"), 1) for _ in range(8))
+        self.assertEqual(sorted(int(each) for part in taken for each in part), [*range(1000)])
+        self.assertLess(len(batches), 2200)
+
+    @simulated
+    async def test_idle_workers(self):
+        """They do not poll. Each gets a job, although the others keep theirs."""
+        clients = [self.new_client() for _ in range(8)]
+        taking = [each.queue("q").take().take() for each in clients * 32]
+        await self.sleep(1)
+        scans = self.calls("scan")
+        await self.sleep(40)
+        self.assertEqual(scans, [])
+        for count in (1, 2, 3, 250):
+            await gatherResults([self.jobs.put("") for _ in range(count)])
+            await self.sleep(1 + count / 100)
+            self.assertEqual(sum(each.called for each in taking), await self.jobs.count())
+
+    @simulated
+    async def test_delayed_jobs_are_not_scanned(self):
+        await gatherResults([self.jobs.put("", delay_seconds=99) for _ in range(100)])
+        await self.jobs.put("now")
+        scans = self.calls("scan")
+        self.assertEqual((await self.drain(self.jobs), len(scans)), ([b"now"], 3))
