@@ -11,6 +11,8 @@ from typing import Final
 import click
 
 _NEGATIVE: Final = re.compile(r"-([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
+_OWN_ARGUMENTS: Final = {"lock": 1, "register": 2}
+"""After so many arguments come another program and its options."""
 
 
 def global_options_first(root: click.Group, words: list[str]) -> list[str]:
@@ -34,8 +36,7 @@ def global_options_first(root: click.Group, words: list[str]) -> list[str]:
             command = command.commands[word.lower()]
             continue
         arguments += 1
-        # After the key of `lock` come another program and its options.
-        if word == "--" or (command.name == "lock" and arguments > 1):
+        if word == "--" or arguments > _OWN_ARGUMENTS.get(command.name or "", len(words)):
             break
     return [*first, *others, *rest]
 

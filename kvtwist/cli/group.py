@@ -78,7 +78,9 @@ _NEAREST = {
 }
 
 
-UNIX_ONLY = frozenset(("backup", "check", "local", "lock", "migrate", "restore", "salvage"))
+UNIX_ONLY = frozenset(
+    ("backup", "check", "local", "lock", "migrate", "register", "restore", "salvage")
+)
 """These commands need process groups, ``flock``, or the sync of a directory."""
 
 

@@ -14,7 +14,7 @@ from kvtwist.cli import shell
 from kvtwist.cli.bench import command as bench_command
 from kvtwist.cli.cert import commands as cert_commands
 from kvtwist.cli.cluster import cluster_commands, member_commands
-from kvtwist.cli.data import batch, lock, many_keys, one_key
+from kvtwist.cli.data import batch, lock, many_keys, one_key, register
 from kvtwist.cli.data.importing import command as import_command
 from kvtwist.cli.exit_codes import EXIT_CODES, EXIT_NOT_FOUND, EXIT_USAGE
 from kvtwist.cli.files import commands as file_commands
@@ -29,6 +29,7 @@ COMMANDS = (
     import_command,
     batch,
     lock,
+    register,
     cluster_commands,
     member_commands,
     file_commands,

@@ -1,4 +1,4 @@
-"""The pytest fixture `kvtwist_cluster`: a cluster of three real nodes.
+"""The pytest fixtures `kvtwist_cluster`, three real nodes, and `kvtwist_client`, their client.
 
 Your ``conftest.py`` must name this module::
 
@@ -15,9 +15,10 @@ from itertools import count
 
 import pytest
 
+from kvtwist.blocking import Client
 from kvtwist.testing.processes import Processes
 
-__all__ = ["RealCluster", "kvtwist_cluster"]
+__all__ = ["RealCluster", "kvtwist_client", "kvtwist_cluster"]
 
 _IS_WINDOWS = sys.platform == "win32"
 _numbers = count(1)
@@ -78,3 +79,11 @@ def kvtwist_cluster(_kvtwist_processes: Processes) -> RealCluster:
     cluster = RealCluster(_kvtwist_processes)
     cluster.restore()
     return cluster
+
+
+@pytest.fixture
+def kvtwist_client(kvtwist_cluster: RealCluster) -> Iterator[Client]:
+    """A blocking client that sees only the keys of this test."""
+    # The nodes have no certificates, so a KVTWIST_CERT in the environment must not count.
+    with Client(kvtwist_cluster.peers, insecure=True) as client:
+        yield client.with_prefix(kvtwist_cluster.prefix)

@@ -129,6 +129,7 @@ SAYING = {
     "batch": ["atomically", "incr {cart:7}:items", "same hash tag"],
     "transaction": ["any keys atomically", "incr account:bob 30", "exit code is 1"],
     "lock": ["Run COMMAND", "KVTWIST_TOKEN", "Signals are forwarded", "exit code is 5", "--wait"],
+    "register": ["while COMMAND runs", "does not end COMMAND", "--ttl", "--wait"],
     "where": ["where KEY is stored", "partition", "owner", "tag", "quorum", "LAG"],
     "status": [
         "members",
@@ -470,6 +471,7 @@ class PassedOnTests(CommandLineTestCase):
         self.assertEqual(self.session_of("status", "--wait", "--timeout=1m").timeout_seconds, 5)
         self.assertEqual(self.session_of("put", "--", "k", "--peers=:2").peers, ":8001")
         self.assertEqual(self.session_of("watch", "--prefix", "--peers=:2").peers, ":8001")
+        self.assert_usage_error("register", "k", "v", "curl", "--insecure", says="--insecure")
         self.assert_usage_error("lock", "k", "curl", "--insecure", says="--insecure")
         self.assert_usage_error("get", "k", "--peers", says="requires an argument")
 

@@ -14,8 +14,10 @@ CONFTEST = 'pytest_plugins = ["kvtwist.testing.pytest_plugin"]\n'
 TESTS = '''
 import pytest
 from kvtwist.blocking import Client
+from kvtwist.errors import Unavailable
 
 seen = []
+clients = []
 
 @pytest.mark.parametrize("name", ["node-1", "node-2"])
 def test_a_node_dies(kvtwist_cluster, name):
@@ -34,6 +36,17 @@ def test_a_node_returns(kvtwist_cluster):
     with Client(kvtwist_cluster.peers.split(",")[2]) as kv:
         kv.put(kvtwist_cluster.prefix, "value")
     assert seen == [kvtwist_cluster.peers] * 2
+
+@pytest.mark.parametrize("value", [b"first", b"second"])
+def test_own_keys(kvtwist_cluster, kvtwist_client, value):
+    assert kvtwist_client.count() == 0
+    kvtwist_client.put("key", value)
+    with Client(kvtwist_cluster.peers) as kv:
+        assert kv.get(f"{kvtwist_cluster.prefix}key").value == value
+    for earlier in clients:
+        with pytest.raises(Unavailable, match="closed"):
+            earlier.get("key")
+    clients.append(kvtwist_client)
 
 def test_wrong_name(kvtwist_cluster):
     with pytest.raises(ValueError, match="use node-1, node-2 or node-3"):
@@ -63,4 +76,4 @@ class FixtureTests(SynchronousTestCase):
 
     def test_cluster(self) -> None:
         """All tests share three nodes, which can be killed and started."""
-        self.assertIn("\n4 passed in ", self.run_pytest(TESTS))
+        self.assertIn("\n6 passed in ", self.run_pytest(TESTS))

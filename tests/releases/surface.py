@@ -41,7 +41,7 @@ NAMES = {
     "kvtwist.redis.tap": "makeService",
     "kvtwist.service": "Node NodeConfig",
     "kvtwist.tap": "Options makeService",
-    "kvtwist.testing.pytest_plugin": "kvtwist_cluster RealCluster",
+    "kvtwist.testing.pytest_plugin": "kvtwist_client kvtwist_cluster RealCluster",
     "kvtwist.wire.batches": "CONDITIONS OPERATIONS",
 }
 EXPORTING = (

@@ -1,4 +1,4 @@
-"""A command and all processes that it starts, as ``kvcli lock`` sees them.
+"""A command and all processes that it starts, as ``kvcli lock`` and ``register`` see them.
 
 `kvtwist.cli.data.job_guard` runs them, and describes the orders that are sent from here.
 """
@@ -14,7 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from twisted.internet import threads
+
 from kvtwist.cli.data import job_guard
+from kvtwist.cli.signals import end_by, pass_on
 from kvtwist.errors import ConfigurationError
 
 
@@ -27,6 +30,14 @@ class Ending(NamedTuple):
 
     status: int
     is_lost: bool
+
+
+def end_like(status: int) -> int:
+    """The exit code for a command's *status*. If Ctrl-C or SIGTERM has ended the command, it ends
+    this process instead, and so a loop of the shell."""
+    if -status in (signal.SIGINT, signal.SIGTERM):
+        end_by(-status)
+    return status if status >= 0 else 128 - status
 
 
 class Job:
@@ -82,6 +93,14 @@ class Job:
     def note_ctrl_c(self) -> None:
         """Like `send_signal`, for the signal that the terminal has sent already."""
         self._send("interrupted")
+
+    async def finish(self) -> Ending:
+        """Forward signals, `wait` on a thread, and `close`."""
+        pass_on(self.send_signal, self.note_ctrl_c)
+        try:
+            return await threads.deferToThread(self.wait)
+        finally:
+            self.close()
 
     def wait(self) -> Ending:
         """Block until all processes of the job have ended.

@@ -13,6 +13,8 @@ subreaper, so every process of the job stays its descendant.
 An order is a line: ``lease TERM_AT KILL_AT``, ``signal NUMBER`` or ``interrupted``. The end of the
 pipe means that the lock is lost. The report is a JSON object, written when the job has ended.
 
+The lease of a ``kvcli register`` job is infinite, so it is ended only if ``kvcli`` dies.
+
 This file is run by its path, and imports only the standard library, so that it starts fast.
 """
 

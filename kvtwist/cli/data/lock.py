@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from typing import TYPE_CHECKING
 
 import click
@@ -12,7 +11,6 @@ from kvtwist.cli.data.command import data_command
 from kvtwist.cli.group import bytes_argument
 from kvtwist.cli.quantities import DURATION, TIME_TO_WAIT
 from kvtwist.cli.show import Printer
-from kvtwist.cli.signals import end_by, pass_on
 from kvtwist.core.text import quoted
 from kvtwist.errors import ConfigurationError, LockLost
 
@@ -56,9 +54,8 @@ async def lock(
     killed, or is stopped for longer than the lease.
     """
     from twisted.internet import reactor
-    from twisted.internet.threads import deferToThread
 
-    from kvtwist.cli.data.job import Job
+    from kvtwist.cli.data.job import Job, end_like
     from kvtwist.recipes.renewal import RETRY_PART, SAFE_PART
     from kvtwist.wire.clock import Ticker
 
@@ -71,18 +68,14 @@ async def lock(
         # The other half of the lease's margin is for the kill itself, and for clocks that differ.
         kill_seconds = (1 - SAFE_PART) * ttl / 2
         job = Job(command, environment, lambda: held.seconds_left, kill_seconds)
-        pass_on(job.send_signal, job.note_ctrl_c)
         held.when_lost().addCallback(lambda _: job.renew())
         renewals = Ticker(reactor, RETRY_PART * ttl, job.renew)
         renewals.start()
         try:
-            status, is_lost = await deferToThread(job.wait)
+            status, is_lost = await job.finish()
         finally:
             renewals.stop()
-            job.close()
         if is_lost:
             held.check()
             raise LockLost(f"the lock {quoted(key)} is lost: its lease was renewed too late")
-    if -status in (signal.SIGINT, signal.SIGTERM):
-        end_by(-status)  # a loop of the shell ends, too
-    return status if status >= 0 else 128 - status
+    return end_like(status)

@@ -1,28 +1,31 @@
-"""``kvcli lock``. The commands are real processes, and the cluster is simulated."""
+"""``kvcli lock`` and ``register``. The commands are real processes; the cluster is simulated."""
 
 from __future__ import annotations
 
+import os
 import signal
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 from twisted import internet
 from twisted.internet import threads
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.cli.data import lock as module
+from kvtwist.cli.data import job
 from kvtwist.cli.data.job import Ending
 from kvtwist.cli.data.lock import lock
+from kvtwist.cli.data.register import register
 from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError, LockLost, LockTaken
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_main import keep_signals
-from tests.cluster import CLIENT_IP
+from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCluster
 
 
-class LockTests(CommandTestCase):
+class JobCase(CommandTestCase):
     def setUp(self) -> None:
         super().setUp()
         keep_signals(self)
@@ -33,6 +36,8 @@ class LockTests(CommandTestCase):
     def make_cluster(self) -> DurableCluster:
         return DurableCluster(3, partitions=1)
 
+
+class LockTests(JobCase):
     def run_shell(self, text: str) -> int:
         code, console = self.run_command(lock, b"job", ("sh", "-c", text), 10)
         self.assertEqual((console.out, console.err), ("", ""))
@@ -49,7 +54,7 @@ class LockTests(CommandTestCase):
         """If Ctrl-C or SIGTERM ends the command, it also ends ``kvcli``, and a loop of the
         shell."""
         ends: list[int] = []
-        self.patch(module, "end_by", ends.append)
+        self.patch(job, "end_by", ends.append)
         self.run_shell("kill -TERM $$")
         self.assertEqual(ends, [15])
         self.assertIsNone(self.result_of(self.client.get("job")))
@@ -102,3 +107,38 @@ class LockTests(CommandTestCase):
         self.assertEqual(ending, Ending(-signal.SIGTERM, True))
         ended.callback(ending)
         self.assertIn("deleted", str(self.failureResultOf(running, LockLost).value))
+
+
+class RegisterTests(JobCase):
+    def test_outage(self) -> None:
+        """The key comes back, and the command runs to its own end. Then the key is deleted."""
+        released: Deferred[None] = Deferred()
+        self.patch(threads, "deferToThread", lambda wait: released.addCallback(lambda _: wait()))
+        go = Path(self.mktemp())
+        os.mkfifo(go)
+        with go.open("r+b", buffering=0) as pipe:
+            command = ("sh", "-c", f"read x < {go}; exit 7")
+            work = register(self.client, Printer(False), b"web", b":80", command, 1)
+            running = Deferred.fromCoroutine(work)
+            self.cluster.run(0.5)
+            first = self.version_of(b"web")
+            with ExitStack() as cuts:
+                for number in (1, 2, 3):
+                    cuts.enter_context(self.cluster.network.cut(CLIENT_IP, ip_of(number)))
+                self.cluster.run(3.0)
+            self.cluster.run(3.0)
+            record = self.result_of(self.client.get("web"))
+            pipe.write(b"\n")
+            released.callback(None)
+        self.assertEqual((record.value, self.result_of(running)), (b":80", 7))
+        self.assertGreater(record.version, first)
+        self.assertIsNone(self.result_of(self.client.get("web")))
+
+    def test_not_started(self) -> None:
+        """A mistake leaves no key, and that of another process stays."""
+        for command, ttl in (("/no/program", 10), ("true", 0.5)):
+            with self.assertRaises(ConfigurationError):
+                self.run_command(register, b"web", b":80", (command,), ttl)
+        self.assertIsNotNone(self.result_of(self.client.add("web", ":81", ttl_seconds=60)))
+        self.assertRaises(LockTaken, self.run_command, register, b"web", b":80", ("true",), 10, 0)
+        self.assertEqual(self.result_of(self.client.get("web")).value, b":81")

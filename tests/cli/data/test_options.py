@@ -61,6 +61,7 @@ class OptionTests(ShellCase):
         for line, out in (
             ("scan a --keys-only --start a2 --end a3", "a2\n"),
             ("scan --keys-only --start a3 --no-helper-keys", "a3\n"),
+            ("scan a --keys-only --reverse --end a3 --limit 1", "a2\n"),
             ("count", "4\n"),
             ("count c", "0\n"),
             ("count a --start a2 --end a3 --json", '{"count": 1}\n'),

@@ -1,0 +1,67 @@
+"""``kvcli register``: keeps a key while another program runs."""
+
+from __future__ import annotations
+
+import os
+from math import inf
+from typing import TYPE_CHECKING
+
+import click
+
+from kvtwist.cli.data.command import data_command
+from kvtwist.cli.group import bytes_argument
+from kvtwist.cli.quantities import DURATION, TIME_TO_WAIT
+from kvtwist.cli.show import Printer
+from kvtwist.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from kvtwist.client import Client
+
+
+@data_command(in_shell=False)
+@bytes_argument("key")
+@bytes_argument("value")
+@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND...")
+@click.option(
+    "--ttl",
+    type=DURATION,
+    default="10s",
+    show_default=True,
+    metavar="TIME",
+    help="If this machine fails, KEY is gone after this time.",
+)
+@click.option(
+    "--wait",
+    type=TIME_TO_WAIT,
+    metavar="TIME",
+    help="Exit with 3 if KEY is not free after this time; 0 does not wait.",
+)
+async def register(
+    client: Client,
+    _: Printer,
+    key: bytes,
+    value: bytes,
+    command: tuple[str, ...],
+    ttl: float,
+    wait: float | None = None,
+) -> int:
+    """Keep VALUE under KEY while COMMAND runs. Exits with the status of COMMAND.
+
+    \b
+    kvcli register services/web/1 10.0.0.1:80 -- ./server
+
+    COMMAND starts when KEY is written, so it waits for the cluster, and for another process that
+    has KEY. Signals are forwarded. KEY is deleted when COMMAND and its child processes have exited.
+
+    An outage does not end COMMAND, and KEY comes back after it. If kvcli is killed, COMMAND is
+    ended, and KEY expires.
+    """
+    from kvtwist.cli.data.job import Job, end_like
+
+    try:
+        wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from error
+    async with wanted:
+        ending = await Job(command, os.environ, lambda: inf, inf).finish()
+    return end_like(ending.status)
