@@ -108,6 +108,10 @@ class Job(ClaimedJob):
         self._core()._was_called = True  # a forgotten ``await`` must not drop the job
         return self._done(*operations, when=when)
 
+    def give_back(self) -> Coroutine[Any, Any, None]:
+        """`retry`, without a delay."""
+        return self.retry()
+
     def retry(self, delay_seconds: Duration = 0) -> Coroutine[Any, Any, None]:
         """As `kvtwist.client.Job.retry`."""
         self._core()._was_called = True

@@ -59,7 +59,7 @@ class _MirrorThread:
             if own.is_inherited:  # a greenlet survives a fork
                 return
             try:
-                outcome = _outcome(function, change)
+                outcome = (None,) if result.called else _outcome(function, change)  # cancelled
             except BaseException as error:  # the other mirrors need this thread
                 outcome = Failure(RuntimeError(f"on_change has raised {error!r}"))
             own.loop.call_soon_threadsafe(result.callback, outcome)

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterat
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import repeat
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -92,6 +92,10 @@ class Job(_Lock, ClaimedJob):
 
     _done = blocked(core.Job.done)
     retry = blocked(core.Job.retry)
+
+    def give_back(self) -> Any:
+        """`retry`, without a delay."""
+        self.retry()
 
     def done(
         self, *operations: Operation, when: Iterable[Condition] = ()

@@ -399,6 +399,8 @@ class Client(Recipes):
             "delta": checked_delta(delta),
             "ttl_ms": checked_ttl(ttl_seconds),
         }
+        if arguments["key"] in self._locks:
+            return fail(endless_lock(key))
         return self._runner.request(commands.Increment, arguments, self._timeout_seconds)
 
     @typed_as(TwistedBatch)
@@ -625,8 +627,8 @@ class Client(Recipes):
         :param keys_only: leave out the values, which saves time.
         :param reverse: the same range, from its highest key down. Nodes that run 0.2.0 or older
             answer with `Refused`.
-        :param helper_keys: ``False`` leaves out the keys that contain ``:kvtwist-``, which locks
-            and other recipes write for themselves. They then do not count for *limit*.
+        :param helper_keys: ``False`` leaves out the keys that locks, semaphores and queues write
+            for themselves. They then do not count for *limit*.
         """
         prefix = self._prefix + checked_bytes("prefix", prefix)
         start = None if start is None else self._prefix + checked_bytes("start", start)

@@ -30,6 +30,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, after_prefix
 from kvtwist.errors import OutcomeUnknown
+from kvtwist.recipes.arguments import HELPER_KEY
 from kvtwist.semaphore import Semaphore
 from kvtwist.wire.amp.codec import Values
 
@@ -37,8 +38,7 @@ AT_ONCE: Final = 16
 """So many pages are on their way at the same time."""
 MEMORY_BYTES: Final = 32 << 20
 """About so much memory can all pages together use, apart from long values."""
-HELPER_MARK: Final = b":kvtwist-"
-"""In the keys that recipes write for themselves."""
+
 
 ReadPage = Callable[[int, Values], "Deferred[Values]"]
 """Sends a `Scan` of a partition to its leader."""
@@ -164,7 +164,7 @@ async def scan(
         heapify(heads)
         while heads:
             item, source = heads[0]
-            if wanted.helper_keys or HELPER_MARK not in item.key:
+            if wanted.helper_keys or not HELPER_KEY.search(item.key):
                 yield item
                 left -= 1
                 if not left:

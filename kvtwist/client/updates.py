@@ -24,7 +24,7 @@ from kvtwist.api.operations import (
     checked_ttl,
 )
 from kvtwist.api.records import Record
-from kvtwist.client.transactions import Transactions
+from kvtwist.client.transactions import Transactions, endless_lock
 from kvtwist.client.turns import Turns
 from kvtwist.client.user_functions import result_of_call
 from kvtwist.core.backoff import backoff
@@ -186,6 +186,8 @@ class Update:
         arguments: Values = {"key": key, "version": version}
         if value is None:
             return self._request(commands.Delete, arguments)
+        if self.ttl_seconds is None and self.transactions.prefix + key in self.transactions.locks:
+            raise endless_lock(key)
         arguments |= {"value": value, "ttl_ms": checked_ttl(self.ttl_seconds) or KEEP_TTL}
         return self._request(commands.CompareAndSet, arguments)
 

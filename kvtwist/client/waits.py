@@ -66,12 +66,12 @@ class KeyWaits:
             try:
                 record = await self._read(key, seconds, end_seconds)
             except (Unavailable, Overloaded) as error:
-                if self._links.may_recover:
+                if self._links.may_recover(end_seconds):
                     await self._runner.pause(0, end_seconds)
                 if self._seconds() >= end_seconds:
                     text = f"{quoted(name)} could not be read in this time: {error}"
                     raise TimeoutError(text) from error
-                if not self._links.may_recover:
+                if not self._links.may_recover(end_seconds):
                     raise
                 continue
             if _version(record) == version:

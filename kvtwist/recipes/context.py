@@ -65,8 +65,7 @@ class Connections(Protocol):
     is_stopped: bool
     why_stopped: str
 
-    @property
-    def may_recover(self) -> bool: ...
+    def may_recover(self, end_seconds: float) -> bool: ...
     def pause(self, seconds: float) -> Deferred[None]: ...
 
 
@@ -96,6 +95,16 @@ class Context:
     def read(self, key: bytes) -> Deferred[Record | None]:
         return self.store.get(key, consistency="linearizable")
 
+    async def wait(self, key: bytes, version: int, end_seconds: float) -> Record | None:
+        """:raises TimeoutError: at *end_seconds*, unless an outage is the reason."""
+        seconds = end_seconds - self.seconds()
+        try:
+            return await self.store.wait(key, version, timeout_seconds=seconds)
+        except TimeoutError as error:
+            if seconds > 0 and error.__cause__ is not None:
+                await self.read(key)  # the last read may only have had too little time
+            raise
+
     def pause_up_to(self, seconds: float) -> Deferred[None]:
         return self.connections.pause(max(0.0, seconds) * self.random())
 
@@ -107,7 +116,7 @@ class Context:
             except OUTAGES:
                 left_seconds = end_seconds - self.seconds()
                 seconds = backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX)
-                if left_seconds <= 0 or not self.connections.may_recover:
+                if left_seconds <= 0 or not self.connections.may_recover(end_seconds):
                     raise
                 await self.pause_up_to(min(seconds, left_seconds))
         raise AssertionError("unreachable: counting never ends")

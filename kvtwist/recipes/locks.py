@@ -153,11 +153,8 @@ class Lock(Acquisition[HeldLock]):
 
         :raises LockTaken: at *end_seconds*.
         """
-        left_seconds = end_seconds - self._seconds()
         try:
-            record = await self._client.wait(
-                self._key, holder.version, timeout_seconds=left_seconds
-            )
+            record = await self._context.wait(self._key, holder.version, end_seconds)
         except TimeoutError as error:
             raise self._taken_by(holder) from error
         if record is not None or self._claim.is_mine:

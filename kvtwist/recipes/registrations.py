@@ -121,8 +121,7 @@ class Registering(Acquisition[Registration]):
         if record.ttl_seconds is None:
             raise LockTaken(f"{quoted(key)} exists, and has no TTL: delete it, or use another key")
         try:
-            seconds = end_seconds - context.seconds()
-            await context.store.wait(key, record.version, timeout_seconds=seconds)
+            await context.wait(key, record.version, end_seconds)
         except TimeoutError:
             raise LockTaken(
                 f"{quoted(key)} is registered already: {quoted(record.value)}"

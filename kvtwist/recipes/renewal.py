@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, DeferredList, fail, succeed
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
@@ -26,6 +26,7 @@ from kvtwist.errors import (
     KvtwistError,
     LockLost,
     OutcomeUnknown,
+    Unavailable,
     VersionMismatch,
 )
 from kvtwist.recipes.acquisition import shielded
@@ -72,6 +73,7 @@ class Renewal:
         self._ttl_seconds = ttl_seconds
         self._end_seconds = began + SAFE_PART * ttl_seconds
         self._waiting: list[Deferred[LockLost]] = []
+        self._overtaken: list[tuple[Deferred[None], Deferred[None]]] = []
         self._changes = 0
         self._turns = Semaphore(1)
         self._next: Any = None  # a timer, or a request
@@ -121,7 +123,7 @@ class Renewal:
             if not isinstance(error, ConditionsFailed) or error.failures[0].key != self._whole_key:
                 return failure
             if not is_last and (self._turns.tokens == 0 or version != self.version):
-                return self._turns.run(again)
+                return self._after_change(again)
             self._lose(_reason(error))
             return Failure(self._loss(self.why_over))
 
@@ -173,6 +175,31 @@ class Renewal:
             return
         if context.seconds() < self._end_seconds:  # otherwise it may have expired just now
             raise self._loss(reason)
+
+    def _after_change(self, send: Callable[[], Deferred[_Result]]) -> Deferred[_Result]:
+        """All overtaken writes share one turn."""
+
+        def late(*_: object) -> None:
+            raise Unavailable(f"nothing was written: a change of {self._what} has no answer yet")
+
+        def sent(result: Any) -> Any:
+            over.callback(None)
+            return result
+
+        turn, over = Deferred[None](), Deferred[None]()
+        turn.addTimeout(self.context.timeout_seconds, self.context.reactor, late)
+        sending = turn.addCallback(lambda _: send()).addBoth(sent)
+        self._overtaken.append((turn, over))
+        if len(self._overtaken) == 1:
+            self._turns.run(self._send_overtaken)
+        return sending
+
+    def _send_overtaken(self) -> Deferred[Any]:
+        writes, self._overtaken = self._overtaken, []
+        for turn, _ in writes:
+            if not turn.called:
+                turn.callback(None)
+        return DeferredList([over for _, over in writes])
 
     async def _set_value(self, value: bytes) -> None:
         self.check()

@@ -213,7 +213,7 @@ class WorkTests(ScanCase):
 
     def test_helper_keys(self) -> None:
         """They do not count for the limit, and do not take a page each."""
-        helpers = [b"{t}000:kvtwist-%03d" % number for number in range(100)]
+        helpers = [b"{t}000:%03d:kvtwist-waiter" % number for number in range(100)]
         self.result(self.client.put_many(dict.fromkeys(helpers, "")))
         self.assertEqual(self.keys("{t}", limit=2, helper_keys=False), self.all[:2])
         self.assertEqual(self.pages, 6)

@@ -48,6 +48,15 @@ class ElectionTests(RecipeCase):
         self.assertEqual(await self.contents(), dict.fromkeys(("{e}n", "a", "b", "c"), "10"))
 
     @simulated
+    async def test_overtaken_writes_go_on_together(self):
+        async with self.kv.election("{e}").lead() as leader:
+            began, setting = self.now, leader.set_value("new")
+            await gatherResults(
+                [setting, *(self.kv.put("{e}n", "", held=leader) for _ in range(99))]
+            )
+            self.assertLess(self.now - began, 0.1)
+
+    @simulated
     async def test_set_value_without_an_answer(self):
         async with self.kv.election("boss").lead("a", ttl_seconds=30) as leader:
             with self.cut_off(self.kv, one_way=True), self.assertRaises(OutcomeUnknown):
@@ -115,6 +124,23 @@ class HolderTests(RecipeCase):
         await gatherResults(waiting)
 
     @simulated
+    async def test_an_outage_is_not_blamed_on_the_holder(self):
+        await self.other.lock("l").take()
+        waiting = self.kv.lock("l", wait_seconds=20).take()
+        await self.sleep(1)
+        with self.cut_off(self.kv), self.assertRaises(Unavailable):
+            await waiting
+
+    @simulated
+    async def test_a_cluster_that_was_never_reached(self):
+        with self.cut_off(self.kv):
+            limited = self.kv.lock("l", wait_seconds=60).take()
+            with self.assertRaises(Unavailable):
+                await self.kv.lock("l").take()
+            await self.sleep(10)
+        await limited
+
+    @simulated
     async def test_close_ends_waits(self):
         await self.kv.queue("q").put("job")
         await gatherResults([each.take() for each in self.acquisitions(self.other)])
@@ -144,11 +170,12 @@ class HolderTests(RecipeCase):
     async def test_no_write_of_the_holder_clears_the_ttl(self):
         kv = self.kv.with_prefix("p/")
         async with self.kv.lock("p/l") as held:
-            writes = [kv.put_many({"l": ""}), kv.update("l", str, held=held)]
+            writes = [kv.put_many({"l": ""}), kv.update("l", str, held=held), kv.update("l", str)]
             for fence in (held, None):
                 writes += [
                     kv.put("l", "", held=fence),
                     kv.put_json("l", 1, keep_ttl=True, held=fence),
+                    kv.increment("l", held=fence),
                     kv.touch("l", None, held=fence),
                     kv.compare_and_set("l", "", held.token, held=fence),
                     kv.batch(Delete("l"), Increment("l"), held=fence),

@@ -27,6 +27,8 @@ class BlockingTests(NodeCase):
             jobs.put("job", held=leader)
         with jobs.take() as job, self.assertRaises(TypeError):
             job.done(when=7)
+        with jobs.dead_letters.take() as job:
+            job.give_back()
         with jobs.dead_letters.take(wait_seconds=0) as job:
             self.assertEqual((job.value, job.done(Increment("n"))), (b"job", (1,)))
         self.assertEqual(kv.count(), 1)

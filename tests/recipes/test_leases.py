@@ -2,6 +2,7 @@
 
 from twisted.internet.defer import gatherResults
 
+from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import (
     LockLost,
     LockTaken,
@@ -65,6 +66,17 @@ class LeaseTests(RecipeCase):
         await self.kv.touch("{a}", 10, version=version)
         self.assertLess(sum(each.called for each in writes), 200)
         await gatherResults(writes)
+
+    @simulated
+    async def test_renewals_go_ahead_in_the_session(self):
+        version = await self.kv.put("{a}", "", ttl_seconds=10)
+        (session,) = [
+            each.session for each in self.kv._runner.sessions.by_partition if each.session
+        ]
+        session.try_reserve_seq()
+        bulk = session.reserve_seqs(ANSWERS_MAX)
+        self.assertTrue(await self.kv.touch("{a}", 10, version=version))
+        self.assertNoResult(bulk)
 
 
 class RegistrationTests(RecipeCase):

@@ -70,6 +70,19 @@ class QueueTests(RecipeCase):
                 self.assertEqual((job.value, job.attempt, (self.now - began) // 2.5), wanted)
 
     @simulated
+    async def test_a_failing_job_steps_back(self):
+        jobs, began, seen = self.kv.queue("q"), self.now, []
+        await gatherResults([jobs.put("bad"), jobs.put("good")])
+        for _ in range(6):
+            with contextlib.suppress(ValueError):
+                async with jobs.take() as job:
+                    seen.append(job.value)
+                    await self.sleep(0.15)
+                    job.value.index(b"good")
+        self.assertEqual(seen, [b"bad", b"good", *[b"bad"] * 4])
+        self.assertGreater(self.now - began, 1 + 2 + 4)
+
+    @simulated
     async def test_dead_letters(self):
         await self.jobs.put("raises")
         for _ in range(2):

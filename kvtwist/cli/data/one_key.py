@@ -13,6 +13,7 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, json_of, text_of
+from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from kvtwist.client import Client
@@ -145,6 +146,8 @@ async def delete(
     delete many keys. On a terminal this asks first.
     """
     if key is None:
+        if version is not None:
+            raise ConfigurationError("--version is that of one key: it does not go with --prefix")
         return await delete_all(client, printer, os.fsencode(prefix or ""))
     deleted = await client.delete(key, version=version)
     if printer.as_json:

@@ -50,8 +50,9 @@ async def register(
     \b
     kvcli register services/web/1 10.0.0.1:80 -- ./server
 
-    COMMAND starts when KEY is written, so it waits for the cluster, and for another process that
-    has KEY. Signals are forwarded. KEY is deleted when COMMAND and its child processes have exited.
+    COMMAND starts when KEY is written, so it waits for a quorum, and for another process that has
+    KEY. If no node answers at the start, it waits only with --wait. Signals are forwarded. KEY is
+    deleted when COMMAND and its child processes have exited.
 
     An outage does not end COMMAND, and KEY comes back after it. If kvcli is killed, COMMAND is
     ended, and KEY expires.

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
 
@@ -246,11 +247,11 @@ class Links:
             for theirs in (link.handshake for link in self.connected_links())
         )
 
-    @property
-    def may_recover(self) -> bool:
-        """Whether it is worth waiting for the end of an outage. It is not if the client has never
-        reached a node, or if most addresses lead to another cluster, as after a restore."""
-        if self.is_stopped or self.followed is None:
+    def may_recover(self, end_seconds: float) -> bool:
+        """Whether it is worth waiting for the end of an outage. It is not if most addresses lead to
+        another cluster, as after a restore. Nor is an endless wait for nodes that the client has
+        never reached, which would hide a wrong address."""
+        if self.is_stopped or (self.followed is None and end_seconds == inf):
             return False
         refusals = sum(each.direct.refused is not None for each in self.all())
         return 2 * refusals <= len(self._routes) or self.reaches_a_member

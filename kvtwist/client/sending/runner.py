@@ -311,7 +311,9 @@ class RequestRunner:
                 partition_map = leaders.partition_map or await leaders.fetch_map(seconds)
                 if request.write_attempts is not None:
                     partition = partition_map.partition_of(request.key)
-                    await request.write_attempts.begin(request.command, partition, request.key, end)
+                    await request.write_attempts.begin(
+                        request.command, partition, request.key, end, request.kind == RENEWALS
+                    )
                 seconds = self.attempt_seconds(end)
                 link = await leaders.link_for(request.key, request.is_stale, seconds)
             except KvtwistError as error:

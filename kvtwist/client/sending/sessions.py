@@ -93,14 +93,16 @@ class ClientSession:
         self._unanswered.add(seq)
         return seq
 
-    def reserve_seqs(self, count: int) -> Deferred[int | None]:
+    def reserve_seqs(self, count: int, is_urgent: bool = False) -> Deferred[int | None]:
         """Fires with the first of *count* seqs, as soon as there is room for all of them.
 
-        Requests are served in their order. Fires with ``None`` if the session expires.
+        Requests are served in their order, urgent ones first. Fires with ``None`` if the session
+        expires.
         """
         assert 1 <= count <= ANSWERS_MAX, count
         waiting: Deferred[int | None] = Deferred(self._cancelled)
         self._waiting[waiting] = count
+        self._waiting.move_to_end(waiting, last=not is_urgent)
         self._serve()
         return waiting
 
@@ -204,7 +206,7 @@ class ClientSessions:
         return self.is_durable or command is not Put
 
     async def reserve(
-        self, partition: int, key: bytes, count: int, deadline: float
+        self, partition: int, key: bytes, count: int, deadline: float, is_urgent: bool = False
     ) -> tuple[ClientSession, int] | None:
         """Reserve *count* seqs in the session of a partition.
 
@@ -215,7 +217,7 @@ class ClientSessions:
         """
         while (session := await self.session(partition, key, deadline)) is not None:
             reason = "too many writes before it have no answer yet"
-            first = await self._before(session.reserve_seqs(count), deadline, reason)
+            first = await self._before(session.reserve_seqs(count, is_urgent), deadline, reason)
             if first is not None:
                 return session, first
         return None
@@ -335,14 +337,19 @@ class WriteAttempts:
         return True
 
     async def begin(
-        self, command: type[amp.Command], partition: int, key: bytes, deadline: float
+        self,
+        command: type[amp.Command],
+        partition: int,
+        key: bytes,
+        deadline: float,
+        is_urgent: bool = False,
     ) -> None:
         """Wait for a place in the partition's session, if *command* needs one.
 
         :raises KvtwistError: when there is no session, or no room in it, before *deadline*.
         """
         if self._session is None and self._sessions.are_used_for(command):
-            place = await self._sessions.reserve(partition, key, 1, deadline)
+            place = await self._sessions.reserve(partition, key, 1, deadline, is_urgent)
             if place is not None:
                 self._session, self._seq = place
 

@@ -25,7 +25,7 @@ from kvtwist.api.records import Change
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
 from kvtwist.recipes.context import Context, Stream
-from kvtwist.recipes.queues.layout import CLAIM, JOB, UNTRIED, Layout, due_seconds
+from kvtwist.recipes.queues.layout import CLAIM, JOB, Layout, due_seconds
 from kvtwist.semaphore import Semaphore
 
 LANE_JOBS: Final = 24
@@ -196,10 +196,9 @@ class Finder:
         async def collect(count: int) -> None:
             async for change in watch:
                 place, kind = layout.parse(change.key)
-                is_put = change.kind == "put"
-                if (kind == CLAIM and not is_put) or (kind == JOB and change.value == UNTRIED):
-                    free.add(place)
-                elif kind == CLAIM or not is_put:
+                if kind == (JOB if change.kind == "put" else CLAIM):
+                    free.add(place)  # unless the same batch goes on to claim or delete it
+                else:
                     free.discard(place)
                 if len(free) >= count:
                     return

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -22,12 +22,17 @@ from kvtwist.api.operations import (
     checked_seconds,
 )
 from kvtwist.api.records import TransactionResult
+from kvtwist.core.backoff import backoff
 from kvtwist.errors import NotDone, OutcomeUnknown
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues.finder import Finder
-from kvtwist.recipes.queues.layout import CLAIM, Layout, id_of, place_of
+from kvtwist.recipes.queues.layout import Layout, id_of, place_of
 from kvtwist.recipes.renewal import GIVEN_BACK
+
+PAUSE_SECONDS: Final = 1.0
+PAUSE_SECONDS_MAX: Final = 60.0
+"""A job that fails twice is delayed, twice as long each time."""
 
 
 class Source(NamedTuple):
@@ -99,24 +104,22 @@ class Job(ClaimedJob):
         return self._leave(self._source.commit(own, operations, when, self), "it is done")
 
     def retry(self, delay_seconds: Duration = 0) -> Deferred[None]:
-        """Give the job back for another attempt. After its last one it becomes a dead letter."""
+        """Put the job at the end of the queue. After its last one it becomes a dead letter."""
         self._check_open()
         source, place, seconds = self._source, self._place, checked_delay(delay_seconds)
-        own: list[Operation] = [Delete(source.layout.key(place, CLAIM))]
+        later = source.new_place(id_of(place), seconds)
+        own = [*source.layout.leave(place), *source.layout.enter(later, self.attempt, seconds)]
         if self.attempt >= source.attempts_max:
             own = source.bury(place)
-        elif seconds:  # it moves, because scans would have to pass it
-            later = source.new_place(id_of(place), seconds)
-            own = [*source.layout.leave(place), *source.layout.enter(later, self.attempt, seconds)]
-        leaving = self._leave(source.commit(own, (), (), self), GIVEN_BACK)
-        return leaving.addCallback(lambda _: source.finder.announce(place))
+        return self._leave(source.commit(own, (), (), self), GIVEN_BACK).addCallback(lambda _: None)
 
     async def give_back(self) -> None:
         """`retry`, unless the job has left. If that fails, it comes back when its claim expires."""
+        seconds = backoff(max(0, self.attempt - 2), PAUSE_SECONDS, PAUSE_SECONDS_MAX)
         try:
             if not self._has_left:
                 with suppress(NotDone, OutcomeUnknown):
-                    await self.retry()
+                    await self.retry(seconds if self.attempt > 1 else 0)
         finally:
             self._renewal.stop()
 

@@ -21,7 +21,6 @@ from kvtwist.api.operations import Delete, Operation, Put
 JOB: Final = b"job"
 CLAIM: Final = b"claim"
 """Sorts before `JOB`, so a scan knows at each job whether it is free."""
-UNTRIED: Final = b"0"
 
 _KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim)")
 

@@ -169,19 +169,19 @@ class _Taking(Acquisition[Job]):
         claim, job, data = layout.key(place, CLAIM), layout.key(place, JOB), layout.data(place)
 
         def send(*more: Operation) -> Deferred[tuple[Any, ...]]:
-            writes = Put(claim, unique_name(), ttl_seconds), Increment(job)
+            writes = Increment(job), Put(claim, unique_name(), ttl_seconds)
             when = Condition(claim, 0), Condition(job, None)
-            return shielded(context.store.batch(*writes, *more, when=when), lambda r: undo(r[0]))
+            return shielded(context.store.batch(*writes, *more, when=when), lambda r: undo(r[1]))
 
         def undo(version: int) -> Deferred[Any]:
             when = [Condition(claim, version)]
             return context.store.batch(Increment(job, -1), Delete(claim), when=when)
 
         try:
-            version, counted, record = await send(Get(data))
+            counted, version, record = await send(Get(data))
         except TooLarge:  # for a batch to read
             record = await context.read(data)
-            version, counted = await send()
+            counted, version = await send()
         if record is None or counted.number > source.attempts_max:
             # Somebody has deleted its value, or the last worker has died.
             own = layout.leave(place) if record is None else source.bury(place)
