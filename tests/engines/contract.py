@@ -289,6 +289,60 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         self.run_test(test)
 
+    def test_recipes(self) -> None:
+        """What one client holds, the other sees, and gets when it is given back."""
+
+        async def test(place: Place) -> None:
+            one, two = (each.with_prefix(self.tag or "r/") for each in place.clients)
+            values = two.election("leader").observe()
+            async with (
+                one.lease(ttl_seconds=3) as lease,
+                one.register("live/service", "", ttl_seconds=3),
+                one.election("leader").lead("a") as leader,
+                one.semaphore("permits", 1) as permit,
+            ):
+                await one.put("live/host", "", lease=lease, held=permit)
+                self.assertEqual(await anext(values), b"a")
+                await gatherResults([leader.set_value("b"), one.put("plan", "", held=leader)])
+                self.assertEqual(await anext(values), b"b")
+                rivals = [two.election("leader").lead(wait_seconds=20)]
+                rivals += [two.semaphore("permits", 1, wait_seconds=20)]
+                waiting, token = [each.take() for each in rivals], leader.token
+                await two.delete("live/service")
+                await two.wait("live/service", 0, timeout_seconds=20)
+                self.assertEqual(await two.count("live/"), 2)
+                self.assertEqual([each.called for each in waiting], [False, False])
+            successor, _ = await gatherResults(waiting)
+            self.assertGreater(successor.token, token)
+            await gatherResults([each.give_back() for each in rivals])
+            self.assertEqual(await two.count("live/"), 0)
+
+        self.run_test(test)
+
+    def test_queue(self) -> None:
+        """A job wakes a worker, comes back after a delay, dies, and has its effect once."""
+
+        async def test(place: Place) -> None:
+            one, two = (each.with_prefix(self.tag or "q/") for each in place.clients)
+            jobs = two.queue("jobs", attempts_max=2)
+            await one.queue("jobs").put("later", delay_seconds=3600)
+            waiting = jobs.take(wait_seconds=20).take()
+            await place.sleep(0.1)
+            await one.queue("jobs").put("now", Increment("count"))
+            await (await waiting).retry(0.05)
+            await place.sleep(0.1)
+            async with jobs.take(wait_seconds=20) as job:
+                self.assertEqual((job.value, job.attempt), (b"now", 2))
+                with self.assertRaises(ConditionsFailed):
+                    await job.done(Increment("count"), when=[Condition("count", 0)])
+            async with one.queue("jobs").dead_letters.take(wait_seconds=0) as job:
+                self.assertEqual(await job.done(Increment("count")), (2,))
+            with self.assertRaises(TimeoutError):
+                await jobs.take(wait_seconds=0).take()
+            self.assertEqual((await jobs.count(), await jobs.dead_letters.count()), (1, 0))
+
+        self.run_test(test)
+
     def test_watch(self) -> None:
         """A watch has each kind of change in order, and neither touches nor other keys."""
 
