@@ -108,6 +108,7 @@ simulate: $(FOR_TESTS) ## run SEEDS simulations of a Raft group, NODE_SEEDS of w
 	$(BIN)/python -m tests.simulation raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
 	$(BIN)/python -m tests.simulation nodes --seeds 0:$(NODE_SEEDS)
 	$(BIN)/python -m tests.simulation transactions --seeds 0:$(NODE_SEEDS)
+	$(BIN)/python -m tests.simulation recipes --seeds 0:$(NODE_SEEDS)
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180

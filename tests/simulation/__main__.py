@@ -82,7 +82,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("simulator", choices=("raft", "nodes", "transactions"))
+    add("simulator", choices=("raft", "nodes", "transactions", "recipes"))
     add("--seed", type=int, help="run this one")
     add("--mutant", metavar="NAME", help="with --seed: plant this mutant first")
     add(

@@ -1,0 +1,1 @@
+"""The scenario and the invariants of `tests.simulation.recipes`, with real processes."""

@@ -1,0 +1,187 @@
+"""A program whose tasks share one client, and note what they believe for `invariants`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import count
+from random import Random
+from traceback import format_exc
+from typing import Any
+
+from kvtwist.client import HeldLock, Increment, Put
+from kvtwist.errors import LockLost, LockTaken, OutcomeUnknown, Overloaded, Unavailable
+from tests.simulation.recipes.plan import Plan
+
+QUEUE, ORDERS, EFFECTS = "jobs", "{orders}", "{effects}"
+ELECTION, SEMAPHORE = "{leader}", "permits"
+FENCED = ("{leader}/", "{sent}/")
+"""In the partition of the election, and in another."""
+ATTEMPTS_MAX = 3
+LEASED_KEYS = 3
+OUTAGES = (Unavailable, Overloaded, OutcomeUnknown)
+
+Task = Callable[[], Awaitable[None]]
+
+
+class JobFailed(Exception):
+    """Leaves the block of a job."""
+
+
+class Program:
+    """A subclass has the clock, and repeats each of `tasks` in `attempt`.
+
+    :param name: differs from that of its predecessors with the same *number*.
+    """
+
+    clock_rate = 1.0
+    cancellations: tuple[type[BaseException], ...] = ()
+    now: Callable[[], float]
+    sleep: Callable[[float], Awaitable[None]]
+    note: Callable[..., None]
+    phase: Callable[[], str]
+
+    def __init__(self, kv: Any, plan: Plan, number: int, name: str) -> None:
+        self.kv, self.plan, self.number, self.name = kv, plan, number, name
+        self.random = Random(f"{plan.seed} {name}")
+        self._jobs = kv.queue(QUEUE, attempts_max=ATTEMPTS_MAX)
+        self._numbers = count()
+        self._held: dict[str, HeldLock] = {}
+        self._leader: Any = None
+
+    def tasks(self) -> list[Task]:
+        workers = self.plan.workers * (self.number < self.plan.working)
+        working = [partial(self.work, self._new_name()) for _ in range(workers)]
+        tasks = {
+            "keys": [self.register, self.lease],
+            "election": [self.lead, self.lead, self.publish],
+            "semaphore": [self.use_permit, self.use_permit],
+            "queue": [self.produce, *working],
+        }
+        return [task for recipe in self.plan.recipes for task in tasks[recipe]]
+
+    async def attempt(self, task: Task) -> None:
+        try:
+            await self._pause(0.2)
+            await task()
+        except (*OUTAGES, LockLost, LockTaken, JobFailed, *self.cancellations) as error:
+            self.note(type(error).__name__, self.name, str(error))
+        except Exception:
+            self.note("error", self.name, format_exc())
+
+    def endangered(self, running: Any, call_later: Callable[..., object]) -> Any:
+        """May cancel *running* during the faults, often within its first requests."""
+        if self.random.random() < 0.3:
+            seconds = self.random.choice((20 * self.plan.delay_seconds, 0.3, 5.0))
+            seconds *= self.random.random()
+            call_later(seconds, lambda: self.phase() == "faults" and running.cancel())
+        return running
+
+    async def register(self) -> None:
+        key = f"services/{self.number}"
+        async with self.kv.register(key, self.name, ttl_seconds=self.plan.ttl_seconds):
+            await self.sleep(1e6)
+
+    async def lease(self) -> None:
+        name = self._new_name()
+        try:
+            async with self.kv.lease(ttl_seconds=self.plan.ttl_seconds) as lease:
+                for number in range(LEASED_KEYS):
+                    await self.kv.put(f"leases/{name}/{number}", name, lease=lease)
+                while True:
+                    now = self.now()
+                    lease.check()
+                    self.note("leased", name, now)
+                    await self.sleep(0.25)
+        finally:
+            self.note("left", name)
+
+    async def lead(self) -> None:
+        await self._rest_after_faults()
+        async with self.kv.election(ELECTION).lead(self.name, **self._options()) as leader:
+            with self._holding("leader", leader):
+                self._leader, token = leader, leader.token
+                for _ in range(self.random.choice((1, 4, 16))):
+                    prefix, name = self.random.choice(FENCED), self._new_name()
+                    # The common key orders the versions of all these writes.
+                    writes = Put(prefix, str(token)), Put(prefix + name, str(token))
+                    with suppress(*OUTAGES):
+                        await self.kv.transaction(*writes, held=leader)
+                    self.note_beliefs()
+                    await self._pause(0.3)
+
+    async def publish(self) -> None:
+        if self._leader and self._leader.seconds_left:
+            await self._leader.set_value(self._new_name())
+            self.note("value set", self.name)
+
+    async def use_permit(self) -> None:
+        await self._rest_after_faults()
+        async with self.kv.semaphore(SEMAPHORE, self.plan.permits, **self._options()) as permit:
+            with self._holding("permit", permit):
+                for _ in range(self.random.choice((1, 4, 8))):
+                    await self._pause(0.6)
+                    self.note_beliefs()
+
+    async def produce(self) -> None:
+        await self._pause(2.0)
+        for _ in range(self.random.choice((1, 1, 3))):
+            if self.phase() != "quiet":
+                name, delay = self._new_name(), self.random.choice((0, 0, 0, 0.3, 2.0))
+                self.note("delay", name, 0, self.now(), delay)
+                await self._jobs.put(name, Put(ORDERS + name, ""), delay_seconds=delay)
+                self.note("put", name)
+
+    async def work(self, worker: str) -> None:
+        wait_seconds = self.random.choice(self.plan.waits_seconds)
+        self.note("idle", worker)
+        taking = self._jobs.take(ttl_seconds=self.plan.ttl_seconds, wait_seconds=wait_seconds)
+        with suppress(TimeoutError):
+            async with taking as job:
+                name, luck = job.value.decode(), self.random.random()
+                self.note("taken", worker, name, job.attempt)
+                await self._pause(self.random.choices((0, 0.3, 5.0), (15, 15, 1))[0])
+                if luck < 0.15:
+                    raise JobFailed
+                if luck < 0.3:
+                    now, delay = self.now(), self.random.choice((0, 0.3, 1.5))
+                    await job.retry(delay)
+                    self.note("delay", name, job.attempt, now, delay)
+                    return
+                with suppress(*OUTAGES):  # then the end of the block must not drop the job
+                    await job.done(Increment(EFFECTS + name))
+                    self.note("done", name)
+
+    def note_beliefs(self) -> None:
+        """Until when it would count on what it holds, if it froze now."""
+        for name, held in self._held.copy().items():
+            now = self.now()
+            if seconds := held.seconds_left:
+                self.note("believes", name, now + seconds / self.clock_rate)
+
+    @contextmanager
+    def _holding(self, kind: str, held: HeldLock) -> Iterator[None]:
+        name = self._new_name()
+        self._held[name] = held
+        self.note(kind, name)
+        self.note_beliefs()
+        try:
+            yield
+        finally:
+            del self._held[name]
+            self.note("left", name)
+
+    async def _rest_after_faults(self) -> None:
+        if self.phase() != "faults":
+            await self.sleep(1e6)
+
+    def _options(self) -> dict[str, Any]:
+        wait_seconds = self.random.choice((None, None, 0, 0.5))
+        return {"ttl_seconds": self.plan.ttl_seconds, "wait_seconds": wait_seconds}
+
+    def _pause(self, seconds_max: float) -> Awaitable[None]:
+        return self.sleep(seconds_max * self.random.random())
+
+    def _new_name(self) -> str:
+        return f"{self.name}.{next(self._numbers)}"

@@ -1,0 +1,182 @@
+"""One run in virtual time. Each program has a machine and a clock of its own."""
+
+from __future__ import annotations
+
+import gc
+from collections import Counter
+from functools import partial
+from itertools import count
+from random import Random
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import LogLevel, eventAsText, globalLogPublisher
+
+from kvtwist.client import Client
+from kvtwist.core.address import Address
+from kvtwist.recipes import locks, semaphores
+from kvtwist.recipes.queues import queue
+from kvtwist.service import NodeConfig
+from kvtwist.testing.connections import REPEAT_SECONDS
+from kvtwist.testing.disk import DiskQuality
+from kvtwist.testing.machine import Machine
+from kvtwist.testing.network import Host, Network, NetworkQuality
+from tests.simulation.nodes.simulation import run_alone
+from tests.simulation.planting import Patch, instead, planted
+from tests.simulation.recipes.invariants import Notes, violations
+from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan, draw
+from tests.simulation.recipes.program import Program, Task
+from tests.simulation.recipes.scenario import Mend, Scenario
+from tests.simulation.results import Failure, Report
+
+ADDRESSES = tuple(Address(f"127.0.0.{number + 1}", 8001) for number in range(NODES))
+RUN_SECONDS_MAX = 600.0
+
+
+class SimulatedProgram(Program):
+    cancellations = (CancelledError,)
+
+    def __init__(self, world: Simulation, number: int, name: str) -> None:
+        self.clock_rate = world.clock_rate()
+        self.host = world.network.boot(f"127.0.1.{number + 1}", self.clock_rate)
+        self.now, self.note, self.phase = world.now, world.note, lambda: world.phase
+        self.sleep = partial(deferLater, self.host)
+        kv = world.client(self.host, timeout_seconds=world.plan.timeout_seconds)
+        super().__init__(kv, world.plan, number, name)
+        self._tasks = [Deferred.fromCoroutine(self._repeat(each)) for each in self.tasks()]
+
+    async def _repeat(self, task: Task) -> None:
+        while True:
+            await self.attempt(
+                lambda: self.endangered(Deferred.fromCoroutine(task()), self.host.callLater)
+            )
+
+
+class Simulation(Scenario):
+    faults = ("kill", "freeze", "cut")
+
+    def __init__(self, plan: Plan) -> None:
+        super().__init__(plan)
+        quality = NetworkQuality(plan.delay_seconds, late=0.01, late_seconds=0.05)
+        self.network = Network(Random(f"network {plan.seed}"), quality)
+        self.trace, self.notes, self.phase = self.network.trace, Notes(), "faults"
+        self.network.overhear = lambda *_: None  # the trace is for the notes
+        self.machines = [self._machine(number) for number in range(NODES)]
+        self._host = self.network.boot("127.0.2.1")
+        self.sleep = partial(deferLater, self._host)
+        self._programs: dict[str, SimulatedProgram] = {}
+        self._cuts: list[set[tuple[str, str]]] = []
+
+    def run(self) -> Report:
+        """:raises Failure: when an invariant does not hold."""
+        outcome: list[Any] = []
+        globalLogPublisher.addObserver(self._hear)
+        try:
+            with planted(self._seed_names):
+                Deferred.fromCoroutine(self._run()).addBoth(outcome.append)
+                self.network.clock.run_until_filled(outcome, RUN_SECONDS_MAX)
+            gc.collect(0)  # an unhandled error is logged when its Deferred is collected
+        except Exception as error:
+            raise Failure(self.plan, "no_error", f"no_error: {error!r}", self.trace) from error
+        finally:
+            globalLogPublisher.removeObserver(self._hear)
+        if outcome != [None]:
+            self.note("error", "the run", outcome[0].getTraceback() if outcome else "it hangs")
+        for name, wrong in violations(self.notes, self.plan).items():
+            raise Failure(self.plan, name, f"{name}: {wrong}", self.trace)
+        return Report(self.plan.seed, self.trace.digest(), self.notes.counts() + Counter(runs=1))
+
+    def now(self) -> float:
+        return self.network.clock.now
+
+    def note(self, kind: str, name: str, *details: object) -> None:
+        self.notes[kind].append((self.now(), name, *details))
+        self.trace.add(kind, name, details)
+
+    def enter(self, phase: str) -> None:
+        self.phase = phase
+
+    def clock_rate(self) -> float:
+        return 1 + self.plan.drift * self.random.choice((-1, 0, 1))
+
+    def client(self, host: Host, **options: Any) -> Client:
+        random = Random(self.random.random()).random
+        return Client(host, [*map(str, ADDRESSES)], random=random, **options)
+
+    def kill(self, kind: str, number: int) -> Mend:
+        how = self.random.choice(("killed", "reset", "power"))
+        if kind == "node":
+            self.machines[number].crash(how)
+            return self.machines[number].start
+        self._victim(kind, number).die(how)
+        del self.names[number]
+        return partial(self._start, number)
+
+    def freeze(self, kind: str, number: int) -> Mend:
+        host = self._victim(kind, number)
+        host.freeze()
+        return host.thaw
+
+    def cut(self, kind: str, number: int) -> Mend:
+        """From all nodes, in one direction or both."""
+        ip = self._victim(kind, number).ip
+        out = {(ip, each.host) for each in ADDRESSES if each.host != ip}
+        back = {(there, here) for here, there in out}
+        links = self.random.choice((out, back, out | back))
+
+        def change(how: Any) -> None:
+            how(links)
+            self.network.cuts = frozenset().union(*self._cuts)
+
+        change(self._cuts.append)
+        return partial(change, self._cuts.remove)
+
+    async def until_mended(self) -> None:
+        """A cut lasts until TCP sends again."""
+        await self.sleep(4 * REPEAT_SECONDS)
+
+    async def _run(self) -> None:
+        for machine in self.machines:
+            machine.start()
+        kv = self.client(self._host)
+        await self.prepare(kv)
+        for number in range(PROGRAMS):
+            self._start(number)
+        await self.play(kv)
+
+    def _start(self, number: int) -> None:
+        name = self.names[number] = f"p{number}-{len(self._programs)}"
+        self._programs[name] = SimulatedProgram(self, number, name)
+
+    def _victim(self, kind: str, number: int) -> Host:
+        if kind == "node":
+            return self.machines[number].host
+        program = self._programs[self.names[number]]
+        program.note_beliefs()
+        return program.host
+
+    def _machine(self, number: int) -> Machine:
+        config = NodeConfig(
+            name=f"node-{number}",
+            listen=ADDRESSES[number],
+            founders=ADDRESSES,
+            partitions=PARTITIONS,
+        )
+        random = Random(self.random.random())
+        return Machine(config, self.network, random, DiskQuality(), self.clock_rate())
+
+    def _hear(self, event: Any) -> None:
+        if "log_failure" in event or event["log_level"] >= LogLevel.error:
+            self.note("error", "the log", eventAsText(event, includeTimestamp=False))
+
+    def _seed_names(self, patch: Patch) -> None:
+        numbers = count()
+        for module in (locks, semaphores, queue):
+            patch.replace(module, "unique_name", instead(lambda: b"name %d" % next(numbers)))
+        patch.replace(queue, "randbits", instead(lambda _: next(numbers)))
+
+
+def run(seed: int) -> Report:
+    """:raises Failure: when an invariant does not hold."""
+    return run_alone(lambda: Simulation(draw(seed)))
