@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -20,13 +20,29 @@ from kvtwist import client as core
 from kvtwist.aio.calls import awaited, wrapped
 from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation, TransactionResult
 from kvtwist.errors import LockLost
-from kvtwist.recipes.acquisition import checked_callback
+from kvtwist.recipes.acquisition import checked_callback, used_twice
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues.jobs import ClaimedJob
 from kvtwist.recipes.queues.queue import CLAIM_TTL_SECONDS
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
+
+
+class _Block(AbstractAsyncContextManager[_Wrapped], AsyncContextDecorator):
+    def __init__(
+        self, block: AbstractAsyncContextManager[_Wrapped], acquisition: Acquisition[Any]
+    ) -> None:
+        self._block = block
+        self._acquisition = acquisition
+
+    async def __aenter__(self) -> _Wrapped:
+        if self._acquisition._is_used:
+            raise used_twice(self._acquisition)
+        return await self._block.__aenter__()
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return await self._block.__aexit__(*error)
 
 
 class Loss:
@@ -46,8 +62,13 @@ class Loss:
     def ends(self, acquisition: Acquisition[_Held]) -> AbstractAsyncContextManager[_Held]:
         return self.ends_as(acquisition, lambda held: held)
 
+    def ends_as(
+        self, acquisition: Acquisition[_Held], wrap: Callable[[_Held], _Wrapped]
+    ) -> AbstractAsyncContextManager[_Wrapped]:
+        return _Block(self._held(acquisition, wrap), acquisition)
+
     @asynccontextmanager
-    async def ends_as(
+    async def _held(
         self, acquisition: Acquisition[_Held], wrap: Callable[[_Held], _Wrapped]
     ) -> AsyncGenerator[_Wrapped]:
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)

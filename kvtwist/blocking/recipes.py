@@ -7,9 +7,9 @@ before a fork.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ContextDecorator, contextmanager, suppress
 from functools import partial
-from itertools import repeat
+from itertools import count, repeat
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -20,6 +20,7 @@ from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
 from kvtwist.client.loops.thread import LoopThread
 from kvtwist.errors import LockLost, Unavailable
+from kvtwist.recipes.acquisition import used_twice
 from kvtwist.recipes.queues.jobs import ClaimedJob
 
 _Held = TypeVar("_Held")
@@ -27,13 +28,28 @@ _Wrapped = TypeVar("_Wrapped")
 
 
 def entered(acquisition: Acquisition[_Held]) -> AbstractContextManager[_Held]:
-    return _held_on(calls.worker, lambda held: held, acquisition)
+    return _Block(lambda held: held, acquisition)
 
 
 def entered_as(
     wrap: Callable[[_Held], _Wrapped],
 ) -> Callable[[Acquisition[_Held]], AbstractContextManager[_Wrapped]]:
-    return lambda acquisition: _held_on(calls.worker, wrap, acquisition)
+    return lambda acquisition: _Block(wrap, acquisition)
+
+
+class _Block(AbstractContextManager[_Wrapped], ContextDecorator):
+    def __init__(self, wrap: Callable[[_Held], _Wrapped], acquisition: Acquisition[_Held]) -> None:
+        self._block = _held_on(calls.worker, wrap, acquisition)
+        self._acquisition = acquisition
+        self._uses = count()
+
+    def __enter__(self) -> _Wrapped:
+        if next(self._uses):
+            raise used_twice(self._acquisition)
+        return self._block.__enter__()
+
+    def __exit__(self, *error: Any) -> bool | None:
+        return self._block.__exit__(*error)
 
 
 @contextmanager
@@ -69,7 +85,7 @@ class _Lock(HeldLock):
 
 
 def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[HeldLock]:
-    return _held_on(calls.worker, _Lock, lock)
+    return _Block(_Lock, lock)
 
 
 class Leader(_Lock):

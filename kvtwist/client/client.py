@@ -597,9 +597,11 @@ class Client(Recipes):
         *,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        helper_keys: bool = True,
     ) -> Deferred[int]:
         """The number of keys that `scan` finds with these arguments. It reads all those keys."""
-        return self._started(count_keys(self.scan(prefix, start=start, end=end, keys_only=True)))
+        items = self.scan(prefix, start=start, end=end, keys_only=True, helper_keys=helper_keys)
+        return self._started(count_keys(items))
 
     def scan(
         self,

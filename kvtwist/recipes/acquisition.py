@@ -42,7 +42,7 @@ class Acquisition(ABC, Generic[_Held]):
         :raises LockTaken: when another client had it for all of the time to wait.
         """
         if self._is_used:
-            raise RuntimeError(f"call {self._call} again: each result can be taken once")
+            raise used_twice(self)
         self._is_used = True
         return Deferred.fromCoroutine(self._take()).addCallback(self._taken)
 
@@ -86,6 +86,10 @@ class Acquisition(ABC, Generic[_Held]):
 
     @abstractmethod
     async def _give_back(self, held: _Held) -> None: ...
+
+
+def used_twice(acquisition: Acquisition[Any]) -> RuntimeError:
+    return RuntimeError(f"call {acquisition._call} again: each result is for one block")
 
 
 def shielded(

@@ -10,6 +10,8 @@ changes to a starvation mode in the same way.
   ever.
 * Only the claimant writes while the lock is held. It renews the claim, and deletes it when it has
   the lock or gives up. The claim of a dead waiter expires.
+* A waiter that is passed again and again *rests* between two looks, unless it has the claim.
+  Otherwise each turn would cost requests of all waiters.
 
 A claim is only advice. Mutual exclusion rests on the lock's own key, so every error here is
 ignored, and clients of 0.1.0, which know no claims, are safe beside these.
@@ -17,7 +19,6 @@ ignored, and clients of 0.1.0, which know no claims, are safe beside these.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
@@ -26,8 +27,9 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 
 from kvtwist.api.records import Record
+from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, VersionMismatch
-from kvtwist.recipes.context import Store
+from kvtwist.recipes.context import Context
 
 SUFFIX: Final = b":kvtwist-waiter"
 PATIENCE_SECONDS: Final = 0.25
@@ -40,6 +42,11 @@ DELAY_SECONDS_MAX: Final = 0.5
 it no longer than this."""
 RACES_MAX: Final = 3
 """After so many lost races a waiter overwrites the claim. With a slow network it would lose all."""
+RESTLESS_TURNS: Final = 8
+REST_SECONDS: Final = 0.05
+REST_SECONDS_MAX: Final = 4.0
+"""After so many turns of others a waiter rests for a random part of this time, which doubles with
+each further one. It is at most half of the time that it has waited."""
 
 _Result = TypeVar("_Result")
 
@@ -53,21 +60,21 @@ class Claim:
 
     def __init__(
         self,
-        client: Store,
-        reactor: Any,
-        random: Callable[[], float],
+        context: Context,
         lock_key: bytes,
         name: bytes,
         ttl_seconds: float,
     ) -> None:
-        self._client = client
-        self._reactor = reactor
-        self._random = random
+        self._context = context
+        self._client = context.store
+        self._reactor = context.reactor
         self._key = lock_key + SUFFIX
         self._name = name
         self._ttl_seconds = min(ttl_seconds, TTL_SECONDS_MAX)
         self._version = 0
-        self._lost_races = 0
+        self._joined = 0.0
+        self._lost_races = self._turns = 0
+        self._resting: Deferred[None] | None = None
         self._running: Deferred[None] | None = None
         self._waiting: Deferred[Any] | None = None
         self._has_left = False
@@ -90,7 +97,20 @@ class Claim:
     def join(self, ticket: int) -> None:
         """Begin to compete for the claim. Later calls change nothing."""
         if self._running is None:
+            self._joined = self._context.seconds()
             self._running = Deferred.fromCoroutine(self._run(ticket))
+
+    async def rest(self, seconds_max: float) -> None:
+        """Another client has taken the lock. Pause if many seem to wait."""
+        self._turns += 1
+        if not self.is_mine and (seconds := min(self._rest_seconds(), seconds_max)) > 0:
+            self._resting = self._context.pause_up_to(seconds)
+            await self._resting
+
+    def _rest_seconds(self) -> float:
+        more, waited_seconds = self._turns - RESTLESS_TURNS, self._context.seconds() - self._joined
+        seconds = backoff(more, REST_SECONDS, REST_SECONDS_MAX) if more >= 0 else 0.0
+        return min(seconds, waited_seconds / 2)
 
     def leave(self) -> Deferred[None]:
         """Stop competing. Fires when this waiter's claim is deleted, or the attempt takes long."""
@@ -116,6 +136,8 @@ class Claim:
             while True:
                 try:
                     await (self._renew() if self.is_mine else self._compete(ticket))
+                    if self.is_mine and self._resting is not None and not self._resting.called:
+                        self._resting.callback(None)
                 except KvtwistError:
                     self._version = 0
                     await self._pause(self._ttl_seconds / 3)
@@ -125,7 +147,7 @@ class Claim:
 
     async def _compete(self, ticket: int) -> None:
         """Write the claim, or wait until that of an earlier waiter changes."""
-        await self._pause(self._random() * SPREAD_SECONDS)
+        await self._pause(self._context.random() * max(SPREAD_SECONDS, self._rest_seconds()))
         record = await self._until_left(self._read())
         if record is not None and self._wrote(record):
             self._version = record.version  # the answer was lost

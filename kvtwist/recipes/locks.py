@@ -85,9 +85,7 @@ class Lock(Acquisition[HeldLock]):
         self._on_lost = checked_callback(on_lost)
         self._name = unique_name()
         self._value = self._name if value is None else checked_bytes("value", value)
-        self._claim = Claim(
-            context.store, context.reactor, context.random, self._key, self._name, self._ttl_seconds
-        )
+        self._claim = Claim(context, self._key, self._name, self._ttl_seconds)
 
     async def _take(self) -> HeldLock:
         end_seconds = self._seconds() + self._wait_seconds
@@ -126,6 +124,7 @@ class Lock(Acquisition[HeldLock]):
             pause_seconds = backoff(lost_races, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             while record is not None:
                 self._claim.join(record.version)
+                await self._claim.rest((end_seconds - self._seconds()) / 2)
                 record = await self._wait_until_free(record, end_seconds, pause_seconds)
             lost_races += 1
 

@@ -16,6 +16,7 @@ from itertools import count
 import pytest
 
 from kvtwist.blocking import Client
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from kvtwist.testing.processes import Processes
 
 __all__ = ["RealCluster", "kvtwist_client", "kvtwist_cluster"]
@@ -68,6 +69,8 @@ def _kvtwist_processes() -> Iterator[Processes]:
     processes = Processes()
     try:
         processes.found()
+        for node in processes.nodes.values():  # it could not rise after a `kill`
+            node.wait_for(f"the cluster version is {CLUSTER_VERSION} now")
         yield processes
     finally:
         processes.close()

@@ -57,6 +57,16 @@ class ElectionTests(RecipeCase):
             self.assertLess(self.now - began, 0.1)
 
     @simulated
+    async def test_a_turn_does_not_wake_all_candidates(self):
+        async def lead(client):
+            async with client.election("e").lead():
+                await self.sleep(0.01)
+
+        waits = self.calls("wait")
+        await together(lead(self.new_client()) for _ in range(100))
+        self.assertLess(len(waits), 100 * 30)
+
+    @simulated
     async def test_set_value_without_an_answer(self):
         async with self.kv.election("boss").lead("a", ttl_seconds=30) as leader:
             with self.cut_off(self.kv, one_way=True), self.assertRaises(OutcomeUnknown):

@@ -53,6 +53,11 @@ class BlockingTests(NodeCase):
         self.assertEqual(threads, [get_ident()] * 7)
         self.assertEqual(kv.delete_many(each.key for each in kv.scan()), {b"a": True})
 
+    def test_one_block_for_each_call(self):
+        semaphore = self.kv.semaphore("s", 2)
+        with semaphore, self.assertRaisesRegex(RuntimeError, "again"), semaphore:
+            pass
+
     def test_ctrl_c_in_a_function(self):
         def interrupted(_):
             raise KeyboardInterrupt

@@ -73,10 +73,8 @@ class LeaseTests(RecipeCase):
         (session,) = [
             each.session for each in self.kv._runner.sessions.by_partition if each.session
         ]
-        session.try_reserve_seq()
-        bulk = session.reserve_seqs(ANSWERS_MAX)
+        await session.reserve_seqs(ANSWERS_MAX)  # as a large `put_many` does
         self.assertTrue(await self.kv.touch("{a}", 10, version=version))
-        self.assertNoResult(bulk)
 
 
 class RegistrationTests(RecipeCase):

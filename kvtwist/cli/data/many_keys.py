@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 AT_ONCE: Final = 1000
 """So many keys are written together."""
 
+_helper_keys_option = click.option(
+    "--no-helper-keys",
+    is_flag=True,
+    help="Leave out the keys that locks, semaphores and queues write for themselves.",
+)
 _start_option = click.option("--start", metavar="KEY", help="The lowest key, with its PREFIX.")
 _end_option = click.option("--end", metavar="KEY", help="The first key that is too high.")
 
@@ -45,9 +50,7 @@ def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> b
 @_start_option
 @_end_option
 @click.option("--reverse", is_flag=True, help="Go from the highest key down.")
-@click.option(
-    "--no-helper-keys", is_flag=True, help="Leave out keys with :kvtwist-, as locks write."
-)
+@_helper_keys_option
 @json_too
 async def scan(
     client: Client,
@@ -90,9 +93,15 @@ async def scan(
 @bytes_argument("prefix", default="")
 @_start_option
 @_end_option
+@_helper_keys_option
 @json_too
 async def count(
-    client: Client, printer: Printer, prefix: bytes, start: str | None, end: str | None
+    client: Client,
+    printer: Printer,
+    prefix: bytes,
+    start: str | None,
+    end: str | None,
+    no_helper_keys: bool,
 ) -> int:
     """Print the number of keys with PREFIX.
 
@@ -102,6 +111,7 @@ async def count(
         prefix,
         start=_bound(printer, prefix, "--start", start),
         end=_bound(printer, prefix, "--end", end),
+        helper_keys=not no_helper_keys,
     )
     if printer.as_json:
         printer.object({"count": number})

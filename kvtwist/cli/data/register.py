@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -59,6 +60,10 @@ async def register(
     """
     from kvtwist.cli.data.job import Job, end_like
 
+    # click drops the dashes. Before an argument that looks like an option, they are needed.
+    before_value = sys.argv[-len(command) - 3 : -len(command) - 1]
+    if "--" in before_value and b"-" not in (key[:1], value[:1]):
+        raise ConfigurationError("KEY or VALUE is missing: kvcli register KEY VALUE -- COMMAND")
     try:
         wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:

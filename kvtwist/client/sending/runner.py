@@ -92,6 +92,7 @@ class RequestRunner:
         self._seconds = seconds
         self._random = random
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
+        self._renewal_sessions = ClientSessions(reactor, self._open_session, seconds)
         self.windows = Windows(reactor, links.timeouts, timeout_seconds)
         self.windows.on_slow_answer = self._ask_about_disks
         self._next_disk_query_seconds = 0.0
@@ -135,8 +136,8 @@ class RequestRunner:
         return self.run(Request(self, command, arguments, end_seconds, timeout_seconds, attempts))
 
     def renew(self, arguments: Values, seconds: float) -> Request:
-        """Start a `Touch` that goes ahead of other writes."""
-        end, attempts = self._seconds() + seconds, WriteAttempts(self.sessions)
+        """Start a `Touch` that waits behind no other write, in a window or in a session."""
+        end, attempts = self._seconds() + seconds, WriteAttempts(self._renewal_sessions)
         request = Request(self, commands.Touch, arguments, end, seconds, attempts)
         request.kind = RENEWALS
         return self.run(request)
@@ -177,7 +178,8 @@ class RequestRunner:
             self._send(request, link)
         else:
             proceed = partial(self._session_opened, request)
-            if not self.sessions.wait_for_opening(request.key, request.end_seconds, proceed):
+            sessions = self._renewal_sessions if request.kind == RENEWALS else self.sessions
+            if not sessions.wait_for_opening(request.key, request.end_seconds, proceed):
                 self._prepare(request)
 
     def failed(self, request: Request, error: KvtwistError) -> None:
@@ -311,9 +313,7 @@ class RequestRunner:
                 partition_map = leaders.partition_map or await leaders.fetch_map(seconds)
                 if request.write_attempts is not None:
                     partition = partition_map.partition_of(request.key)
-                    await request.write_attempts.begin(
-                        request.command, partition, request.key, end, request.kind == RENEWALS
-                    )
+                    await request.write_attempts.begin(request.command, partition, request.key, end)
                 seconds = self.attempt_seconds(end)
                 link = await leaders.link_for(request.key, request.is_stale, seconds)
             except KvtwistError as error:
@@ -428,6 +428,7 @@ class RequestRunner:
     def _on_partition_map(self, partition_map: PartitionMap) -> None:
         settings = partition_map.settings
         self.sessions.set_cluster(settings.partitions, settings.durable)
+        self._renewal_sessions.set_cluster(settings.partitions, settings.durable)
         self.windows.set_partitions(settings.partitions)
 
     def timeout_note(self, seconds: float) -> str:

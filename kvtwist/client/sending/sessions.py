@@ -1,8 +1,9 @@
 """The client's sessions: they let the client send a write again if it got no answer.
 
-A client opens one session in each partition. It gives each write in a session a sequence number
-(seq). The partition carries out each seq once and remembers the answer, so a second attempt gets
-the same answer (`kvtwist.core.state.sessions`). This is the method of RIFL (Lee et al.,
+A client opens one session in each partition, and another for renewals. It gives each write in a
+session a sequence number (seq). The partition carries out each seq once and remembers the answer,
+so a second attempt gets the same answer
+(`kvtwist.core.state.sessions`). This is the method of RIFL (Lee et al.,
 "Implementing linearizability at large scale and low latency", SOSP 2015), whose "RPC id" is our
 session and seq.
 
@@ -93,16 +94,14 @@ class ClientSession:
         self._unanswered.add(seq)
         return seq
 
-    def reserve_seqs(self, count: int, is_urgent: bool = False) -> Deferred[int | None]:
+    def reserve_seqs(self, count: int) -> Deferred[int | None]:
         """Fires with the first of *count* seqs, as soon as there is room for all of them.
 
-        Requests are served in their order, urgent ones first. Fires with ``None`` if the session
-        expires.
+        Requests are served in their order. Fires with ``None`` if the session expires.
         """
         assert 1 <= count <= ANSWERS_MAX, count
         waiting: Deferred[int | None] = Deferred(self._cancelled)
         self._waiting[waiting] = count
-        self._waiting.move_to_end(waiting, last=not is_urgent)
         self._serve()
         return waiting
 
@@ -206,7 +205,7 @@ class ClientSessions:
         return self.is_durable or command is not Put
 
     async def reserve(
-        self, partition: int, key: bytes, count: int, deadline: float, is_urgent: bool = False
+        self, partition: int, key: bytes, count: int, deadline: float
     ) -> tuple[ClientSession, int] | None:
         """Reserve *count* seqs in the session of a partition.
 
@@ -217,7 +216,7 @@ class ClientSessions:
         """
         while (session := await self.session(partition, key, deadline)) is not None:
             reason = "too many writes before it have no answer yet"
-            first = await self._before(session.reserve_seqs(count, is_urgent), deadline, reason)
+            first = await self._before(session.reserve_seqs(count), deadline, reason)
             if first is not None:
                 return session, first
         return None
@@ -337,19 +336,14 @@ class WriteAttempts:
         return True
 
     async def begin(
-        self,
-        command: type[amp.Command],
-        partition: int,
-        key: bytes,
-        deadline: float,
-        is_urgent: bool = False,
+        self, command: type[amp.Command], partition: int, key: bytes, deadline: float
     ) -> None:
         """Wait for a place in the partition's session, if *command* needs one.
 
         :raises KvtwistError: when there is no session, or no room in it, before *deadline*.
         """
         if self._session is None and self._sessions.are_used_for(command):
-            place = await self._sessions.reserve(partition, key, 1, deadline, is_urgent)
+            place = await self._sessions.reserve(partition, key, 1, deadline)
             if place is not None:
                 self._session, self._seq = place
 
