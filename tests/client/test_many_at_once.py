@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from kvtwist.client.mirror import ClusterProbe
 from kvtwist.client.sending import links
+from kvtwist.client.successor import Successor
 from kvtwist.errors import ConfigurationError, Forbidden, Overloaded, Unavailable
 from kvtwist.node.limits import Limits
 from kvtwist.testing.disk import DiskQuality
@@ -165,11 +165,11 @@ class ManyTests(ReachCase):
     def test_a_probe_that_cannot_begin(self):
         """As while a certificate is replaced. The next one is not stuck behind it."""
         self.begin(parked=1)
-        probe = ClusterProbe()
-        self.assertRaises(
-            ConfigurationError, probe.cluster_id, lambda: self.cluster.client(cert="missing.pem")
-        )
-        self.assertEqual(len(self.result(probe.cluster_id(self.cluster.client))), 32)
+        options = [{}, {"cert": "missing.pem"}]
+        successor = Successor(self.client._links, lambda: self.cluster.client(**options.pop()))
+        self.assertRaises(ConfigurationError, successor.find)
+        self.result(successor.find())
+        self.assertEqual(options, [])
 
     def test_mirrors_in_an_outage(self):
         """They do not open connections each."""
