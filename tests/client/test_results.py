@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.results import Record
+from kvtwist.api.records import Record
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.request import Request

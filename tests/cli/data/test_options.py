@@ -57,7 +57,9 @@ class OptionTests(ShellCase):
             self.assertRaises(ConfigurationError, batch.parse, source_of(line), self.fail)
 
     def test_ranges(self):
-        self.result_of(self.client.put_many(dict.fromkeys(("a1", "a2", "a3", "b:kvtwist-x"), "")))
+        self.result_of(
+            self.client.put_many(dict.fromkeys(("a1", "a2", "a3", "b:kvtwist-waiter"), ""))
+        )
         for line, out in (
             ("scan a --keys-only --start a2 --end a3", "a2\n"),
             ("scan --keys-only --start a3 --no-helper-keys", "a3\n"),
