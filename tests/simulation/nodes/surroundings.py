@@ -10,7 +10,7 @@ from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from kvtwist.client import locks, watch
+from kvtwist.client import watch
 from kvtwist.client.sending import sessions
 from kvtwist.core.cluster.topology import FoundingRecord, Topology
 from kvtwist.core.controller import planner, rows
@@ -21,6 +21,7 @@ from kvtwist.node.partitions import reader
 from kvtwist.node.replication import compaction, recovery
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
+from kvtwist.recipes import locks
 from kvtwist.storage import record_cache
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.planting import Patch, instead
