@@ -16,6 +16,7 @@ class Plan(NamedTuple):
     :ivar waits_seconds: a worker draws one for each ``take``.
     :ivar drift: a clock is so much too fast or too slow.
     :ivar recipes: ``keys`` are leases and registrations. A run with only one is much faster.
+    :ivar loses_node: one is killed for good at the end of the faults.
     """
 
     seed: int
@@ -29,6 +30,7 @@ class Plan(NamedTuple):
     delay_seconds: float = 0.0005
     drift: float = 0.0
     recipes: tuple[str, ...] = RECIPES
+    loses_node: bool = False
 
 
 def draw(seed: int) -> Plan:
@@ -45,4 +47,5 @@ def draw(seed: int) -> Plan:
         delay_seconds=choice((0.0005, 0.005)),
         drift=0.05,
         recipes=choice((RECIPES, ("queue",), *((each,) for each in RECIPES))),
+        loses_node=choice((False, False, True)),
     )

@@ -74,6 +74,8 @@ class Scenario:
         await self._make_faults()
         self.enter("quiet")
         self.kill("program", PROGRAMS - 1)
+        if self.plan.loses_node:
+            self.kill("node", self.random.randrange(NODES))
         await self.until_mended()
         await self._until_healthy(kv)
         self.note("healthy", "", sorted(self.names.values()))
