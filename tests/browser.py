@@ -6,18 +6,20 @@ byte. So no port and no other package is needed. https://chromedevtools.github.i
 
 from __future__ import annotations
 
+import atexit
 import base64
 import itertools
 import json
 import os
 import shutil
+import subprocess
 import tempfile
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
-from twisted.internet.protocol import ProcessProtocol
 from twisted.trial.unittest import SkipTest
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
@@ -31,45 +33,78 @@ ARGUMENTS: Final = (
     "--disable-sync",
     "--no-first-run",
     "--hide-scrollbars",
+    "about:blank",
 )
-FROM_US, TO_US = 3, 4
-"""The file descriptors that Chromium uses for the protocol."""
+ON_PIPES: Final = ("sh", "-c", 'exec "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1', "sh")
+"""Chromium reads the protocol from file descriptor 3, and writes it to 4."""
 
 WAIT_MS: Final = 10_000
 
 
-class Browser(ProcessProtocol):
-    """A running browser with one page."""
+class Chromium:
+    """The process. Tests share it, because its start costs more than most of them.
+
+    It is not a process of the reactor, which trial would end after each test.
+    """
 
     def __init__(self) -> None:
+        program = os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, NAMES)), None)
+        if program is None:
+            raise SkipTest("there is no Chromium on the PATH, and CHROMIUM does not name one")
         self._numbers = itertools.count(1)
-        self._answers: dict[int, Deferred[Any]] = {}
         self._received = b""
-        self._session: dict[str, str] = {}
-        self._ended: Deferred[None] = Deferred()
         self._profile = tempfile.mkdtemp(prefix="kvtwist-browser-")
+        # Chromium does not start as root with its own protection.
+        root = ["--no-sandbox"] if os.geteuid() == 0 else []
+        self.process: Any = subprocess.Popen(
+            (*ON_PIPES, program, *root, f"--user-data-dir={self._profile}", *ARGUMENTS),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        atexit.register(self._stop)
+
+    def _stop(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        shutil.rmtree(self._profile, ignore_errors=True)
+
+    def send(self, **message: Any) -> int:
+        """Return the id that the answer will have."""
+        number = next(self._numbers)
+        self.process.stdin.write(json.dumps({"id": number, **message}).encode() + b"\0")
+        self.process.stdin.flush()
+        return number
+
+    def receive(self) -> list[Any]:
+        if not (data := self.process.stdout.read1()):
+            raise EOFError("Chromium has ended")
+        *messages, self._received = (self._received + data).split(b"\0")
+        return [*map(json.loads, messages)]
+
+
+_shared_chromium = cache(Chromium)
+
+
+class Browser:
+    """A new tab. Only one can be open at a time."""
+
+    def __init__(self) -> None:
+        self._chromium = _shared_chromium()
+        self._answers: dict[int, Deferred[Any]] = {}
+        self._session: dict[str, str] = {}
+        self._target = ""
         self.errors: list[str] = []  # exceptions and refused scripts of the page
 
     @classmethod
     async def start(cls) -> Browser:
-        """Start a browser.
+        """Open the tab.
 
-        :raises SkipTest: if there is none on this machine.
+        :raises SkipTest: if there is no browser on this machine.
         """
-        program = os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, NAMES)), None)
-        if program is None:
-            raise SkipTest("there is no Chromium on the PATH, and CHROMIUM does not name one")
         browser = cls()
-        # Chromium does not start as root with its own protection.
-        root = ["--no-sandbox"] if os.geteuid() == 0 else []
-        reactor.spawnProcess(
-            browser,
-            program,
-            [program, *ARGUMENTS, *root, f"--user-data-dir={browser._profile}"],
-            env=os.environ,
-            childFDs={0: "w", 1: "r", 2: "r", FROM_US: "w", TO_US: "r"},
-        )
+        reactor.addReader(browser)
         made = await browser.call("Target.createTarget", url="about:blank")
+        browser._target = made["targetId"]
         attached = await browser.call(
             "Target.attachToTarget", targetId=made["targetId"], flatten=True
         )
@@ -79,9 +114,9 @@ class Browser(ProcessProtocol):
         return browser
 
     async def stop(self) -> None:
-        self.transport.signalProcess("KILL")  # type: ignore[union-attr]
-        await self._ended
-        shutil.rmtree(self._profile, ignore_errors=True)
+        self._session = {}
+        await self.call("Target.closeTarget", targetId=self._target)
+        reactor.removeReader(self)
 
     # -- What a test does
 
@@ -142,30 +177,33 @@ class Browser(ProcessProtocol):
     # -- The protocol
 
     def call(self, method: str, **params: Any) -> Deferred[Any]:
-        number = next(self._numbers)
+        number = self._chromium.send(method=method, params=params, **self._session)
         answer = self._answers[number] = Deferred()
-        message = {"id": number, "method": method, "params": params, **self._session}
-        self.transport.writeToChild(FROM_US, json.dumps(message).encode() + b"\0")  # type: ignore[union-attr]
         return answer
 
-    def childDataReceived(self, childFD: int, data: bytes) -> None:
-        if childFD != TO_US:
-            return
-        *messages, self._received = (self._received + data).split(b"\0")
-        for message in map(json.loads, messages):
+    # -- An IReadDescriptor
+
+    def fileno(self) -> int:
+        return self._chromium.process.stdout.fileno()
+
+    def logPrefix(self) -> str:
+        return "browser"
+
+    def doRead(self) -> None:
+        for message in self._chromium.receive():
             answer = self._answers.pop(message.get("id"), None)
             if answer is not None and "error" in message:
                 answer.errback(AssertionError(message["error"]["message"]))
             elif answer is not None:
                 answer.callback(message["result"])
-            elif message["method"] == "Runtime.exceptionThrown":
+            elif message.get("method") == "Runtime.exceptionThrown":
                 self.errors.append(json.dumps(message["params"]["exceptionDetails"]))
-            elif message["method"] == "Log.entryAdded":
+            elif message.get("method") == "Log.entryAdded":
                 entry = message["params"]["entry"]
                 if entry["source"] != "network":  # a server that is gone is no error of the page
                     self.errors.append(entry["text"])
 
-    def processEnded(self, reason: Any) -> None:
+    def connectionLost(self, reason: Any) -> None:
+        _shared_chromium.cache_clear()
         for answer in self._answers.values():
             answer.errback(reason)
-        self._ended.callback(None)

@@ -100,7 +100,7 @@ class _Act(Resource):
 
 
 class BrowserTests(TestCase):
-    """One browser for each test."""
+    """A new tab for each test."""
 
     timeout = 60
 
