@@ -3,12 +3,14 @@ user."""
 
 from __future__ import annotations
 
+import atexit
 import os
 import shutil
 import signal
 import subprocess
 import time
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from tests.processes.databases import until
@@ -33,6 +35,20 @@ def _directory(processes: Processes, name: str) -> Path:
         shutil.chown(directory, "postgres")
         processes.directory.chmod(0o711)
     return directory
+
+
+def _run(directory: Path, *command: str | Path) -> None:
+    subprocess.run((*_AS_USER, *command), cwd=directory, stdout=subprocess.DEVNULL, check=True)
+
+
+@cache
+def _new_database() -> Path:
+    """A data directory on which no server has run. A copy costs much less than ``initdb``."""
+    processes = Processes(nodes=0)
+    atexit.register(processes.close)
+    directory = _directory(processes, "postgresql")
+    _run(directory, f"{_binaries()}/initdb", "--auth=trust", "--username=kv", "--no-sync", "data")
+    return directory / "data"
 
 
 def _name(program: str, port: int) -> str:
@@ -65,15 +81,11 @@ class PostgresqlServer:
         self.url = url_of(self.port)
         directory = _directory(processes, _name("postgresql", self.port))
         data = f"{directory}/data"
-        making = ("initdb", "--auth=trust", "--username=kv", "--no-sync", data)
-        if standby_of is not None:
-            making = ("pg_basebackup", "-d", standby_of.url, "-D", data, "-R", "-N", "-cfast")
-        subprocess.run(
-            (*_AS_USER, f"{_binaries()}/{making[0]}", *making[1:]),
-            cwd=directory,
-            stdout=subprocess.DEVNULL,
-            check=True,
-        )
+        if standby_of is None:
+            _run(directory, "cp", "-a", _new_database(), data)
+        else:
+            options = ("-d", standby_of.url, "-D", data, "-R", "-N", "-cfast")
+            _run(directory, f"{_binaries()}/pg_basebackup", *options)
         self._command = (f"{_binaries()}/postgres", "-D", data, "-p", f"{self.port}", "-k", "")
         self._command += (
             "-c",
