@@ -16,6 +16,13 @@ from tests.simulation.transactions.simulator import MINIMUM_PER_RUN, SIMULATOR
 SEEDS = range(20)
 HUNTED_SEEDS = range(100)
 """A hunt ends at its first finding, mostly within ten."""
+FIRST_SEEDS = {
+    "put_ignores_locks": 7,
+    "early_forget": 8,
+    "snapshot_omits_intents": 12,
+    "backup_of_any_moment": 5,
+}
+"""The longest hunts begin with a seed that has found their mutant. A stale one only costs time."""
 
 FOUND_BY = {
     "get_ignores_locks": "strict_serializability",
@@ -83,8 +90,9 @@ class SimulationTests(RunCase):
 
     def test_mutants(self) -> None:
         for name, invariant in FOUND_BY.items():
+            seeds = sorted(HUNTED_SEEDS, key=lambda seed: seed != FIRST_SEEDS.get(name))
             with MUTANTS.planted(name):
-                is_found = any(broken_by(name, seed).startswith(invariant) for seed in HUNTED_SEEDS)
+                is_found = any(broken_by(name, seed).startswith(invariant) for seed in seeds)
             self.flushLoggedErrors()
             self.assertTrue(is_found, name)
 
