@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import struct
 import subprocess
 import sys
 import tempfile
@@ -25,25 +26,31 @@ class Stage(NamedTuple):
 
     :ivar needs: the stage that must pass before it. That one runs even if it was not asked for.
     :ivar after: stages that must be over before it, if they run at all.
+    :ivar is_batch: whether it has no deadlines, so that its processes can take long turns.
     """
 
     command: str
     needs: str = "install"
     after: tuple[str, ...] = ()
+    is_batch: bool = False
 
 
 STAGES = {
     "install": Stage("make .venv/installed-dev", needs=""),
     "test": Stage("make test"),
     "processes": Stage("make test-processes", after=("test",)),
-    "isolated": Stage("make test-isolated"),
+    # Beside `test`, it would delay `processes`, which begins the longest chain of stages.
+    "isolated": Stage("make test-isolated", after=("test",)),
     # Beside two stages of higher priority, tests could starve until their limits against hangs.
-    "slow": Stage("make test-slow", after=("test", "isolated")),
-    "wheel": Stage("nice -n 19 make compiled"),
+    "slow": Stage("make test-slow", after=("test", "isolated"), is_batch=True),
+    "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # The wheel's build has a copy of the sources in the checkout for a while.
-    "check": Stage("nice -n 19 make check", after=("wheel",)),
+    "check": Stage("nice -n 19 make check", after=("wheel",), is_batch=True),
     "compiled": Stage(
-        "nice -n 19 make test-compiled GROUPS=quick,slow", "wheel", ("test", "isolated", "check")
+        "nice -n 19 make test-compiled GROUPS=quick,slow",
+        "wheel",
+        ("test", "isolated", "check"),
+        is_batch=True,
     ),
     "compiled-processes": Stage(
         "make test-compiled GROUPS=start,isolated,processes", "wheel", ("test", "processes")
@@ -55,6 +62,20 @@ END_SECONDS_MAX = 10.0
 
 INTERRUPTIONS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _PR_SET_CHILD_SUBREAPER = 36
+_SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
+BATCH_SLICE_NS = 50_000_000
+
+
+def lengthen_slices() -> None:
+    """Ask for long time slices, also for descendants. Linux ignores this before 6.12.
+
+    A process begins each turn with cold caches. With the usual turns of a few milliseconds,
+    simulators that share a core need a tenth more CPU time.
+    """
+    if number := _SCHED_SETATTR.get(os.uname().machine):
+        # struct sched_attr: size, policy, flags, nice, priority, runtime, deadline, period
+        wanted = struct.pack("IIQiIQQQ", 48, os.SCHED_OTHER, 0, os.nice(0), 0, BATCH_SLICE_NS, 0, 0)
+        ctypes.CDLL(None).syscall(number, 0, wanted, 0)
 
 
 class Job(NamedTuple):
@@ -115,6 +136,7 @@ class Run:
             stdout=output,
             stderr=output,
             process_group=0,
+            preexec_fn=lengthen_slices if stage.is_batch else None,
         )
         self.running[process.pid] = Job(name, process, output, time.monotonic())
 
