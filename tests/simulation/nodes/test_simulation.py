@@ -9,8 +9,10 @@ import sys
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 from twisted.internet.defer import DebugInfo
+from twisted.trial.reporter import TestResult
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.testing.garbage import uncollected
@@ -43,9 +45,18 @@ class RunCase(SynchronousTestCase):
         self.flushLoggedErrors(Breakdown)
         if self._has_logged:
             # They have kept their runs alive. Killed programs must not end in a later test.
-            self.patch(DebugInfo, "__del__", lambda _: None)
-            gc.collect()
-            gc.collect()
+            # Not `self.patch`: trial has run the cleanups already, so it would never be undone.
+            with patch.object(DebugInfo, "__del__", lambda _: None):
+                gc.collect()
+                gc.collect()
+
+
+class RunCaseTests(SynchronousTestCase):
+    def test_later_tests_see_unhandled_errors(self) -> None:
+        case, before = RunCase("flushLoggedErrors"), DebugInfo.__del__
+        case._has_logged = True
+        case.run(TestResult())
+        self.assertIs(DebugInfo.__del__, before)
 
 
 class BatchTests(RunCase):
