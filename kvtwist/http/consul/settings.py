@@ -1,0 +1,21 @@
+"""The settings of the API."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """:ivar address: at which clients reach the proxy.
+    :ivar timeout_seconds: that of the client. Patroni gives a request 3.3 s.
+    """
+
+    address: str = "127.0.0.1:8500"
+    prefix: bytes = b""
+    meta_prefix: bytes = b"kvhttp:"
+    timeout_seconds: float = 3.0
+    value_bytes_max: int = 512 << 10
+    operations_max: int = 128
+    listing_bytes_max: int = 16 << 20
+    waiters_max: int = 8192
