@@ -1,0 +1,145 @@
+"""Answers GET: at once, or when the index is no longer that of the request.
+
+A query blocks while the two are *equal*, not while ours is lower: a restore can take it back.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.errors import Overloaded, Unavailable
+from kvtwist.http.consul import listings, replies
+from kvtwist.http.consul.alarms import Alarm, Alarms, Subject, ring
+from kvtwist.http.consul.groups import Groups
+from kvtwist.http.consul.layout import entry_of
+from kvtwist.http.consul.replies import Form
+from kvtwist.http.consul.store import Store
+from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
+from kvtwist.http.messages import Response
+from kvtwist.semaphore import Semaphore
+
+LISTINGS_AT_ONCE: Final = 4
+"""This bounds their memory."""
+PAUSE_SECONDS: Final = 1.0
+"""Before another read in an outage. And before the answer to an index that cannot be ours, so that
+no client spins."""
+
+
+class Query(NamedTuple):
+    subject: Subject
+    form: Form
+    is_stale: bool = False
+
+
+class _State(NamedTuple):
+    """:ivar number: the index; 0 if the key is absent."""
+
+    response: Response
+    number: int
+    holders: list[Subject]
+
+    def index_for(self, known: int) -> int:
+        """Absence has an odd index, which is not lower than the one that the client knows."""
+        return self.number or known | 1
+
+    def answer(self, known: int = 0) -> Response:
+        return replies.with_index(self.response, self.index_for(known))
+
+
+class Queries:
+    def __init__(self, store: Store) -> None:
+        self.waiters = 0
+        self._store = store
+        self._alarms = Alarms(store)
+        self._groups: Groups[Query, _State] = Groups(
+            store.reactor, self._read_for_all, store.settings.timeout_seconds
+        )
+        self._listings = Semaphore(LISTINGS_AT_ONCE)
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._alarms.stop()
+
+    def answer(self, query: Query, known: int, wait_seconds: float) -> Deferred[Response]:
+        """:param known: 0 does not block."""
+        if not known:
+            return self._groups.run(query, query).addCallback(_State.answer)
+        if self.waiters >= (limit := self._store.settings.waiters_max):
+            raise Overloaded(f"the proxy has --waiters-max={limit} blocking queries already")
+        return Deferred.fromCoroutine(self._counted(query, known, wait_seconds))
+
+    async def _counted(self, query: Query, known: int, wait_seconds: float) -> Response:
+        self.waiters += 1
+        try:
+            state = await self._changed(query, known, self._store.seconds() + wait_seconds)
+            return (state or await self._groups.run(query, query)).answer(known)
+        finally:
+            self.waiters -= 1
+
+    async def _changed(self, query: Query, known: int, end: float) -> _State | None:
+        """``None`` when it is time to answer in any case."""
+        now, holders = self._store.seconds, list[Subject]()
+        while now() < end and not self._is_stopped:
+            with self._alarms.set([query.subject, *holders]) as alarm:
+                state, until = None, end
+                with suppress(Unavailable, Overloaded):
+                    state = await self._groups.run(query, query)
+                if state is None:
+                    until = now() + PAUSE_SECONDS * (1 + self._store.random())
+                elif _is_foreign(query, state, known):
+                    end = min(end, now() + PAUSE_SECONDS)
+                elif state.index_for(known) != known:
+                    return state
+                elif state.holders != holders:  # one may have died before its alarm is set
+                    holders = state.holders
+                    continue
+                del state  # it can be large
+                await self._sleep(alarm, min(until, end))
+        return None
+
+    async def _sleep(self, alarm: Alarm, end: float) -> None:
+        timer = self._store.reactor.callLater(max(0, end - self._store.seconds()), ring, alarm)
+        try:
+            await alarm
+        finally:
+            if timer.active():
+                timer.cancel()
+
+    async def _read_for_all(self, queries: list[Query]) -> list[_State]:
+        query, store, deadline = queries[0], self._store, self._store.deadline()
+        key, is_prefix = query.subject
+        if is_prefix:
+            return [await self._listings.run(self._list, query, deadline)] * len(queries)
+        entry = (await store.read((key,), deadline)).entries[key]
+        state = self._state(query, [entry], entry.index) if entry else self._state(query, [], 0)
+        return [state] * len(queries)
+
+    async def _list(self, query: Query, deadline: float) -> _State:
+        store, prefix = self._store, query.subject.key
+        store.check_time(deadline, "other listings have used up the time")
+        if query.form.name == "sessions":
+            items = await listings.scan(store, prefix, deadline)
+            entries = [entry_of(each.key, each, None) for each in items]
+        elif query.form.name == "keys":
+            entries = await listings.names(store, prefix, deadline)
+        else:
+            entries = await listings.snapshot(store, prefix, query.is_stale, deadline)
+        return self._state(
+            query, entries, await listings.index_of(store, prefix, entries, deadline)
+        )
+
+    def _state(self, query: Query, entries: list[Entry], index: int) -> _State:
+        layout = self._store.layout
+        names = sorted({each.extras.session for each in entries} - {""})
+        response = replies.found(query.form, entries, layout.prefix, query.subject.key)
+        return _State(response, index, [Subject(layout.session(each)) for each in names])
+
+
+def _is_foreign(query: Query, state: _State, known: int) -> bool:
+    if query.subject.is_prefix and (known % 2 == 0 or state.number == UNKNOWN_INDEX):
+        return True
+    return state.index_for(known) < known

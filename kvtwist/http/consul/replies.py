@@ -1,0 +1,121 @@
+"""The bodies and headers of responses. This is pure."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Sequence
+from typing import Final, Literal, NamedTuple
+
+from kvtwist.errors import (
+    DifferentTags,
+    Forbidden,
+    KvtwistError,
+    OutcomeUnknown,
+    TooLarge,
+)
+from kvtwist.http.consul.parsing import Rejected
+from kvtwist.http.consul.verbs import INVALID_SESSION, READING, Entry, Outcome
+from kvtwist.http.messages import JSON, TEXT, Response
+
+TRUE: Final = Response(200, b"true")
+FALSE: Final = Response(200, b"false")
+LEADER_HEADERS: Final = ((b"X-Consul-KnownLeader", b"true"), (b"X-Consul-LastContact", b"0"))
+_NOTHING: Final = Response(404, b"", TEXT)
+_ENTRY: Final = (
+    b'{"LockIndex":%d,"Key":%s,"Flags":%d,"Value":%s,%s"CreateIndex":%d,"ModifyIndex":%d}'
+)
+
+
+class Form(NamedTuple):
+    """:ivar argument: the separator of keys, or the node of sessions."""
+
+    name: Literal["entries", "raw", "keys", "sessions"]
+    argument: str = ""
+
+
+def as_json(value: object, status: int = 200) -> Response:
+    return Response(status, json.dumps(value, separators=(",", ":")).encode())
+
+
+def with_index(response: Response, index: int) -> Response:
+    return Response(*response[:3], ((b"X-Consul-Index", b"%d" % index), *LEADER_HEADERS))
+
+
+def found(form: Form, entries: Sequence[Entry], root: bytes, prefix: bytes) -> Response:
+    """:param root: is left out of each key."""
+    if form.name == "sessions":
+        return sessions(entries, form.argument)
+    if form.name == "keys" and (entries or prefix == root):
+        keys = [_folded(each.key, len(prefix), form.argument.encode()) for each in entries]
+        return as_json([_name(each, root) for each in dict.fromkeys(keys)])
+    if not entries:
+        return _NOTHING
+    if form.name == "raw":
+        return Response(200, entries[0].value, b"application/octet-stream")
+    return Response(200, b"[%s]" % b",".join([_entry(each, root) for each in entries]))
+
+
+def sessions(entries: Sequence[Entry], node: str = "") -> Response:
+    every = [
+        json.loads(each.value) | {"CreateIndex": each.index, "ModifyIndex": each.index}
+        for each in entries
+    ]
+    return as_json([each for each in every if node in ("", each["Node"])])
+
+
+def of_write(outcome: Outcome) -> Response:
+    for _, what in outcome.errors:
+        if what.startswith(INVALID_SESSION):
+            raise Rejected(what, 500)
+        return FALSE
+    return TRUE
+
+
+def of_transaction(outcome: Outcome, root: bytes) -> Response:
+    if outcome.errors:
+        errors = [{"OpIndex": number, "What": what} for number, what in outcome.errors]
+        return as_json({"Results": None, "Errors": errors}, 409)._replace(headers=LEADER_HEADERS)
+    results = b",".join(
+        b'{"KV":%s}' % _entry(entry if verb in READING else entry._replace(value=b""), root)
+        for verb, entry in outcome.results
+    )
+    return Response(200, b'{"Results":[%s],"Errors":null}' % results, JSON, LEADER_HEADERS)
+
+
+def of_error(error: KvtwistError | Rejected) -> Response:
+    """An outage is 500, which Patroni retries. After a 503 it would demote its primary."""
+    status, text, outcome = 500, f"nothing was changed: {error}", b"not-done"
+    match error:
+        case Rejected():
+            status, text = error.status, str(error)
+        case TooLarge():  # Terraform and Vault look for "is too large"
+            status, text = 413, f"the request or its result is too large: {error}"
+        case Forbidden():
+            status, text = 403, f"the proxy's certificate does not allow this: {error}"
+        case DifferentTags():
+            text = (
+                "nothing was changed: for this, a cluster in memory needs a proxy with a hash tag "
+                "in its prefix, as in --prefix={http}:"
+            )
+        case OutcomeUnknown():
+            text, outcome = f"the request may have taken effect: {error}", b"unknown"
+    headers = (b"X-Kvtwist-Outcome", outcome), *getattr(error, "headers", ())
+    return Response(status, f"{text}\n".encode(errors="backslashreplace"), TEXT, headers)
+
+
+def _entry(entry: Entry, root: bytes) -> bytes:
+    key, value, (flags, lock_index, session, _), index = entry
+    name = json.dumps(_name(key, root)).encode()
+    text = b'"%s"' % b64encode(value) if value else b"null"
+    holder = b'"Session":%s,' % json.dumps(session).encode() if session else b""
+    return _ENTRY % (lock_index, name, flags, text, holder, index, index)
+
+
+def _name(key: bytes, root: bytes) -> str:
+    return key.removeprefix(root).decode(errors="replace")
+
+
+def _folded(key: bytes, start: int, separator: bytes) -> bytes:
+    at = key.find(separator, start) if separator else -1
+    return key if at < 0 else key[: at + len(separator)]

@@ -1,0 +1,189 @@
+"""Carries out PUT, DELETE and ``txn``, with optimistic concurrency.
+
+1. Read the keys at one moment, and run the verbs on them. If they change nothing, that is all.
+2. Commit the changes, on condition that what they rest on is unchanged.
+3. After a conflict, begin again.
+
+Plain writes skip the first read, and assume that their keys have no sidecars.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from kvtwist.client import Condition
+from kvtwist.core.backoff import backoff
+from kvtwist.core.ring import tag
+from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
+from kvtwist.http.consul.groups import Groups
+from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
+from kvtwist.http.consul.sessions import Sessions
+from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
+from kvtwist.http.consul.verbs import BLIND, ON_TREES, READING, WRITING, Operation, Outcome, View
+
+BATCH_KEYS_MAX: Final = 32
+PAUSE_SECONDS: Final = 0.002
+PAUSE_SECONDS_MAX: Final = 0.1
+CONTENDED: Final = "the time is up: the cluster is slow, or others keep changing these keys"
+
+
+class _Job(NamedTuple):
+    keys: tuple[bytes, ...]
+    operations: Sequence[Operation]
+    needs_indexes: bool = False
+
+
+class Writes:
+    def __init__(self, store: Store, sessions: Sessions) -> None:
+        self._store = store
+        self._sessions = sessions
+        self._groups: Groups[_Job, Outcome] = Groups(
+            store.reactor, self._run_group, store.settings.timeout_seconds
+        )
+
+    def one(self, operation: Operation) -> Deferred[Outcome]:
+        keys = (operation.key,)
+        return self._groups.run(keys, _Job(keys, (operation,)), writes=True)
+
+    async def transaction(self, operations: Sequence[Operation]) -> Outcome:
+        keys = {each.key for each in operations if each.verb not in ON_TREES}
+        for prefix in sorted({each.key for each in operations if each.verb in ON_TREES}):
+            keys.update(await keys_from(self._store, prefix, prefix, KEYS_MAX + 1))
+            if len(keys) > KEYS_MAX:
+                raise TooLarge(
+                    f"a transaction has at most {KEYS_MAX} keys, with those of its trees"
+                )
+        job = _Job(tuple(sorted(keys)), operations, needs_indexes=True)
+        writes = any(each.verb in WRITING for each in operations)
+        return await self._groups.run((job.keys, writes), job, writes)
+
+    async def delete_tree(self, prefix: bytes) -> None:
+        """In as few transactions as the cluster takes."""
+        start, limit, operations = prefix, KEYS_MAX, (Operation("delete-tree", prefix),)
+        try:
+            while keys := tuple(await keys_from(self._store, prefix, start, limit)):
+                try:
+                    await self._groups.run(keys, _Job(keys, operations), writes=True)
+                except TooLarge:
+                    if not (limit := len(keys) // 2):
+                        raise
+                    continue
+                if len(keys) < limit:
+                    return
+                start = keys[-1] + b"\0"
+        except NotDone as error:
+            if start == prefix:
+                raise
+            raise OutcomeUnknown(
+                f"only some keys were deleted, so send it again: {error}"
+            ) from error
+
+    async def _run_group(self, jobs: list[_Job]) -> Sequence[Outcome | Failure]:
+        deadline = self._store.deadline()
+        try:
+            return await self._run(jobs, deadline)
+        except (Refused, DiskFull):
+            if len(jobs) == 1:
+                raise
+        results: list[Outcome | Failure] = []
+        for job in jobs:  # one can cause these errors, and the others may succeed
+            try:
+                results += await self._run([job], deadline)
+            except Exception:
+                results.append(Failure())
+        return results
+
+    async def _run(self, jobs: list[_Job], deadline: float) -> list[Outcome]:
+        for attempt in count():
+            try:
+                return await self._attempt(jobs, not attempt, deadline)
+            except ConditionsFailed:
+                if attempt:
+                    seconds = backoff(attempt, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
+                    await deferLater(self._store.reactor, self._store.random() * seconds)
+                self._store.check_time(deadline, CONTENDED)
+        raise AssertionError("unreachable: counting never ends")
+
+    async def _attempt(self, jobs: list[_Job], is_first: bool, deadline: float) -> list[Outcome]:
+        store, layout, keys = self._store, self._store.layout, jobs[0].keys
+        operations = [each for job in jobs for each in job.operations]
+        looking = [each for each in operations if each.verb not in BLIND]
+        locks = [each for each in looking if each.verb == "lock"]
+        delays = {each.key: layout.delay(each.key) for each in locks}
+        if is_first and not looking and not any(each.flags for each in operations):
+            before = Snapshot(dict.fromkeys(keys), {})
+        else:
+            before = await store.read(keys, deadline, [*delays.values()])
+        view = View(
+            before.entries.copy(),
+            await self._sessions.behaviors([each.session for each in locks], deadline),
+            [key for key, delay in delays.items() if before.records[delay]],
+        )
+        outcomes = [view.run(job.operations) for job in jobs]
+        for each in outcomes if looking else ():
+            _check_size(each, store.settings.listing_bytes_max)
+        if not view.changed:
+            return outcomes
+        when = [*map(before.unchanged, (*self._decisive(before, looking), *delays.values()))]
+        when += [Condition(layout.session(each), None) for each in sorted(view.sessions)]
+        store.check_time(deadline, CONTENDED)
+        versions = await self._commit(before, view, when, deadline)
+        if jobs[0].needs_indexes:
+            versions = versions or await self._read_back(view, deadline)
+            for results, _ in outcomes:
+                for at, (verb, entry) in enumerate(results):
+                    if entry.key in versions and entry is view.entries[entry.key]:
+                        results[at] = verb, entry._replace(index=2 * versions[entry.key])
+        return outcomes
+
+    def _decisive(self, before: Snapshot, looking: Sequence[Operation]) -> list[bytes]:
+        """For each key, the record that must not change. Extras change only with the value."""
+        seen = {each.key for each in looking}
+        trees = tuple([each.key for each in looking if each.verb in ON_TREES])
+        decisive = []
+        for key in before.entries:
+            sidecar = self._store.layout.sidecar(key)
+            if key in seen or key.startswith(trees) or before.records.get(sidecar):
+                decisive.append(key)
+            elif sidecar:
+                decisive.append(sidecar)
+        return decisive
+
+    async def _commit(
+        self, before: Snapshot, view: View, when: list[Condition], deadline: float
+    ) -> dict[Any, Any]:
+        """Returns the new versions, if the cluster tells them."""
+        store, operations = self._store, []
+        for key in sorted(view.changed):
+            has_sidecar = bool(before.records and before.records.get(store.layout.sidecar(key)))
+            operations += store.operations(key, view.entries[key], has_sidecar)
+        client, keys = store.within(deadline), view.entries
+        if view.sessions or len(keys) > BATCH_KEYS_MAX or len({*map(tag, keys)}) > 1:
+            await client.transaction(*operations, when=when)
+            return {}
+        results = await client.batch(*operations, when=when)
+        return {each.key: result for each, result in zip(operations, results, strict=True)}
+
+    async def _read_back(self, view: View, deadline: float) -> dict[bytes, int]:
+        """The versions of the keys that are still as they were written."""
+        written = {key: entry for key in sorted(view.changed) if (entry := view.entries[key])}
+        with suppress(NotDone):
+            found = filter(None, (await self._store.read(written, deadline)).entries.values())
+            return {
+                each.key: each.index // 2 for each in found if each[:3] == written[each.key][:3]
+            }
+        return {}
+
+
+def _check_size(outcome: Outcome, limit: int) -> None:
+    """Operations can read the same keys again and again."""
+    read = [entry for verb, entry in outcome.results if verb in READING]
+    if sum(len(each.key) + len(each.value) + ENTRY_BYTES for each in read) > limit:
+        raise TooLarge(f"the results are over --listing-bytes-max={limit}")
