@@ -4,44 +4,41 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Final
 
 from kvtwist.core.address import Address
 from kvtwist.errors import ConfigurationError
+from kvtwist.proxy.limits import setting
 from kvtwist.redis.commands.arguments import Databases
 
 DEFAULT_PORT: Final = 6379
-
-
-def _setting(default: float, meaning: str) -> Any:
-    return field(default=default, metadata={"meaning": meaning})
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
     """Each is an option of ``twistd kvredis``; the ``meaning`` is its help text."""
 
-    connections_max: int = _setting(10_000, "Connections at the same time.")
-    request_bytes_max: int = _setting(
+    connections_max: int = setting(10_000, "Connections at the same time.")
+    request_bytes_max: int = setting(
         17 << 20,
         "The largest request, and all requests of one MULTI. An argument counts 64 bytes more "
         "than its length.",
     )
-    pipeline_max: int = _setting(
+    pipeline_max: int = setting(
         1000, "Commands read ahead on one connection. The rest of a pipeline waits in the socket."
     )
-    reply_bytes_unread_max: int = _setting(
+    reply_bytes_unread_max: int = setting(
         32 << 20,
         "Bytes of replies that a client has not read. Over it, its commands wait, and after 30 s "
         "the connection is closed.",
     )
-    held_bytes_max: int = _setting(
+    held_bytes_max: int = setting(
         256 << 20,
         "Requests and unread replies of all connections. Over it, the connection with the most is "
         "closed. The values of running commands may take as much again.",
     )
-    script_seconds_max: float = _setting(1.0, "Processor time of one script.")
-    script_bytes_max: int = _setting(64 << 20, "Lua's memory for one script.")
+    script_seconds_max: float = setting(1.0, "Processor time of one script.")
+    script_bytes_max: int = setting(64 << 20, "Lua's memory for one script.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +46,7 @@ class ProxyConfig:
     """What `kvtwist.redis.server.Proxy` needs beside its client.
 
     :ivar password: ``None`` if clients need none.
+    :ivar http: the address for health and metrics.
     """
 
     listen: Address
@@ -56,6 +54,7 @@ class ProxyConfig:
     timeout_seconds: float = 4.0
     password: bytes | None = field(default=None, repr=False)
     limits: Limits = field(default_factory=Limits)
+    http: Address | None = None
 
 
 def check_lua() -> None:

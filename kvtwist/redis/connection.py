@@ -19,7 +19,9 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.core.status.histogram import Histogram
+from kvtwist.errors import OutcomeUnknown, Overloaded, Unavailable
+from kvtwist.proxy.connections import Connections
 from kvtwist.redis.config import Limits
 from kvtwist.redis.failures import error_of
 from kvtwist.redis.resp import Error, Parser, Reply, Request, encode, size_bytes
@@ -52,20 +54,15 @@ class Owner(Interface):
 
     reactor: Any
     limits: Limits
+    connections: Connections[Any]
+    durations: Histogram
     commands: int
+    failed_commands: int
 
     def warn(self, line: str, /) -> None: ...
 
     def flush_soon(self, connection: Connection) -> None:
         """Call its `Connection.flush` at the end of this turn of the reactor."""
-
-    def holds(self, more_bytes: int) -> None:
-        """A connection holds more memory, or less."""
-
-    def authenticated(self, connection: Connection) -> None: ...
-
-    def ended(self, connection: Connection) -> None:
-        """It is closed, and none of its requests runs."""
 
 
 @implementer(IHalfCloseableProtocol, IPushProducer)
@@ -102,18 +99,18 @@ class Connection(Protocol):
             self.transport.setTcpNoDelay(True)
             self.transport.setTcpKeepAlive(True)
         self.transport.registerProducer(self, True)
-        self._advance()
+        self.advance()
 
     def dataReceived(self, data: bytes) -> None:
         if not self._session.is_over and self._broken is None:
             self._parser.feed(data)
-            self._advance()
+            self.advance()
 
     def readConnectionLost(self) -> None:
         self._reach(_Phase.INPUT_ENDED)
         if self._phase >= _Phase.CLOSING:
             self.transport.loseConnection()
-        self._advance()
+        self.advance()
 
     def writeConnectionLost(self) -> None:
         """All replies are with the kernel."""
@@ -132,7 +129,7 @@ class Connection(Protocol):
         """The transport has sent all replies."""
         self._is_congested, self._unread_bytes = False, sum(map(len, self._replies))
         self._cancel_stall()
-        self._advance()
+        self.advance()
 
     def stopProducing(self) -> None:
         """`connectionLost` follows."""
@@ -140,20 +137,20 @@ class Connection(Protocol):
     def finish(self) -> None:
         """Answer the request that runs, begin no other, and close."""
         self._session.is_over = True
-        self._advance()
+        self.advance()
 
     def abort(self) -> None:
         self._session.is_over = True
         self._reach(_Phase.CLOSING)
         self._replies.clear()
-        self._owner.holds(-self.held_bytes)
+        self._owner.connections.holds(-self.held_bytes)
         self.held_bytes = 0
         self.transport.abortConnection()
 
     def _reach(self, phase: _Phase) -> None:
         self._phase = max(self._phase, phase)
 
-    def _advance(self) -> None:
+    def advance(self) -> None:
         if self._is_advancing:
             return
         self._is_advancing = True
@@ -164,12 +161,17 @@ class Connection(Protocol):
                     self._read_ahead()
                 if self._is_running or not requests or (self._unread_bytes and self._is_stalled()):
                     break
+                if self._is_stranger and not self._may_log_in():
+                    break
                 result = session.take(requests)
+                if session.login.has_failed:
+                    session.login.has_failed = False
+                    self._owner.connections.login_failed(self)
                 if isinstance(result, list):
                     self._answer(result)
                 else:
                     self._is_running = True
-                    result.addBoth(self._answered)
+                    result.addBoth(self._answered, self._owner.reactor.seconds())
         except Exception:  # a fault of the proxy: the client must not wait for ever
             self._answer([error_of(Failure(), self._owner.warn)])
             session.is_over = True
@@ -182,7 +184,7 @@ class Connection(Protocol):
         parser = self._parser
         if self._is_stranger and self._session.login.is_authenticated:
             self._is_stranger, parser.bytes_max = False, self._limits.request_bytes_max
-            self._owner.authenticated(self)
+            self._owner.connections.authenticated(self)
         while parser.has_input and self._broken is None and not self._is_full():
             try:
                 request = parser.next()
@@ -193,6 +195,13 @@ class Connection(Protocol):
                 self._requests.append(request)
                 self._sizes.append(size := size_bytes(request))
                 self._request_bytes += size
+
+    def _may_log_in(self) -> bool:
+        """A stranger that has gone does not wait for its turn."""
+        may = self._owner.connections.may_log_in(self)
+        if not may and self._phase is not _Phase.OPEN:
+            self._session.is_over = True
+        return may
 
     def _is_full(self) -> bool:
         depth_max = 1 if self._is_stranger else self._limits.pipeline_max
@@ -213,15 +222,18 @@ class Connection(Protocol):
             self._stall.cancel()
         self._stall = None
 
-    def _answered(self, replies: list[Reply] | Failure) -> None:
+    def _answered(self, replies: list[Reply] | Failure, started: float) -> None:
+        self._owner.durations.add(self._owner.reactor.seconds() - started)
         self._is_running = False
         if isinstance(replies, Failure):
             if self._phase is not _Phase.OPEN and replies.check(Unavailable, OutcomeUnknown):
                 self._session.is_over = True
             failed = len(self._sizes) - len(self._requests)
+            if replies.check(Unavailable, OutcomeUnknown, Overloaded):
+                self._owner.failed_commands += failed
             replies = [error_of(replies, self._owner.warn)] * failed
         self._answer(replies)
-        self._advance()
+        self.advance()
 
     def _answer(self, replies: list[Reply]) -> None:
         while len(self._sizes) > len(self._requests):
@@ -280,7 +292,7 @@ class Connection(Protocol):
             held_bytes += self._request_bytes + self._parser.held_bytes + session.queued_bytes
         if held_bytes != self.held_bytes:
             more_bytes, self.held_bytes = held_bytes - self.held_bytes, held_bytes
-            self._owner.holds(more_bytes)
+            self._owner.connections.holds(more_bytes)
 
     def _close(self) -> None:
         if self._broken is not None and not self._session.is_over:
@@ -288,7 +300,7 @@ class Connection(Protocol):
         self._session.is_over = True
         phase = self._phase
         if phase is _Phase.LOST:
-            self._owner.ended(self)
+            self._owner.connections.ended(self)
         elif phase is not _Phase.CLOSING:
             self._write()
             self._reach(_Phase.CLOSING)

@@ -17,7 +17,7 @@ class Unread(StringTransport):
 
 class ConnectionTests(ProxyTestCase):
     def attached(self, transport):
-        connection = self.proxy._accept("host")
+        connection = self.proxy.connections.buildProtocol(None)
         connection.makeConnection(transport)
         return connection
 
@@ -152,6 +152,6 @@ class ConnectionTests(ProxyTestCase):
         self.assertEqual((oldest.is_closed, stranger.is_closed), (True, False))
         stranger.transport.write(request(["AUTH", value])[:-1])
         self.cluster.advance(1)
-        self.assertLess(self.proxy._held_bytes, 100)
+        self.assertLess(self.proxy.connections.held_bytes, 100)
         self.cluster.advance(10)
         self.assertEqual((stranger.is_closed, client.is_closed), (True, False))

@@ -1,4 +1,4 @@
-"""Tells ``twistd`` that there are ``kvnode`` and ``kvredis``.
+"""Tells ``twistd`` that there are ``kvnode``, ``kvredis`` and ``kvhttp``.
 
 Only literals, because whatever is raised here is swallowed by Twisted's search for plugins: the
 commands would be missing without a word.
@@ -18,4 +18,11 @@ kvredis = ServiceMaker(
     "kvtwist.redis.tap",
     "A proxy through which Redis clients use a kvtwist cluster.",
     "kvredis",
+)
+
+kvhttp = ServiceMaker(
+    "kvtwist HTTP proxy",
+    "kvtwist.http.tap",
+    "A proxy through which HTTP and Consul clients use a kvtwist cluster.",
+    "kvhttp",
 )

@@ -1,9 +1,9 @@
-"""TLS and the password, between Redis clients and the proxy."""
+"""TLS and the password or token, between a proxy and its clients."""
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,24 +16,24 @@ from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused
 from kvtwist.tls_transport import TlsTransport
 from kvtwist.wire.tls import certificate_of, load_own, own_uris, plain_pem, signature
 
-PASSWORD_BYTES_MAX: Final = 1024
+SECRET_BYTES_MAX: Final = 1024
 _FILE_BYTES_MAX: Final = 1 << 20
 
-_log = Logger(namespace="kvtwist.redis")
+_log = Logger(namespace="kvtwist.proxy")
 
 
-def read_password(path: Path) -> bytes:
+def read_secret(option: str, path: Path) -> bytes:
     """The only line of a file.
 
     :raises ConfigurationError: when there is not exactly one.
     """
     try:
-        lines = decode_text(_read("--password-file", path)).strip().splitlines()
-    except ValueError:  # its text would show a part of the password
-        raise ConfigurationError(f"--password-file={path} is not text: save it as UTF-8") from None
-    if len(lines) != 1 or len(lines[0].encode()) > PASSWORD_BYTES_MAX:
+        lines = decode_text(_read(option, path)).strip().splitlines()
+    except ValueError:  # its text would show a part of the secret
+        raise ConfigurationError(f"{option}={path} is not text: save it as UTF-8") from None
+    if len(lines) != 1 or len(lines[0].encode()) > SECRET_BYTES_MAX:
         raise ConfigurationError(
-            f"--password-file={path} must have one line, of 1 to {PASSWORD_BYTES_MAX:,} bytes"
+            f"{option}={path} must have one line, of 1 to {SECRET_BYTES_MAX:,} bytes"
         )
     return lines[0].encode()
 
@@ -43,12 +43,20 @@ class ServerTls:
 
     :param path: has the private key and the certificate chain.
     :param client_ca: if given, each client needs a certificate that one in this file has signed.
-    :param prefix: of all keys of the proxy.
+    :param prefixes: of all keys of the proxy.
+    :param refusal: makes the reply to a client whose certificate may not write them.
     :raises ConfigurationError: when a file cannot be used.
     """
 
-    def __init__(self, path: Path, client_ca: Path | None, prefix: bytes) -> None:
-        self._path, self._client_ca, self._prefix = path, client_ca, prefix
+    def __init__(
+        self,
+        path: Path,
+        client_ca: Path | None,
+        prefixes: Sequence[bytes],
+        refusal: Callable[[str], bytes],
+    ) -> None:
+        self._path, self._client_ca = path, client_ca
+        self._prefixes, self._refusal = prefixes, refusal
         self._seen = self._signatures()
         self._context = self._read()
 
@@ -61,7 +69,7 @@ class ServerTls:
             except ConfigurationError as error:
                 _log.error("{error}: the earlier certificate stays in use", error=error)
         client = _Client(self._context, None, lambda _: protocol, lambda _: None, on_failed)
-        client.prefix = self._prefix
+        client.prefixes, client.refusal = self._prefixes, self._refusal
         return client
 
     def _signatures(self) -> list[tuple[int, ...]]:
@@ -93,9 +101,10 @@ class ServerTls:
 
 @implementer(IHalfCloseableProtocol)
 class _Client(TlsTransport):
-    """Each direction ends by itself, as `kvtwist.redis.connection.Connection` expects of TCP."""
+    """Each direction ends by itself, as the proxies expect of TCP."""
 
-    prefix: bytes
+    prefixes: Sequence[bytes]
+    refusal: Callable[[str], bytes]
 
     def dataReceived(self, data: bytes) -> None:
         if not self._is_closing:
@@ -119,12 +128,13 @@ class _Client(TlsTransport):
         names = (found or {}).get("subjectAltName", ())
         if own_uris(name for kind, name in names if kind == "URI"):
             try:
-                certificate_of(found).principal.writing.check(self.prefix)
+                for prefix in self.prefixes:
+                    certificate_of(found).principal.writing.check(prefix)
             except Forbidden as error:
                 raise HelloRefused(str(error), reason="certificate") from error
 
     def refuse(self, error: HelloRefused) -> None:
-        self.write(f"-NOPERM {error}\r\n".encode())
+        self.write(self.refusal(str(error)))
         super().refuse(error)
 
 

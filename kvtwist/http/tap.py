@@ -1,0 +1,105 @@
+"""``twistd kvhttp``: the command line of the proxy, and its process."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, ClassVar, Final
+
+from kvtwist.startup import importing
+
+with importing():
+    from kvtwist.client import Client
+    from kvtwist.daemon.option_values import limit_parameters, limit_values, read_path
+    from kvtwist.daemon.program import Program
+    from kvtwist.errors import ConfigurationError
+    from kvtwist.http.config import DEFAULT_PORT, ApiLimits, Limits, ServerConfig
+    from kvtwist.http.consul.api import Api
+    from kvtwist.http.consul.settings import Settings
+    from kvtwist.http.responses import Refused
+    from kvtwist.http.server import Server
+    from kvtwist.proxy.options import ProxyOptions, proxy_program, shared_parameters
+    from kvtwist.proxy.security import ServerTls
+
+_DEFAULTS: Final = Settings()
+
+
+def _host_names(text: str) -> tuple[str, ...]:
+    names = tuple(each.strip().lower() for each in text.split(","))
+    if not all(re.fullmatch(r"[a-z0-9_.-]+", each) for each in names):
+        raise ValueError("--allowed-hosts takes host names without ports, such as kv,kv.internal")
+    return names
+
+
+class Options(ProxyOptions):
+    """The command line of ``twistd kvhttp``."""
+
+    program = "kvhttp"
+    secret_option = "token-file"
+    explanation = """
+Starts a stateless proxy with the KV, session and transaction API of Consul:
+
+    twistd -n kvhttp --addr=:8500 --peers=:8001,:8002,:8003
+    curl -X PUT -d alice localhost:8500/v1/kv/user/42
+
+An address is HOST:PORT, [IPV6]:PORT, or :PORT for this machine only. Where other machines reach
+the proxy, it needs --tls-cert, and --token-file or --tls-client-ca. See docs/http.md.
+
+Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --config
+(addr = ":8500"). Flags win over the environment, and that over the file.
+"""
+    optParameters: ClassVar[list[list[Any]]] = [
+        *shared_parameters(DEFAULT_PORT, _DEFAULTS.timeout_seconds),
+        ["prefix", None, _DEFAULTS.prefix.decode(), "Key K is stored as PREFIX and K."],
+        [
+            "meta-prefix",
+            None,
+            _DEFAULTS.meta_prefix.decode(),
+            "The prefix of the proxy's own records, such as sessions and flags.",
+        ],
+        ["token-file", None, None, "A file with the token for clients.", read_path],
+        [
+            "allowed-hosts",
+            None,
+            None,
+            "Host names, comma-separated, by which clients may call a proxy that has neither TLS "
+            "nor a token.",
+            _host_names,
+        ],
+        *limit_parameters(ApiLimits),
+        *limit_parameters(Limits),
+    ]
+
+    config: ServerConfig
+    settings: Settings
+    tls: ServerTls | None
+
+    def configure(self) -> None:
+        super().configure()
+        for option in ("value-bytes-max", "listing-bytes-max"):  # base64 and JSON add to them
+            if self["held-bytes-max"] < 2 * self[option]:
+                raise ConfigurationError(f"--held-bytes-max must be at least twice --{option}")
+        prefixes = self.as_bytes("prefix"), self.as_bytes("meta-prefix")
+        self.settings = Settings(
+            str(self.listen), *prefixes, self["timeout"], **limit_values(ApiLimits, self)
+        )
+        self.config = ServerConfig(
+            self.listen,
+            self["timeout"],
+            self.secret,
+            self["allowed-hosts"] or (),
+            Limits(**limit_values(Limits, self)),
+            self.http,
+        )
+        self.tls = self.read_tls(
+            prefixes, lambda why: bytes(Refused(403, f"Permission denied: {why}"))
+        )
+
+
+def makeService(options: Options) -> Program:
+    """Return the service that twistd runs. twistd finds this function by its name."""
+
+    def server(reactor: Any, client: Client) -> Server:
+        api = Api(reactor, client, options.settings)
+        return Server(reactor, options.config, client, api, options.tls)
+
+    return proxy_program(options, server)

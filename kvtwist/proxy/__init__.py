@@ -1,0 +1,1 @@
+"""What ``twistd kvredis`` and ``twistd kvhttp`` share: all but their protocols."""
