@@ -33,6 +33,7 @@ class Nodes(Processes):
         self._generators = ExitStack()
         cert = [f"KVTWIST_CERT={self.directory / 'admin.pem'}"] * has_tls
         self._python = ("env", f"PYTHONPATH={_BENCHMARKS}", *cert, python)
+        self.twistd = (*self._python, *TWISTD[1:])
         if has_tls:
             self.kvcli("cert", "init").check_returncode()
             names = (f"node-{number + 1}" for number in range(count))
@@ -62,7 +63,7 @@ class Nodes(Processes):
         """Start a Redis proxy, and return it with its port."""
         (port,) = free_ports(1)
         options = (f"--addr=:{port}", f"--peers={self.peers}")
-        proxy = self.run((*self._python, *TWISTD[1:], "-n", "kvredis", *options), f"proxy-{port}")
+        proxy = self.run((*self.twistd, "-n", "kvredis", *options), f"proxy-{port}")
         proxy.wait_for("serving Redis clients")
         return proxy, port
 
