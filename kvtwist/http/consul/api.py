@@ -124,10 +124,10 @@ class Api:
         paths = b", ".join(dict.fromkeys(each.path for each in self._routes)).decode()
         raise Rejected(f"kvtwist does not serve {excerpt(request.path)}, only {paths}", 404)
 
-    def _explain(self, failure: Failure) -> Response | Failure:
+    def _explain(self, failure: Failure) -> Response:
         error = failure.value
         if isinstance(error, CancelledError):
-            return failure
+            raise error
         if not isinstance(error, KvtwistError | Rejected):
             _log.failure("a request has failed", failure)
             error = OutcomeUnknown("see the traceback in the proxy's log")
