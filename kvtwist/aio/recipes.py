@@ -120,6 +120,7 @@ class Job(ClaimedJob):
         self._core = lambda: job
 
     _done = awaited(core.Job.done)
+    _give_back = awaited(core.Job._give_back)
     _retry = awaited(core.Job.retry)
 
     def done(
@@ -130,8 +131,9 @@ class Job(ClaimedJob):
         return self._done(*operations, when=when)
 
     def give_back(self) -> Coroutine[Any, Any, None]:
-        """`retry`, without a delay."""
-        return self.retry()
+        """As `kvtwist.client.Job.give_back`."""
+        self._core()._was_called = True
+        return self._give_back()
 
     def retry(self, delay_seconds: Duration = 0) -> Coroutine[Any, Any, None]:
         """As `kvtwist.client.Job.retry`."""

@@ -107,11 +107,12 @@ class Job(_Lock, ClaimedJob):
         self._job = job
 
     _done = blocked(core.Job.done)
+    _give_back = blocked(core.Job._give_back)
     retry = blocked(core.Job.retry)
 
     def give_back(self) -> Any:
-        """`retry`, without a delay."""
-        self.retry()
+        """As `kvtwist.client.Job.give_back`."""
+        self._give_back()
 
     def done(
         self, *operations: Operation, when: Iterable[Condition] = ()

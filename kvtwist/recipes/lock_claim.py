@@ -42,6 +42,8 @@ DELAY_SECONDS_MAX: Final = 0.5
 it no longer than this."""
 RACES_MAX: Final = 3
 """After so many lost races a waiter overwrites the claim. With a slow network it would lose all."""
+QUICK_TURN_SECONDS: Final = 0.1
+"""Longer turns do not count: they cause few requests, and rests disturb the order."""
 RESTLESS_TURNS: Final = 8
 REST_SECONDS: Final = 0.05
 REST_SECONDS_MAX: Final = 4.0
@@ -72,7 +74,7 @@ class Claim:
         self._name = name
         self._ttl_seconds = min(ttl_seconds, TTL_SECONDS_MAX)
         self._version = 0
-        self._joined = 0.0
+        self._joined = self._looked = 0.0
         self._lost_races = self._turns = 0
         self._resting: Deferred[None] | None = None
         self._running: Deferred[None] | None = None
@@ -97,15 +99,16 @@ class Claim:
     def join(self, ticket: int) -> None:
         """Begin to compete for the claim. Later calls change nothing."""
         if self._running is None:
-            self._joined = self._context.seconds()
+            self._joined = self._looked = self._context.seconds()
             self._running = Deferred.fromCoroutine(self._run(ticket))
 
     async def rest(self, seconds_max: float) -> None:
         """Another client has taken the lock. Pause if many seem to wait."""
-        self._turns += 1
+        self._turns += self._context.seconds() - self._looked < QUICK_TURN_SECONDS
         if not self.is_mine and (seconds := min(self._rest_seconds(), seconds_max)) > 0:
             self._resting = self._context.pause_up_to(seconds)
             await self._resting
+        self._looked = self._context.seconds()
 
     def _rest_seconds(self) -> float:
         more, waited_seconds = self._turns - RESTLESS_TURNS, self._context.seconds() - self._joined

@@ -165,10 +165,11 @@ class ManyTests(ReachCase):
     def test_a_probe_that_cannot_begin(self):
         """As while a certificate is replaced. The next one is not stuck behind it."""
         self.begin(parked=1)
+        self.result(self.client.get("k"))
         options = [{}, {"cert": "missing.pem"}]
         successor = Successor(self.client._links, lambda: self.cluster.client(**options.pop()))
         self.assertRaises(ConfigurationError, successor.find)
-        self.result(successor.find())
+        self.assertIsNone(self.result(successor.find()))
         self.assertEqual(options, [])
 
     def test_mirrors_in_an_outage(self):

@@ -16,5 +16,6 @@ class RecipeChaosTests(SynchronousTestCase):
         with closing(Processes(NODES)) as processes:
             notes = Campaign(plan, processes).run()
         self.assertEqual(violations(notes, plan), {})
-        for kind in ("kill node", "kill program", "freeze program", "leader", "permit", "effect"):
+        faults = "kill node", "kill program", "freeze program"
+        for kind in (*faults, "leader", "permit", "believes", "fenced", "leased", "effect"):
             self.assertTrue(notes[kind], f"X1: no {kind}")

@@ -57,6 +57,30 @@ class ElectionTests(RecipeCase):
             self.assertLess(self.now - began, 0.1)
 
     @simulated
+    async def test_slow_turns_keep_their_order(self):
+        """Each waits for the other 19, and at most two that came during the same turn."""
+
+        async def lead(client):
+            for _ in range(3):
+                before = len(waited)
+                async with client.election("e").lead():
+                    waited.append(len(waited) - before)
+                    await self.sleep(0.2)
+
+        waited = []
+        await together(lead(self.new_client()) for _ in range(20))
+        self.assertLessEqual(max(waited), 21)
+
+    @simulated
+    async def test_a_renewal_needs_no_second_session(self):
+        """Opening it would halve the latency that a lease can bear."""
+        async with self.kv.election("e").lead(ttl_seconds=1):
+            await self.sleep(2)
+        self.assertFalse(
+            any(each.session for each in self.kv._runner._renewal_sessions.by_partition)
+        )
+
+    @simulated
     async def test_a_turn_does_not_wake_all_candidates(self):
         async def lead(client):
             async with client.election("e").lead():

@@ -31,6 +31,7 @@ class BlockingTests(NodeCase):
             job.give_back()
         with jobs.dead_letters.take(wait_seconds=0) as job:
             self.assertEqual((job.value, job.done(Increment("n"))), (b"job", (1,)))
+            job.give_back()  # as in a ``finally``
         self.assertEqual(kv.count(), 1)
 
     def test_the_callers_code_runs_on_its_thread(self):

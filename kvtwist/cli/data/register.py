@@ -63,7 +63,9 @@ async def register(
     # click drops the dashes. Before an argument that looks like an option, they are needed.
     before_value = sys.argv[-len(command) - 3 : -len(command) - 1]
     if "--" in before_value and b"-" not in (key[:1], value[:1]):
-        raise ConfigurationError("KEY or VALUE is missing: kvcli register KEY VALUE -- COMMAND")
+        raise ConfigurationError(
+            "KEY and VALUE come before the dashes: kvcli register KEY VALUE -- COMMAND"
+        )
     try:
         wanted = client.register(key, value, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:

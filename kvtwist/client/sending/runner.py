@@ -137,7 +137,10 @@ class RequestRunner:
 
     def renew(self, arguments: Values, seconds: float) -> Request:
         """Start a `Touch` that waits behind no other write, in a window or in a session."""
-        end, attempts = self._seconds() + seconds, WriteAttempts(self._renewal_sessions)
+        end, attempts = self._seconds() + seconds, WriteAttempts(self.sessions)
+        partition = partition_of(arguments["key"], len(self.sessions.by_partition))
+        if not attempts.try_begin(commands.Touch, partition):
+            attempts = WriteAttempts(self._renewal_sessions)  # opening it costs a commit
         request = Request(self, commands.Touch, arguments, end, seconds, attempts)
         request.kind = RENEWALS
         return self.run(request)

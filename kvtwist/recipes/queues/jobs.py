@@ -123,6 +123,9 @@ class Job(ClaimedJob):
         finally:
             self._renewal.stop()
 
+    def _give_back(self) -> Deferred[None]:
+        return Deferred.fromCoroutine(self.give_back())
+
     async def _finish(self) -> None:
         if self._was_called:  # if that has failed, a plain `done` would drop the job's effects
             await self.give_back()

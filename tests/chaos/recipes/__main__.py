@@ -16,7 +16,7 @@ from tests.simulation.recipes.invariants import violations
 from tests.simulation.recipes.plan import NODES, Plan
 
 NEEDED = (
-    *("leader", "permit", "fenced", "value set", "effect", "leased", "LockLost"),
+    *("leader", "permit", "believes", "fenced", "value set", "effect", "leased", "LockLost"),
     *("kill node", "kill program", "freeze node", "freeze program"),
 )
 

@@ -10,6 +10,7 @@ from twisted.internet.defer import fail
 
 from kvtwist.cli.data import batch
 from kvtwist.cli.data.command import read_stdin
+from kvtwist.cli.data.register import register
 from kvtwist.cli.source import Source
 from kvtwist.client import Increment, Put, ranges
 from kvtwist.errors import ConfigurationError, Unavailable
@@ -65,6 +66,7 @@ class OptionTests(ShellCase):
             ("scan --keys-only --start a3 --no-helper-keys", "a3\n"),
             ("scan a --keys-only --reverse --end a3 --limit 1", "a2\n"),
             ("count", "4\n"),
+            ("count --no-helper-keys", "3\n"),
             ("count c", "0\n"),
             ("count a --start a2 --end a3 --json", '{"count": 1}\n'),
         ):
@@ -86,6 +88,17 @@ class OptionTests(ShellCase):
         code, _, err = self.typed("watch a --for 10ms")
         self.assertEqual(code, 3)
         self.assertIn("has not reached the cluster", err)
+
+    def test_a_prefix_has_no_version(self):
+        self.typed("put a1 1")
+        self.assertEqual(self.typed("delete --prefix a --version 99")[0], 2)
+        self.assertEqual(self.typed("count")[1], "1\n")
+
+    def test_register_without_a_value(self):
+        """The command's name would become the value, and its argument would run."""
+        self.patch(sys, "argv", ["kvcli", "register", "k", "--", "env", "true"])
+        work = register(None, None, b"k", b"env", ("true",), 10)
+        self.failureResultOf(work, ConfigurationError)
 
     def test_deletion_fails_halfway(self):
         """Exit code 3 would say that nothing was deleted."""

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from random import Random
 from typing import Any
 
@@ -86,10 +86,11 @@ class Scenario:
             self.enter("calm")
             await self._look_for(kv, CALM_SECONDS)
             self.enter("quiet")
-        async with (  # nothing stays taken
-            kv.election(ELECTION).lead(wait_seconds=SECONDS_MAX),
-            kv.semaphore(SEMAPHORE, self.plan.permits, wait_seconds=SECONDS_MAX),
-        ):
+        async with AsyncExitStack() as taken:  # nothing stays taken
+            await taken.enter_async_context(kv.election(ELECTION).lead(wait_seconds=SECONDS_MAX))
+            for _ in range(self.plan.permits):
+                permit = kv.semaphore(SEMAPHORE, self.plan.permits, wait_seconds=SECONDS_MAX)
+                await taken.enter_async_context(permit)
             await self._note_results(kv)
 
     async def _until_healthy(self, kv: Any) -> None:
