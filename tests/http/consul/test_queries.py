@@ -1,0 +1,90 @@
+"""Listings, indexes and blocking queries."""
+
+from twisted.internet.defer import CancelledError, fail
+
+from kvtwist.client import Client
+from kvtwist.errors import DiskFull
+from kvtwist.http.consul import alarms
+from tests.http.consul.case import Proxy, ProxyCase
+from tests.recipes.case import simulated
+
+
+class QueryTests(ProxyCase):
+    @simulated
+    async def test_keys(self):
+        self.assertEqual((await self.a.get("?keys")).json, [])
+        await self.kv.put_many(dict.fromkeys(("a/b/c", "a/b/d", "a/e", "z"), ""))
+        self.assertEqual((await self.a.get("?keys&separator=/")).json, ["a/", "z"])
+        self.assertEqual((await self.a.get("a/?keys&separator=/")).json, ["a/b/", "a/e"])
+        self.assertEqual((await Proxy(self.kv, listing_bytes_max=600).get("?keys")).status, 413)
+
+    @simulated
+    async def test_each_change_wakes_and_raises_the_index(self):
+        for target in ("p/k?", "p/?recurse&", "p?keys&"):
+            index = (await self.a.get(target)).index
+            for change in (self.a.put, self.a.put, self.a.delete, self.a.put, self.kv.delete):
+                waiting = self.b.get(f"{target}index={index}")
+                await self.a.put("unrelated")
+                await self.sleep(0.1)
+                self.assertNoResult(waiting)
+                await change("p/k")
+                await self.sleep(0.1)
+                index, before = self.successResultOf(waiting).index, index
+                self.assertGreater(index, before)
+
+    @simulated
+    async def test_a_change_before_the_watch_has_begun(self):
+        self.before_next(alarms.Alarms, "_watch", lambda: self.sleep(1))
+        waiting = self.a.get("k?index=1")
+        await self.sleep(0.5)
+        await self.b.put("k")
+        await self.sleep(1)
+        self.assertEqual(self.successResultOf(waiting).status, 200)
+
+    @simulated
+    async def test_idle_queries_share_watches_and_read_nothing(self):
+        self.patch(alarms, "WATCHES_MAX", 2)
+        keys, watches = [f"{n // 5}/{n}" for n in range(40)], self.calls("watch")
+        waiting = [self.a.get(f"{key}?index=1") for key in keys]
+        await self.sleep(1)
+        reads = self.calls("transaction")
+        await self.sleep(65)
+        self.assertEqual((reads, len(watches)), ([], 5))
+        await self.other.put_many(dict.fromkeys(keys, ""))
+        await self.sleep(alarms.LINGER_SECONDS + 1)
+        self.assertEqual({self.successResultOf(each).status for each in waiting}, {200})
+        self.assertEqual(self.a.api._queries._alarms._feeds, {})
+
+    @simulated
+    async def test_the_ways_in_which_a_wait_ends(self):
+        proxy = Proxy(self.kv, waiters_max=3)
+        short, left, last, over = (proxy.get(f"k?index=1&wait={n}s") for n in (1, 9, 9, 9))
+        self.assertIn(b"--waiters-max", self.successResultOf(over).body)
+        self.assertEqual((await short).status, 404)
+        left.cancel()
+        self.failureResultOf(left, CancelledError)
+        proxy.api.stop()
+        await self.sleep(0.1)
+        self.assertEqual((self.successResultOf(last).index, proxy.api.waiters), (1, 0))
+
+    @simulated
+    async def test_a_query_outlasts_an_outage(self):
+        waiting = self.a.get("k?index=1")
+        await self.sleep(1)
+        self.cluster.crash(1)
+        await self.sleep(10)
+        self.cluster.start_node(1)
+        await self.other.put("k", "")
+        await self.sleep(4)
+        self.assertEqual(self.successResultOf(waiting).status, 200)
+
+    @simulated
+    async def test_nobody_spins_or_hangs_with_an_unusable_index(self):
+        await self.a.put("k")
+        self.patch(Client, "compare_and_set", lambda *_, **__: fail(DiskFull()))
+        for target in ("k?index=1000000", "k?recurse&index=2", "k?recurse&index=1"):
+            waiting = self.a.get(target)
+            await self.sleep(0.9)
+            self.assertNoResult(waiting)
+            await self.sleep(0.3)
+            self.assertEqual(self.successResultOf(waiting).status, 200)
