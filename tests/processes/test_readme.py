@@ -58,6 +58,9 @@ class DocumentTests(SynchronousTestCase):
             raise SkipTest("needs redis-cli")
         self.assert_runs("docs/redis.md")
 
+    def test_http(self) -> None:
+        self.assert_runs("docs/http.md")
+
     def test_protocol(self) -> None:
         """The examples for clients in other languages work."""
         self.assert_runs("docs/protocol.md")

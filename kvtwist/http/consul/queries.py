@@ -23,6 +23,7 @@ from kvtwist.semaphore import Semaphore
 
 LISTINGS_AT_ONCE: Final = 4
 """This bounds their memory."""
+QUEUE_SECONDS_MAX: Final = 30.0
 PAUSE_SECONDS: Final = 1.0
 """Before another read in an outage. And before the answer to an index that cannot be ours, so that
 no client spins."""
@@ -58,6 +59,7 @@ class Queries:
             store.reactor, self._read_for_all, store.settings.timeout_seconds
         )
         self._listings = Semaphore(LISTINGS_AT_ONCE)
+        self._progress_deadline = 0.0
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -120,6 +122,9 @@ class Queries:
 
     async def _list(self, query: Query, deadline: float) -> _State:
         store, prefix = self._store, query.subject.key
+        # It waits for its turn beyond its deadline, but not in an outage.
+        latest = min(self._progress_deadline, deadline + QUEUE_SECONDS_MAX)
+        deadline = max(deadline, latest)
         store.check_time(deadline, "other listings have used up the time")
         if query.form.name == "sessions":
             items = await listings.scan(store, prefix, deadline)
@@ -128,9 +133,9 @@ class Queries:
             entries = await listings.names(store, prefix, deadline)
         else:
             entries = await listings.snapshot(store, prefix, query.is_stale, deadline)
-        return self._state(
-            query, entries, await listings.index_of(store, prefix, entries, deadline)
-        )
+        index = await listings.index_of(store, prefix, entries, deadline)
+        self._progress_deadline = store.deadline()
+        return self._state(query, entries, index)
 
     def _state(self, query: Query, entries: list[Entry], index: int) -> _State:
         layout = self._store.layout

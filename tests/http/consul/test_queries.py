@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError, fail
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull
 from kvtwist.http.consul import alarms
+from kvtwist.testing.network import NetworkQuality
 from tests.http.consul.case import Proxy, ProxyCase
 from tests.recipes.case import simulated
 
@@ -17,6 +18,17 @@ class QueryTests(ProxyCase):
         self.assertEqual((await self.a.get("?keys&separator=/")).json, ["a/", "z"])
         self.assertEqual((await self.a.get("a/?keys&separator=/")).json, ["a/b/", "a/e"])
         self.assertEqual((await Proxy(self.kv, listing_bytes_max=600).get("?keys")).status, 413)
+
+    @simulated
+    async def test_listings_queue_unless_there_is_an_outage(self):
+        self.cluster.network.quality = NetworkQuality(0.2)
+        await self.a.put("k")
+        sent = [self.a.get(f"{number}?keys") for number in range(24)]
+        self.assertEqual({(await each).status for each in sent}, {404})
+        with self.cut_off(self.kv):
+            sent = [self.a.get(f"{number}?keys") for number in range(24)]
+            await self.sleep(3.2)
+        self.assertEqual({self.successResultOf(each).status for each in sent}, {500})
 
     @simulated
     async def test_each_change_wakes_and_raises_the_index(self):
