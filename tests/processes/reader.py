@@ -7,7 +7,7 @@ The language of a block decides what happens:
   and a number for any number. A command may fail only if the document shows its error.
 * ``python``: a complete program, which must print something. It is saved under the last file name
   in backquotes before it. It runs, unless a command in the document runs it.
-* ``text``: nothing to try.
+* ``text`` and ``yaml``: nothing to try.
 
 All commands run in one directory, which looks like a fresh checkout with kvtwist installed. They
 use one terminal. A command that starts nodes keeps its terminal; the next command waits until the
@@ -38,7 +38,7 @@ from shlex import quote
 from tests.processes.nodes import CHECKOUT, Program
 
 COMMAND_SECONDS_MAX = 60.0
-REDIS_PORT = 6379
+PROXY_PORTS = {6379, 8500}
 
 SERVERS = re.compile(r"\btwistd\b|\bkvcli local\b|\bmake run\b|-m kvtwist\b")
 """Commands that start nodes."""
@@ -100,8 +100,10 @@ def blocks(text: str) -> Iterator[Block]:
     lines = enumerate(text.splitlines(), 1)
     for number, line in lines:
         if (fence := _FENCE.fullmatch(line)) is not None:
-            if fence[1] not in ("console", "python", "sh", "text"):
-                raise ExampleError(f"line {number}: write after ``` sh, console, python or text")
+            if fence[1] not in ("console", "python", "sh", "text", "yaml"):
+                raise ExampleError(
+                    f"line {number}: write after ``` sh, console, python, text or yaml"
+                )
             code = []
             for _, inside in lines:
                 if inside == "```":
@@ -199,7 +201,7 @@ class Reader:
             (self._directory / name).write_text(block.code)
             if not any(name in each.code for each in self._blocks if each.kind != "python"):
                 yield Example(f"python {name}", is_silent=False)
-        elif block.kind != "text":
+        elif block.kind not in ("text", "yaml"):
             yield from examples(block)
 
     def _try(self, example: Example, section: int) -> None:
@@ -258,7 +260,7 @@ class Reader:
         """Wait until the nodes are a cluster."""
         if self._is_settled:
             return
-        peers = ",".join(f":{port}" for port in sorted(_listening() & self._ports - {REDIS_PORT}))
+        peers = ",".join(f":{port}" for port in sorted(_listening() & self._ports - PROXY_PORTS))
         end = time.monotonic() + COMMAND_SECONDS_MAX
         cert = self._directory / "admin.pem"
         options = f"--cert={cert} --peers={peers}" if cert.exists() else f"--peers={peers}"
