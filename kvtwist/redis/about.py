@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from kvtwist.redis.commands.arguments import unknown_subcommand
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.patterns import Pattern
-from kvtwist.redis.resp import Reply, text_of
+from kvtwist.redis.resp import Reply
 
 REDIS_VERSION: Final = "7.0.15"
 """The release whose replies the proxy gives. Libraries choose their commands by it."""
@@ -18,12 +18,17 @@ Figures: TypeAlias = Mapping[str, Mapping[str, object]]
 """By section."""
 
 
+def is_wanted(title: str, wanted: tuple[bytes, ...]) -> bool:
+    """Whether ``INFO`` with these arguments has the section."""
+    names = title.lower().encode(), b"default", b"all", b"everything"
+    return not wanted or any(each.lower() in names for each in wanted)
+
+
 def info(figures: Figures, *wanted: bytes) -> Reply:
-    names = {text_of(each.lower()) for each in wanted} or {"default"}
     sections = [
         "".join([f"# {title}\r\n", *(f"{name}:{value}\r\n" for name, value in lines.items())])
         for title, lines in figures.items()
-        if names & {title.lower(), "default", "all", "everything"}
+        if is_wanted(title, wanted)
     ]
     return "\r\n".join(sections).encode()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import struct
 import time
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -18,6 +19,7 @@ from kvtwist.proxy.connections import Connections
 from kvtwist.proxy.security import ServerTls
 from kvtwist.proxy.service import ProxyService
 from kvtwist.redis.about import REDIS_VERSION, Figures
+from kvtwist.redis.census import Census
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.connection import Connection
 from kvtwist.redis.keyspace import Keyspace
@@ -64,6 +66,7 @@ class Proxy(ProxyService):
             Store(reactor, client, timeout_seconds, limits.held_bytes_max, unix_seconds, random),
             Keyspace(reactor, client, timeout_seconds, random),
             Scripts(self._lua.ask, self.warn),
+            Census(reactor, client, config.databases),
             self._figures,
         )
         self._unflushed: list[Connection] = []
@@ -115,6 +118,7 @@ class Proxy(ProxyService):
                 "redis_version": REDIS_VERSION,
                 "kvtwist_version": __version__,
                 "redis_mode": "standalone",
+                "arch_bits": 8 * struct.calcsize("P"),
                 "process_id": os.getpid(),
                 "tcp_port": self._config.listen.port,
                 "uptime_in_seconds": int(self.reactor.seconds() - self._started),
@@ -128,7 +132,9 @@ class Proxy(ProxyService):
             "Stats": {
                 "total_commands_processed": self.commands,
                 "rejected_connections": self.connections.rejected_total,
+                "kvtwist_keys_counted": self._shared.census.extent,
             },
             "Replication": {"role": "master"},
             "Cluster": {"cluster_enabled": 0},
+            "Keyspace": self._shared.census.lines,
         }

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.errors import ConditionsFailed, Overloaded
 from kvtwist.redis import about
+from kvtwist.redis.census import Census
 from kvtwist.redis.commands.arguments import check_arity, unknown_subcommand
 from kvtwist.redis.commands.table import COMMANDS, Call, answered, bind
 from kvtwist.redis.config import ProxyConfig
@@ -43,6 +44,7 @@ class Shared(NamedTuple):
     store: Store
     keyspace: Keyspace
     scripts: Scripts
+    census: Census
     figures: Callable[[], about.Figures]
 
 
@@ -230,6 +232,11 @@ class Session:
     def command(self, *words: bytes) -> Reply:
         return about.command(sorted([*COMMANDS, *EVALS, *_OWN]), *words)
 
+    async def info(self, *words: bytes) -> Reply:
+        if about.is_wanted("Keyspace", words):
+            await self.shared.census.refresh()
+        return about.info(self.shared.figures(), *words)
+
     async def script(self, action: bytes, *words: bytes) -> Reply:
         scripts = self.shared.scripts
         match action.lower(), words:
@@ -271,7 +278,7 @@ _OWN: Final[dict[bytes, tuple[int, Callable[..., Any]]]] = {
     b"flushall": (-1, Session.flushall),
     b"flushdb": (-1, Session.flushdb),
     b"hello": (-1, _of_login(Login.hello)),
-    b"info": (-1, lambda session, *words: about.info(session.shared.figures(), *words)),
+    b"info": (-1, Session.info),
     b"keys": (2, _of_keyspace(Keyspace.keys)),
     b"multi": (1, Session.multi),
     b"quit": (-1, Session.quit),
