@@ -9,6 +9,8 @@ Rule 3: Whenever it waits for the client, it has a deadline.
 from __future__ import annotations
 
 import math
+import socket
+from contextlib import suppress
 from typing import Any, Final
 from typing import Protocol as Interface
 
@@ -31,6 +33,8 @@ from kvtwist.wire.connection.direct_write import write_directly
 READ_AHEAD_BYTES: Final = 16 << 10
 SLICE_BYTES: Final = 8 << 10
 SLICES_PER_TURN: Final = 16
+KERNEL_UNSENT_BYTES: Final = 32 << 10
+"""By default the kernel takes megabytes for each client that does not read."""
 LINGER_SECONDS: Final = 2.0
 """After the last response, input is discarded for so long. A socket that is closed with unread
 input is reset, and the client would lose the response."""
@@ -100,6 +104,9 @@ class Connection(Protocol):
         if ITCPTransport.providedBy(self._tcp):
             self._tcp.setTcpNoDelay(True)
             self._tcp.setTcpKeepAlive(True)
+            with suppress(AttributeError, OSError):  # not every system has it
+                option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT
+                self._tcp.getHandle().setsockopt(*option, KERNEL_UNSENT_BYTES)
         self.transport.registerProducer(self, False)
 
     # -- requests -------------------------------------------------------------------------------
@@ -246,6 +253,8 @@ class Connection(Protocol):
             self._owner.share(body, -1)
 
     def _stop_parsing(self) -> None:
+        if self._parser is not None:
+            self._parser.discard()
         self._parser = None
         self._input.clear()
         self._request_bytes = 0

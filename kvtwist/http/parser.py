@@ -18,6 +18,7 @@ HEAD_BYTES_MAX: Final = 16 << 10
 HEADERS_MAX: Final = 64
 PARAMETERS_MAX: Final = 32
 
+_TLS_HANDSHAKE: Final = b"\x16\x03"
 _MALFORMED: Final = (
     f"this is not HTTP/1.1, or it has over {HEAD_BYTES_MAX >> 10} KiB or {HEADERS_MAX} lines of "
     "headers. Percent-encode spaces and non-ASCII characters in a URL"
@@ -98,6 +99,8 @@ class Parser(HTTPChannel):
 
         :raises Refused: then the parser is of no further use.
         """
+        if data.startswith(_TLS_HANDSHAKE) and not self.requests:  # it may never end a line
+            raise Refused(400, "this proxy has no --tls-cert: use http://")
         try:
             self.dataReceived(data)
         except ValueError:  # a length with thousands of digits
@@ -107,6 +110,10 @@ class Parser(HTTPChannel):
         self.requestDone(request := self.requests[0])
         rest, self._rest = self._rest, b""
         return request, rest
+
+    def discard(self) -> None:
+        """Free a partial request now. Its decoder is in a reference cycle with the parser."""
+        self._transferDecoder = None
 
     def setLineMode(self, extra: bytes = b"") -> None:
         """Twisted would go on with the next request at once."""

@@ -128,8 +128,9 @@ class Connections(Factory, Generic[M]):
         limit = self._limits.held_bytes_max
         if more_bytes <= 0 or self.held_bytes <= limit:
             return
+        enough = limit - limit // 32  # or each further byte would need another sort
         for largest in sorted(self.hosts, key=attrgetter("held_bytes"), reverse=True):
-            if self.held_bytes <= limit or not largest.held_bytes:
+            if self.held_bytes <= enough or not largest.held_bytes:
                 break
             self._evicted_total += 1
             self._warn(
