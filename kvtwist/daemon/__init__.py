@@ -1,1 +1,1 @@
-"""What ``twistd kvnode`` and ``twistd kvredis`` share as programs: options, log and process."""
+"""What ``twistd kvnode`` and the proxies share as programs: options, log and process."""

@@ -1,4 +1,4 @@
-"""Reads the values of options, for ``twistd kvnode`` and ``twistd kvredis``."""
+"""Reads the values of options, for ``twistd kvnode`` and the proxies."""
 
 from __future__ import annotations
 

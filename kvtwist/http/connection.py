@@ -31,6 +31,7 @@ from kvtwist.tls_transport import TlsTransport
 from kvtwist.wire.connection.direct_write import write_directly
 
 READ_AHEAD_BYTES: Final = 16 << 10
+BODIES_SHARE: Final = 0.75
 SLICE_BYTES: Final = 8 << 10
 SLICES_PER_TURN: Final = 16
 KERNEL_UNSENT_BYTES: Final = 32 << 10
@@ -41,6 +42,8 @@ input is reset, and the client would lose the response."""
 
 # The states of a connection. An enum would cost more on each request.
 _IDLE, _RECEIVING, _RUNNING, _SENDING, _CLOSED = range(5)
+
+_NO_ROOM: Final = "the proxy is at --held-bytes-max, and nothing was changed: try again"
 
 _log = Logger(namespace="kvtwist.http")
 
@@ -79,7 +82,7 @@ class Connection(Protocol):
         self._parser: Parser | None = Parser(self._admit, lambda: self._write(CONTINUE))
         self._state = _IDLE
         self._input = bytearray()
-        self._request_bytes = 0
+        self._request_bytes = self._reserved_bytes = 0
         self._answer: Deferred[Response] | None = None
         self._started: float | None = None  # not for a blocking query
         self._connection = b""
@@ -152,7 +155,16 @@ class Connection(Protocol):
         if self._is_stranger:
             self._is_stranger = False
             self._owner.connections.authenticated(self)
+        if SLICE_BYTES < request.announced_bytes <= body_bytes_max:
+            self._reserve(request.announced_bytes)
         return body_bytes_max
+
+    def _reserve(self, body_bytes: int) -> None:
+        """Refuse early. At the limit, requests that run would be cut off, with unknown outcomes."""
+        owner = self._owner
+        if owner.connections.held_bytes + body_bytes > owner.limits.held_bytes_max * BODIES_SHARE:
+            raise Refused(429, _NO_ROOM)
+        self._reserved_bytes = body_bytes
 
     def _run(self, request: Incoming) -> None:
         self._state, self.deadline, self._connection = _RUNNING, math.inf, request.connection
@@ -183,7 +195,8 @@ class Connection(Protocol):
         if not owner.running:
             self._connection = CLOSE
         body = b"" if self._is_head else response.body
-        self._state, self._answer, self._request_bytes, self._is_head = _SENDING, None, 0, False
+        self._state, self._answer, self._is_head = _SENDING, None, False
+        self._request_bytes = self._reserved_bytes = 0
         self._write(head_of(response, self._connection) + body[:SLICE_BYTES])
         if len(body) > SLICE_BYTES:
             self._body, self._sent_bytes = body, SLICE_BYTES
@@ -242,7 +255,8 @@ class Connection(Protocol):
         self._state, self.deadline = state, self._owner.reactor.seconds() + seconds_max
 
     def _count_held(self) -> None:
-        held_bytes = len(self._input) + self._request_bytes + self._buffered_bytes
+        request_bytes = max(self._request_bytes, self._reserved_bytes)
+        held_bytes = len(self._input) + request_bytes + self._buffered_bytes
         if more_bytes := held_bytes - self._counted_bytes:
             self._counted_bytes = held_bytes
             self._owner.connections.holds(more_bytes)
@@ -257,7 +271,7 @@ class Connection(Protocol):
             self._parser.discard()
         self._parser = None
         self._input.clear()
-        self._request_bytes = 0
+        self._request_bytes = self._reserved_bytes = 0
 
     # -- the end --------------------------------------------------------------------------------
 
@@ -278,7 +292,7 @@ class Connection(Protocol):
 
     def abort(self) -> None:
         if self._state == _RECEIVING:
-            self._refuse(Refused(429, "the proxy is over --held-bytes-max: try again"))
+            self._refuse(Refused(429, _NO_ROOM))
         else:
             self._drop()
 

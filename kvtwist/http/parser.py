@@ -37,12 +37,14 @@ class Incoming:
     """A request while it arrives. `HTTPChannel` calls the methods.
 
     :ivar connection: the header that tells the client whether the connection stays open.
+    :ivar announced_bytes: its ``Content-Length``, or 0.
     """
 
     method: bytes
     path: bytes
     query: dict[str, str]
     connection: bytes
+    announced_bytes: int
     body_bytes_max: int
     is_complete = False
 
@@ -122,7 +124,7 @@ class Parser(HTTPChannel):
 
     def allHeadersReceived(self) -> None:
         request, is_old = self.requests[0], self._version == b"HTTP/1.0"
-        request.method = self._command
+        request.method, request.announced_bytes = self._command, self.length or 0
         request.path, request.query = parse_target(self._path)
         wish = request.headers.get(b"connection", b"").lower()
         if is_old:
@@ -133,7 +135,7 @@ class Parser(HTTPChannel):
             request.connection = CLOSE if b"close" in wish else b""
         request.body_bytes_max = self._admit(request)
         if self.length != 0:
-            request.check_size(self.length or 0)
+            request.check_size(request.announced_bytes)
             if not is_old and request.headers.get(b"expect", b"").lower() == b"100-continue":
                 self._invite()
 
@@ -148,9 +150,9 @@ def parse_target(target: bytes) -> tuple[bytes, dict[str, str]]:
         try:
             for pair in filter(None, rest.decode().split("&")):
                 name, _, value = pair.partition("=")
-                query.setdefault(
-                    unquote_plus(name, errors="strict"), unquote_plus(value, errors="strict")
-                )
+                if "%" in pair or "+" in pair:
+                    name, value = (unquote_plus(each, errors="strict") for each in (name, value))
+                query.setdefault(name, value)
         except UnicodeDecodeError:
             raise Refused(400, "the query is not UTF-8") from None
     return unquote_to_bytes(path) if b"%" in path else path, query

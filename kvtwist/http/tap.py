@@ -76,8 +76,8 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
     def configure(self) -> None:
         super().configure()
         for option in ("value-bytes-max", "listing-bytes-max"):  # base64 and JSON add to them
-            if self["held-bytes-max"] < 2 * self[option]:
-                raise ConfigurationError(f"--held-bytes-max must be at least twice --{option}")
+            if self["held-bytes-max"] < 4 * self[option]:
+                raise ConfigurationError(f"--held-bytes-max must be at least 4 times --{option}")
         prefixes = self.as_bytes("prefix"), self.as_bytes("meta-prefix")
         self.settings = Settings(
             str(self.listen), *prefixes, self["timeout"], **limit_values(ApiLimits, self)

@@ -22,7 +22,11 @@ class ConnectionTests(ProxyTestCase):
         return connection
 
     def figure(self, name):
-        lines = self.ask("INFO", self.connect(self.proxy._config.listen.port)).decode().split()
+        lines = (
+            self.ask("INFO clients stats", self.connect(self.proxy._config.listen.port))
+            .decode()
+            .split()
+        )
         return int(dict(line.split(":") for line in lines if ":" in line)[name])
 
     def test_inline(self):

@@ -37,6 +37,7 @@ NAMES = {
     "kvtwist.core.address": "Address parse_address",
     "kvtwist.django.cache": "KvtwistCache",
     "kvtwist.django.sessions": "SessionStore",
+    "kvtwist.http.tap": "makeService",
     "kvtwist.node.limits": "Limits",
     "kvtwist.redis.tap": "makeService",
     "kvtwist.service": "Node NodeConfig",
@@ -65,6 +66,8 @@ PROTOCOLS = re.compile(r"__a?(enter|exit|iter|next)__")
 LITERALS = {
     "environment variables": (r"KVTWIST_[A-Z_]+", "**/*.py", "../setup.py"),
     "HTTP paths": (r"/([a-z][a-z./]*)?", "service.py", "service/**/*.py", "web/**/*.py"),
+    "proxy paths": (r"/[a-z][a-z/]*", "proxy/*.py"),
+    "proxy metrics": (r"kvtwist_(proxy|http|redis)_[a-z_]+", "proxy/*.py", "*/server.py"),
     "metrics": (
         r"(kvtwist|process)_[a-z_]+",
         "daemon/**/*.py",
@@ -288,6 +291,7 @@ def surface(former_paths=()):
     parts = (
         *(python(), types(former_paths), django(), extras(), amp(), redis()),
         *(twistd("kvnode", "kvtwist.tap"), twistd("kvredis", "kvtwist.redis.tap")),
+        twistd("kvhttp", "kvtwist.http.tap"),
         *(kvnode_variables(), kvcli("kvcli", cli), exit_codes(), literals()),
     )
     return {subject: [*facts] for part in parts for subject, facts in part}

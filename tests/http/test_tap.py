@@ -1,0 +1,43 @@
+"""The options of ``twistd kvhttp``. `tests.redis.test_tap` has those that both proxies share."""
+
+import io
+import os
+import sys
+from dataclasses import fields
+from unittest import mock
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.http.consul.settings import Settings
+from kvtwist.http.tap import Options
+
+
+def parsed(*words):
+    options = Options()
+    options.parseOptions(["--peers=:8001", *words])
+    return options
+
+
+class OptionTests(SynchronousTestCase):
+    def test_each_setting_is_an_option(self):
+        names = {each.name.replace("_", "-") for each in fields(Settings)}
+        self.assertEqual(names - parsed().keys(), {"address", "timeout-seconds"})
+        self.assertEqual(parsed().settings, Settings())
+
+    def test_values(self):
+        with mock.patch.dict(os.environ, KVHTTP_VALUE_BYTES_MAX="1KiB"):
+            options = parsed("--prefix=a/", "--meta-prefix=m/", "--allowed-hosts=KV, b")
+        expected = Settings(prefix=b"a/", meta_prefix=b"m/", value_bytes_max=1024)
+        self.assertEqual((options.settings, options.config.hosts), (expected, ("kv", "b")))
+
+    def test_refusals(self):
+        for word, text in (
+            ("--addr=0.0.0.0:8500", "--token-file or --tls-client-ca; or --insecure"),
+            (f"--token-file={os.devnull}", "must have one line"),
+            ("--allowed-hosts=kv:8500", "without ports"),
+            ("--held-bytes-max=4MiB", "--listing-bytes-max"),
+            ("--http=:8500", "another port"),
+        ):
+            with mock.patch.object(sys, "__stderr__", io.StringIO()) as errors:
+                self.assertEqual(self.assertRaises(SystemExit, parsed, word).code, 2)
+            self.assertIn(text, errors.getvalue())
