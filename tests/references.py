@@ -16,6 +16,7 @@ import sys
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import click
 
@@ -26,8 +27,13 @@ from kvtwist.core import events
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
 from kvtwist.core.controller.members import SETTINGS
+from kvtwist.http import tap as http_tap
+from kvtwist.http.config import ServerConfig
+from kvtwist.http.server import Server
 from kvtwist.node.limits import Limits
-from kvtwist.redis import tap as proxy_tap
+from kvtwist.redis import tap as redis_tap
+from kvtwist.redis.config import ProxyConfig
+from kvtwist.redis.server import Proxy
 from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
@@ -35,7 +41,7 @@ from tests.web.test_contrib import ALERTS, dashboard
 from tests.web.test_node import HTTP_PORT, get
 
 CHECKOUT = Path(__file__).resolve().parents[1]
-PAGES = ("configuration", "cli", "api", "monitoring", "redis")
+PAGES = ("configuration", "cli", "api", "monitoring", "proxies")
 UNDESCRIBED = "(describe this)"
 BLOCK = re.compile(r"(<!-- generated: (.*?) -->\n)(.*?)(<!-- end -->)", re.S)
 BY_HAND = object()
@@ -117,13 +123,33 @@ def node_options(which):
     return ("option", "default", "meaning"), rows
 
 
-def proxy_options():
-    rows = [
-        option_row(f"--{name}=", default, meaning)
-        for name, _, default, meaning, *_ in proxy_tap.Options.optParameters
-    ]
-    rows += [option_row(f"--{name}", None, text) for name, _, text in proxy_tap.Options.optFlags]
-    return ("option", "default", "meaning"), rows
+def proxy_options(which):
+    """Those that are the same for ``both``, or the others of one program."""
+    rows = {
+        options.program: [
+            *(option_row(f"--{row[0]}=", *row[2:4]) for row in options.optParameters),
+            *(option_row(f"--{name}", None, text) for name, _, text in options.optFlags),
+        ]
+        for options in (http_tap.Options, redis_tap.Options)
+    }
+    both = [row for row in rows["kvhttp"] if row in rows["kvredis"]]
+    chosen = both if which == "both" else [row for row in rows[which] if row not in both]
+    return ("option", "default", "meaning"), chosen
+
+
+def proxy_metrics():
+    address, other = Address("127.0.0.1", 1), Mock()
+    proxies = (
+        Server(other, ServerConfig(address), other, other),
+        Proxy(other, ProxyConfig(address), other, lua=other),
+    )
+    rows = {
+        (code(each.name), each.kind, code(*each.labels), each.meaning)
+        for proxy in proxies
+        for each in proxy.metrics()
+        if each.name.startswith("kvtwist_")
+    }
+    return ("metric", "type", "labels", "meaning"), sorted(rows)
 
 
 def cluster_settings():
@@ -359,7 +385,7 @@ def panels():
 BLOCKS = {
     function.__name__: function
     for function in (
-        *(node_options, proxy_options, cluster_settings, environment),
+        *(node_options, proxy_options, proxy_metrics, cluster_settings, environment),
         *(cli_options, cli_index, cli_commands, cli_exit_codes),
         *(exports, parameters, methods, constructors, differences, twisted_only, exceptions),
         *(http_paths, metrics, node_events, timeline_kinds, alerts, panels),

@@ -29,8 +29,8 @@ class ReferenceTests(SynchronousTestCase):
     def test_api(self):
         self.assert_current("api")
 
-    def test_redis(self):
-        self.assert_current("redis")
+    def test_proxies(self):
+        self.assert_current("proxies")
 
     def test_monitoring(self):
         if sys.platform != "linux":

@@ -13,5 +13,5 @@ RUN install -d -o 10001 -g 10001 -m 700 /var/lib/kvtwist
 USER 10001:10001
 WORKDIR /var/lib/kvtwist
 VOLUME /var/lib/kvtwist
-EXPOSE 8001 8101
+EXPOSE 6379 8001 8101 8500
 ENTRYPOINT ["twistd", "--nodaemon", "kvnode"]

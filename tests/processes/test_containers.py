@@ -20,6 +20,8 @@ from tests.processes.nodes import CHECKOUT
 DOCKERFILE = (CHECKOUT / "contrib/docker/Dockerfile").read_text()
 COMPOSE = CHECKOUT / "contrib/docker/compose.yaml"
 MANIFEST = CHECKOUT / "contrib/kubernetes/kvtwist.yaml"
+PROXIES = COMPOSE.with_name("compose.proxies.yaml")
+PROXY_PAGE = (CHECKOUT / "docs/proxies.md").read_text()
 VOLUMES = (
     "mount -t tmpfs -o mode=2775,gid={group} none {data}; mkdir -m 2770 {data}/lost+found",
     "mount -t tmpfs -o mode=0777 none {data}",  # the local-path provisioner of k3s
@@ -34,7 +36,28 @@ def instruction(name):
     return re.findall(rf"^{name} (.*)", DOCKERFILE, re.M)[-1]
 
 
+def variables_of(container, pod):
+    variables = {}
+    fields = {"metadata.name": pod, "metadata.namespace": "shop"}
+    for each in container["env"]:
+        text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+        variables[each["name"]] = re.sub(r"\$\((\w+)\)", lambda it: variables[it[1]], text)
+    return variables
+
+
 class ContainerCase(SynchronousTestCase):
+    def follow(self, beginning):
+        """Run the block of docs/proxies.md that begins so."""
+        return self.hosts.run(
+            "desk", re.search(rf"```text\n({beginning}.*?)```", PROXY_PAGE, re.S)[1]
+        )
+
+    def assert_proxies(self):
+        for name in ("kvhttp", "kvredis"):
+            started = f"until grep -q 'serving .* clients' {name}.log; do sleep 0.1; done"
+            self.hosts.run("desk", f'timeout 60 sh -c "{started}" || cat {name}.log >&2')
+        self.assertEqual(self.follow("curl").split(), ["trueOK"])
+
     def start(self, host, user, variables, *arguments, entry=None):
         uid, gid = user.split(":")
         as_user = ("setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups")
@@ -60,14 +83,24 @@ class DockerTests(ContainerCase):
 
     def test_compose_is_valid(self):
         require("docker-compose")
-        command = ("docker-compose", "-f", COMPOSE, "--profile=more", "config", "--services")
+        command = (
+            "docker-compose",
+            "-f",
+            COMPOSE,
+            "-f",
+            PROXIES,
+            "--profile=more",
+            "config",
+            "--services",
+        )
         done = subprocess.run(command, capture_output=True, text=True)
-        self.assertEqual((done.returncode, len(done.stdout.split())), (0, 4), done.stderr)
+        self.assertEqual((done.returncode, len(done.stdout.split())), (0, 6), done.stderr)
 
     def test_compose_runs(self):
         compose = yaml.safe_load(COMPOSE.read_text())
         services, user = compose["services"], instruction("USER")
-        self.hosts = Hosts(self, "desk", *services)
+        require("curl", "openssl", "redis-cli")
+        self.hosts = Hosts(self, "desk", *services, "kvhttp", "kvredis")
         self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(services)}")
         for name, service in services.items():
             (secret,), (volume,) = service["secrets"], service["volumes"]
@@ -82,13 +115,28 @@ class DockerTests(ContainerCase):
             self.start(name, user, service["environment"])
         self.assert_cluster([*services], "node-4:8001")
         self.hosts.run("node-4", shlex.join(services["node-4"]["healthcheck"]["test"][1:]))
+        self.check_proxies(user)
+
+    def check_proxies(self, user):
+        self.follow("kvcli cert")
+        compose = yaml.safe_load(PROXIES.read_text())
+        for name, service in compose["services"].items():
+            for secret in service["secrets"]:
+                file, owner = compose["secrets"][secret]["file"], user.partition(":")[0]
+                self.hosts.run(name, f"install -D -m 600 -o {owner} {file} /run/secrets/{secret}")
+            self.hosts.run(name, instruction("RUN"))
+            self.start(name, user, service["environment"], entry=service["entrypoint"])
+        self.assert_proxies()
+        for name, service in compose["services"].items():
+            self.hosts.run(name, shlex.join(service["healthcheck"]["test"][1:]))
 
 
 class KubernetesTests(ContainerCase):
     def test_valid(self):
-        command = (Path(sys.executable).with_name("kubernetes-validate"), "--strict", MANIFEST)
+        files = MANIFEST.parent.glob("kv*.yaml")
+        command = (Path(sys.executable).with_name("kubernetes-validate"), "--strict", *files)
         done = subprocess.run(command, capture_output=True, text=True)
-        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 3), done.stdout)
+        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 9), done.stdout)
 
     def test_restore_patch(self):
         """It leaves no probe that would end a pod without a node."""
@@ -106,7 +154,8 @@ class KubernetesTests(ContainerCase):
         self.assertEqual(spec["serviceName"], service["metadata"]["name"])
         pods = [f"{stateful_set['metadata']['name']}-{at}" for at in range(spec["replicas"] + 1)]
         names = [f"{pod}.{spec['serviceName']}.shop.svc" for pod in pods]
-        self.hosts = Hosts(self, "desk", *names)
+        require("curl", "openssl", "redis-cli")
+        self.hosts = Hosts(self, "desk", *names, "kvhttp", "kvredis")
         self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(pods)}")
         for pod, name, volume in zip(pods, names, VOLUMES, strict=True):
             self.start_pod(pod, name, spec["template"]["spec"], volume)
@@ -114,12 +163,31 @@ class KubernetesTests(ContainerCase):
         self.hosts.run(names[0], "test -e /var/lib/kvtwist/data/CURRENT")
         self.hosts.run(names[-1], "test -e /var/lib/kvtwist/CURRENT")
         (container,) = spec["template"]["spec"]["containers"]
+        self.probe(names[-1], container)
+        self.follow("kvcli cert")
+        proxies = {name: self.start_proxy(name) for name in ("kvhttp", "kvredis")}
+        self.assert_proxies()
+        for name, container in proxies.items():
+            self.probe(name, container)
+
+    def probe(self, host, container):
         ports = {each["name"]: each["containerPort"] for each in container["ports"]}
-        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-            get = container[probe]["httpGet"]
-            self.hosts.run(
-                "desk", f"curl -sSf http://{names[-1]}:{ports[get['port']]}{get['path']}"
-            )
+        for get in (value["httpGet"] for key, value in container.items() if key.endswith("Probe")):
+            self.hosts.run("desk", f"curl -sSf http://{host}:{ports[get['port']]}{get['path']}")
+
+    def start_proxy(self, name):
+        *_, deployment = yaml.safe_load_all(MANIFEST.with_stem(name).read_text())
+        spec = deployment["spec"]["template"]["spec"]
+        (container,), context = spec["containers"], spec["securityContext"]
+        mode, (mount,) = spec["volumes"][0]["secret"]["defaultMode"], container["volumeMounts"]
+        self.hosts.run(
+            name,
+            f"install -D -g {context['fsGroup']} -m {mode:o} -t {mount['mountPath']} "
+            f"{name}.pem {name}-tls.pem {name}.secret; {instruction('RUN')}",
+        )
+        user = f"{context['runAsUser']}:{context['runAsGroup']}"
+        self.start(name, user, variables_of(container, name), entry=container["command"])
+        return container
 
     def start_pod(self, pod, host, spec, volume):
         (container,), (secret,), context = (
@@ -127,11 +195,7 @@ class KubernetesTests(ContainerCase):
             spec["volumes"],
             spec["securityContext"],
         )
-        variables = {}
-        fields = {"metadata.name": pod, "metadata.namespace": "shop"}
-        for each in container["env"]:
-            text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
-            variables[each["name"]] = re.sub(r"\$\((\w+)\)", lambda it: variables[it[1]], text)
+        variables = variables_of(container, pod)
         mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
         data, group, mode = mounts["data"], context["fsGroup"], secret["secret"]["defaultMode"]
         self.hosts.run(
