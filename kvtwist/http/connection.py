@@ -109,7 +109,7 @@ class Connection(Protocol):
             self._tcp.setTcpKeepAlive(True)
             with suppress(AttributeError, OSError):  # not every system has it
                 option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT
-                self._tcp.getHandle().setsockopt(*option, KERNEL_UNSENT_BYTES)
+                self.transport.getHandle().setsockopt(*option, KERNEL_UNSENT_BYTES)
         self.transport.registerProducer(self, False)
 
     # -- requests -------------------------------------------------------------------------------
