@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # T is a part of the tests, as paths or dotted names. All its tests run, also the slow ones.
 RUN_TESTS := $(BIN)/python -m tests.run
-GROUPS := start,quick,slow,isolated,processes
+GROUPS := start,quick,slow,isolated,interop,processes
 # How many of the slowest tests to print.
 SLOWEST ?= 0
 
@@ -28,7 +28,7 @@ COMPILED := .venv-compiled
 # What docs/platforms.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
 UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-slow slow-list check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-slow slow-list check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -45,7 +45,7 @@ test: $(FOR_TESTS) ## run the quick tests; T=tests/node or T=tests.node.test_res
 
 test-all: $(FOR_ALL) ## run `make test`, then the rest
 	@$(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory --keep-going -j2 test-processes test-isolated test-slow
+	@$(MAKE) --no-print-directory --keep-going -j2 test-processes test-isolated test-interop test-slow
 endif
 
 test-processes: $(FOR_ALL) ## run the tests with real processes and deadlines
@@ -53,6 +53,9 @@ test-processes: $(FOR_ALL) ## run the tests with real processes and deadlines
 
 test-isolated: $(FOR_ALL) ## run the tests with real processes that can run beside others
 	@$(RUN_TESTS) isolated --slowest $(SLOWEST)
+
+test-interop: $(FOR_ALL) ## test the HTTP proxy with Consul's clients and Patroni, and compare it with Consul
+	@$(RUN_TESTS) interop --slowest $(SLOWEST)
 
 # They have only limits against hangs, so they can yield the processor to the tests that have.
 test-slow: $(FOR_ALL) ## run the other tests that `make test` leaves out

@@ -41,7 +41,9 @@ STAGES = {
     "processes": Stage("make test-processes", after=("test",)),
     # Beside `test`, it would delay `processes`, which begins the longest chain of stages.
     "isolated": Stage("make test-isolated", after=("test",)),
-    # Beside two stages of higher priority, tests could starve until their limits against hangs.
+    # It mostly waits, but Patroni has deadlines, so it keeps its priority.
+    "interop": Stage("env INTEROP_REQUIRED=1 make test-interop", after=("test", "isolated")),
+    # Beside two busy stages of high priority, tests could starve until their limits against hangs.
     "slow": Stage("make test-slow", after=("test", "isolated"), is_batch=True),
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # The wheel's build has a copy of the sources in the checkout for a while.
@@ -53,7 +55,7 @@ STAGES = {
         is_batch=True,
     ),
     "compiled-processes": Stage(
-        "make test-compiled GROUPS=start,isolated,processes", "wheel", ("test", "processes")
+        "make test-compiled GROUPS=start,isolated,interop,processes", "wheel", ("test", "processes")
     ),
 }
 

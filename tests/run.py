@@ -9,11 +9,12 @@ exactly one group:
 * ``start``: one quick start with real nodes.
 * ``isolated``: those that install packages, start nodes in networks of their own, or have no tight
   deadline. So they can run beside the next group.
+* ``interop``: Consul and its clients, with the HTTP proxy. They mostly wait.
 * ``processes``: the others that start real nodes, and slow ones with deadlines in real time.
 * ``slow``: the others that ``slow.txt`` names. They can wait for the processor.
 * ``quick``: the rest, so also each new or renamed test.
 
-A run with any test of ``isolated`` or ``processes`` runs one test at a time.
+A run with any test of ``isolated``, ``interop`` or ``processes`` runs one test at a time.
 """
 
 from __future__ import annotations
@@ -40,10 +41,11 @@ HEADING = "# Seconds of the tests that `make test` leaves out. `make slow-list` 
 QUICK_SECONDS_MAX = 0.25
 FASTEST_SECONDS_MAX = 1.5
 """For the fastest test of a module, so that nearly every module has a quick one."""
-GROUPS = ("start", "quick", "slow", "isolated", "processes")
+GROUPS = ("start", "quick", "slow", "isolated", "interop", "processes")
 JOBS = min(os.cpu_count() or 1, 8)
 
-PROCESSES = ("tests.packaging.", "tests.processes.")
+INTEROP = "tests.interop."
+PROCESSES = (INTEROP, "tests.packaging.", "tests.processes.")
 QUICK_START = "tests.processes.test_quick_start.QuickStartTests.test_three_nodes_in_one_directory"
 ISOLATED = (
     "tests.packaging.",
@@ -84,6 +86,8 @@ def group_of(name: str, slow: Mapping[str, float]) -> str:
         return "start"
     if name.startswith(ISOLATED):
         return "isolated"
+    if name.startswith(INTEROP):
+        return "interop"
     if name.startswith(PROCESSES):
         return "processes"
     if name in slow:
@@ -110,7 +114,7 @@ def arranged(
 ) -> tuple[Sequence[unittest.TestCase], int]:
     """The order of the tests, and how many may run at once."""
     groups = {group_of(test.id(), slow) for test in tests}
-    if len(tests) == 1 or groups & {"isolated", "processes"}:
+    if len(tests) == 1 or groups & {"isolated", "interop", "processes"}:
         return tests, 1
     # The longest first, so that the workers end together.
     return sorted(tests, key=lambda test: -slow.get(test.id(), 0)), JOBS

@@ -53,6 +53,7 @@ class GroupTests(SynchronousTestCase):
             ("tests.core.test_a.A.test_older", "quick"),
             ("tests.client.test_forms.A.test_old", "processes"),
             ("tests.processes.test_a.A.test_new", "processes"),
+            ("tests.interop.test_a.A.test_new", "interop"),
         ):
             self.assertEqual(run.group_of(name, slow), group, name)
 

@@ -16,29 +16,29 @@ from pathlib import Path
 from tests.processes.databases import until
 from tests.processes.nodes import SECONDS_MAX, Processes, Program, free_ports
 
-_AS_USER = (
+AS_USER = (
     ("setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "--pdeathsig=KILL")
     if os.geteuid() == 0
     else ()
 )
 
 
-def _binaries() -> Path | None:
+def binaries() -> Path | None:
     """Debian does not have them in the search path."""
     return max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 
 
-def _directory(processes: Processes, name: str) -> Path:
+def own_directory(processes: Processes, name: str) -> Path:
     directory = processes.directory / name
     directory.mkdir()
-    if _AS_USER:
+    if AS_USER:
         shutil.chown(directory, "postgres")
         processes.directory.chmod(0o711)
     return directory
 
 
 def _run(directory: Path, *command: str | Path) -> None:
-    subprocess.run((*_AS_USER, *command), cwd=directory, stdout=subprocess.DEVNULL, check=True)
+    subprocess.run((*AS_USER, *command), cwd=directory, stdout=subprocess.DEVNULL, check=True)
 
 
 @cache
@@ -46,8 +46,8 @@ def _new_database() -> Path:
     """A data directory on which no server has run. A copy costs much less than ``initdb``."""
     processes = Processes(nodes=0)
     atexit.register(processes.close)
-    directory = _directory(processes, "postgresql")
-    _run(directory, f"{_binaries()}/initdb", "--auth=trust", "--username=kv", "--no-sync", "data")
+    directory = own_directory(processes, "postgresql")
+    _run(directory, f"{binaries()}/initdb", "--auth=trust", "--username=kv", "--no-sync", "data")
     return directory / "data"
 
 
@@ -79,14 +79,14 @@ class PostgresqlServer:
         self._processes = processes
         self.port = port or free_ports(1)[0]
         self.url = url_of(self.port)
-        directory = _directory(processes, _name("postgresql", self.port))
+        directory = own_directory(processes, _name("postgresql", self.port))
         data = f"{directory}/data"
         if standby_of is None:
             _run(directory, "cp", "-a", _new_database(), data)
         else:
             options = ("-d", standby_of.url, "-D", data, "-R", "-N", "-cfast")
-            _run(directory, f"{_binaries()}/pg_basebackup", *options)
-        self._command = (f"{_binaries()}/postgres", "-D", data, "-p", f"{self.port}", "-k", "")
+            _run(directory, f"{binaries()}/pg_basebackup", *options)
+        self._command = (f"{binaries()}/postgres", "-D", data, "-p", f"{self.port}", "-k", "")
         self._command += (
             "-c",
             "dynamic_shared_memory_type=mmap",
@@ -96,10 +96,10 @@ class PostgresqlServer:
     @staticmethod
     def missing() -> str:
         """Why the tests are skipped; empty if they are not."""
-        return "" if _binaries() else "PostgreSQL is not installed"
+        return "" if binaries() else "PostgreSQL is not installed"
 
     def start(self) -> Program:
-        server = self._processes.run((*_AS_USER, *self._command), _name("postgresql", self.port))
+        server = self._processes.run((*AS_USER, *self._command), _name("postgresql", self.port))
         server.wait_for("ready to accept (read-only )?connections")
         return server
 
@@ -178,13 +178,13 @@ class PgBouncer:
         self._processes, self._settings = processes, settings
         (self.port,) = free_ports(1)
         self.url = url_of(self.port)
-        self._directory = _directory(processes, f"pgbouncer-{self.port}")
+        self._directory = own_directory(processes, f"pgbouncer-{self.port}")
         (self._directory / "users").write_text('"kv" ""\n')
         self._configure(server or PostgresqlServer(processes))
         self.start()
 
     def start(self) -> None:
-        command = (*_AS_USER, "/usr/sbin/pgbouncer", f"{self._directory}/ini")
+        command = (*AS_USER, "/usr/sbin/pgbouncer", f"{self._directory}/ini")
         self.program = self._processes.run(command, _name("pgbouncer", self.port))
         self.program.wait_for("process up")
 
