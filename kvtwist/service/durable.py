@@ -159,6 +159,7 @@ def assemble(
             host.trouble,
             liveness.suspects,
             lambda: host.disk_speeds.fixed_sync_ms,
+            reports.syncs,
         ),
         when_founded=(shared.arrival.warn_of_options, host.start, controller.start, greeter.follow),
         when_changed=(transport.follow, greeter.follow),

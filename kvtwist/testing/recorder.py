@@ -127,7 +127,7 @@ class Recorder:
         self._feed.happened(event._replace(at_seconds=self._network.clock.now))
 
     def _look(self) -> None:
-        survey = Survey(self._ask)
+        survey = Survey(self._ask, with_syncs=True)
         asking = Deferred.fromCoroutine(
             survey.ask_everything([machine.address for machine in self._machines])
         )

@@ -43,7 +43,7 @@ class ClusterSource:
         return Deferred.fromCoroutine(self._look())
 
     async def _look(self) -> ClusterView:
-        survey = Survey(self._ask)
+        survey = Survey(self._ask, with_syncs=True)
         await survey.ask_everything(self._addresses())
         if survey.partition_map is not None:
             self._follow_at(member.address for member in survey.partition_map.members)

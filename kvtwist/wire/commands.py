@@ -460,6 +460,7 @@ class Status(amp.Command):
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
+    * ``syncs``: how many syncs took how long, like ``durations``; only ``with_syncs``.
     * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
     * ``diverged``: the members that it refuses, because each may have writes that the other lacks.
     * ``in_doubt``: the 256 oldest transactions that do not end in a ``partition`` that it leads:
@@ -468,7 +469,7 @@ class Status(amp.Command):
     Those of a gateway are about its external engine.
     """
 
-    arguments: ClassVar[_Pairs] = []
+    arguments: ClassVar[_Pairs] = [(b"with_syncs", amp.Boolean(optional=True))]
     response: ClassVar[_Pairs] = [
         *_MEMBER,
         (b"software", amp.Unicode()),
@@ -500,6 +501,7 @@ class Status(amp.Command):
         (b"is_slow", amp.Boolean(optional=True)),
         (b"free_bytes", Natural(optional=True)),
         (b"free_bytes_min", Natural(optional=True)),
+        (b"syncs", Numbers(optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS
 

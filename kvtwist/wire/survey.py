@@ -33,11 +33,15 @@ Ask: TypeAlias = Callable[[Address, type[amp.Command], Values, float], Deferred[
 
 
 class Survey(ClusterStatus):
-    """Collects the answers of the nodes."""
+    """Collects the answers of the nodes.
 
-    def __init__(self, ask: Ask) -> None:
+    :param with_syncs: as for `kvtwist.wire.commands.Status`.
+    """
+
+    def __init__(self, ask: Ask, *, with_syncs: bool = False) -> None:
         super().__init__()
         self._ask = ask
+        self._wanted: Values = {"with_syncs": True} if with_syncs else {}
 
     async def ask_everything(self, addresses: Iterable[Address]) -> None:
         """Ask the nodes at *addresses*, and all members of their cluster, for everything.
@@ -126,7 +130,7 @@ class Survey(ClusterStatus):
     async def _ask_all(self, addresses: Iterable[Address]) -> None:
         addresses = list(addresses)
         answers = [
-            self._ask(address, commands.Status, {}, ASK_SECONDS).addErrback(_why)
+            self._ask(address, commands.Status, self._wanted, ASK_SECONDS).addErrback(_why)
             for address in addresses
         ]
         received = await gatherResults(answers, consumeErrors=True)

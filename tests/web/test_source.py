@@ -46,3 +46,21 @@ class SourceTests(DurableCase):
         self.assertEqual(
             [bool((view.rates or {})["writes"]) for view in views], [False, True, False]
         )
+        self.assertGreater(views[1].rates["sync_ms"], 0)
+
+    def test_details(self) -> None:
+        """Of a node that is down, only the address is known. It stays down when all are."""
+        host, down = self.cluster.network.host(CLIENT_IP), {"node-3": "down"}
+        source = ClusterSource(host, self.client.ask, lambda: self.cluster.addresses, lambda: down)
+        self.put("key", "v" * 50_000)
+        self.cluster.run(0.5)
+        self.cluster.crash(3)
+        first, _, third = self.result(source.look()).details.values()
+        self.assertEqual(
+            (first["keys"], first["data_bytes"], first["uptime_minutes"]), (1, 50_000, 0)
+        )
+        self.assertEqual(third, {"address": str(self.cluster.addresses[2])})
+        self.cluster.crash(1)
+        self.cluster.crash(2)
+        view = self.result(source.look())
+        self.assertEqual((view.nodes["node-3"].state, view.rates["writes"]), ("down", 0))

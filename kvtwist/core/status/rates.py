@@ -19,11 +19,13 @@ class Counts(NamedTuple):
     """What a node has counted since its start.
 
     :ivar durations: see `kvtwist.core.status.histogram.Histogram.counts`.
+    :ivar syncs: the same for its disk; empty if it has none, or does not report it.
     """
 
     reads: int
     writes: int
     durations: Sequence[int]
+    syncs: Sequence[int]
 
 
 class Rates(NamedTuple):
@@ -31,11 +33,13 @@ class Rates(NamedTuple):
 
     :ivar reads: in a second, like *writes*.
     :ivar slowest_seconds: 1 in 100 requests took longer; 0 if there were none.
+    :ivar sync_seconds: the same for syncs, on the node where that is longest.
     """
 
     reads: float = 0.0
     writes: float = 0.0
     slowest_seconds: float = 0.0
+    sync_seconds: float = 0.0
 
 
 class RequestRates:
@@ -51,7 +55,9 @@ class RequestRates:
             has started again, does not count yet.
         """
         now = {
-            name: Counts(answer["reads"], answer["writes"], answer["durations"])
+            name: Counts(
+                answer["reads"], answer["writes"], answer["durations"], answer.get("syncs") or ()
+            )
             for name, answer in answers.items()
             if len(answer["durations"] or ()) == BUCKET_COUNT  # an older release sends none
         }
@@ -75,4 +81,11 @@ class RequestRates:
             sum(new.reads - old.reads for old, new in pairs) / seconds,
             sum(new.writes - old.writes for old, new in pairs) / seconds,
             percentile_seconds(durations, 99),
+            max(_sync_seconds(old.syncs, new.syncs) for old, new in pairs),
         )
+
+
+def _sync_seconds(before: Sequence[int], now: Sequence[int]) -> float:
+    """0 after a restart, which the requests do not show if the node has had none."""
+    added = [new - old for old, new in zip(before, now, strict=False)]
+    return percentile_seconds(added, 99) if len(added) == BUCKET_COUNT and min(added) >= 0 else 0.0

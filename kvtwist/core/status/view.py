@@ -28,7 +28,10 @@ Message: TypeAlias = dict[str, Any]
 
 INDEX_SECONDS: Final = 0.95
 """Under load the indexes of all partitions change all the time. A partition in which nothing else
-has changed is sent once in so many seconds."""
+has changed is sent once in so many seconds. So are the details of the nodes."""
+
+_LEVELS: Final = {"suspect": "warn", "dead": "bad"}
+"""By kind. A log warns once, when a node falls silent. On the page, worse news must look worse."""
 
 
 class NodeView(NamedTuple):
@@ -57,6 +60,7 @@ class ClusterView:
     :ivar rates: requests per second; see `docs/monitoring.md`.
     :ivar unreached: the members that the program under test does not reach; ``None`` if there is no
         such program.
+    :ivar details: address, keys, disk, version and uptime, by member; see `docs/monitoring.md`.
     """
 
     members: tuple[str, ...] = ()
@@ -67,6 +71,7 @@ class ClusterView:
     summary: tuple[str, str, str] | None = None
     rates: Mapping[str, float | None] | None = None
     unreached: Collection[str] | None = None
+    details: Mapping[str, Message] = field(default_factory=dict)
 
 
 def view_of(
@@ -85,10 +90,11 @@ def view_of(
     partition_map = status.partition_map
     if partition_map is None:
         waiting = status.waiting()
-        nodes = dict.fromkeys(known_states, "starting") | dict.fromkeys(waiting, "starting")
+        nodes = {**known_states} | dict.fromkeys(waiting, "starting")
         return ClusterView(
             nodes={name: NodeView(state) for name, state in nodes.items()},
             summary=not_founded(waiting),
+            rates=_rates_row(rates) if rates else None,
         )
     settings = partition_map.settings
     cuts = _cuts(status) if known_cuts is None else known_cuts
@@ -123,7 +129,33 @@ def view_of(
         cuts=cuts,
         summary=status.summary(verdicts, states, rates.slowest_seconds if rates else 0.0),
         rates=_rates_row(rates) if rates else None,
+        details=_details(status),
     )
+
+
+def _details(status: ClusterStatus) -> dict[str, Message]:
+    """Rounded, so that an idle cluster makes few messages."""
+    assert status.partition_map is not None
+    answers, details = status.by_name(), dict[str, Message]()
+    for member in status.partition_map.members:
+        row: Message = {"address": str(member.address)}
+        details[member.name] = row
+        if (answer := answers.get(member.name)) is None:
+            continue
+        row |= {"version": answer["software"], "uptime_minutes": answer["uptime_ms"] // 60_000}
+        if not status.partition_map.engine:  # a gateway holds no keys
+            row["keys"] = answer["key_count"]
+        if replicas := status.described.get(member.name):
+            held = (each.data_bytes for each in replicas if each.partition is not None)
+            row["data_bytes"] = _roughly(sum(held))
+        if answer.get("free_bytes") is not None:
+            row["free_bytes"] = _roughly(answer["free_bytes"])
+    return details
+
+
+def _roughly(number: int) -> int:
+    """With three significant digits."""
+    return round(number, 3 - len(str(number)))
 
 
 def _without_deaf_leader(verdict: Verdict, cuts: Collection[tuple[str, str]]) -> Verdict:
@@ -142,8 +174,12 @@ def _without_deaf_leader(verdict: Verdict, cuts: Collection[tuple[str, str]]) ->
 
 def _rates_row(rates: Rates) -> dict[str, float | None]:
     """Rounded, so that a small change makes no message."""
-    slowest_ms = round(1000 * rates.slowest_seconds, 1) or None  # none: there were no requests
-    return {"writes": round(rates.writes), "reads": round(rates.reads), "slowest_ms": slowest_ms}
+    return {
+        "writes": round(rates.writes),
+        "reads": round(rates.reads),
+        "slowest_ms": round(1000 * rates.slowest_seconds, 1) or None,  # none: there were none
+        "sync_ms": round(1000 * rates.sync_seconds, 1) or None,
+    }
 
 
 def _cuts(status: ClusterStatus) -> set[tuple[str, str]]:
@@ -177,6 +213,7 @@ class Changes:
         self._nodes: dict[str, list[Any]] = {}
         self._partitions: dict[str, list[Any]] = {}
         self._sent_at: dict[str, float] = {}
+        self._details_at = float("-inf")
         self._silent: dict[str, set[str]] = {}  # by member: the nodes that get no messages from it
 
     def message(self, at_seconds: float, view: ClusterView) -> Message | None:
@@ -184,6 +221,9 @@ class Changes:
         changed = _differences(self._parts, _parts(view))
         if partitions := self._changed_partitions(at_seconds, view.verdicts):
             changed["partitions"] = partitions
+        if view.details and at_seconds - self._details_at >= INDEX_SECONDS:
+            self._details_at = at_seconds
+            changed |= _differences(self._parts, {"details": dict(view.details)})
         self._members = view.nodes
         changed |= self._changed_nodes()
         return {"t": _rounded(at_seconds), **changed} if changed else None
@@ -282,7 +322,7 @@ def story_message(at_seconds: float, items: Iterable[StoryItem]) -> Message:
     rows = []
     for item in items:
         row: Message = {"id": item.id, "at": _rounded(item.at_seconds), "kind": item.kind}
-        row |= {"level": item.level, "text": item.text}
+        row |= {"level": _LEVELS.get(item.kind, item.level), "text": item.text}
         if item.took_seconds:
             row["took"] = item.took_seconds
         if item.details:

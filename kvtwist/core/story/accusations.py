@@ -15,6 +15,8 @@ from kvtwist.core.words import names
 LATE_SECONDS: Final = 1.0
 """Gossip reaches all members in this time, and a new suspicion needs longer. So an accusation that
 comes so soon after a contradiction is an old one."""
+RESTART_SECONDS: Final = 3.0
+"""A member that was started again needs about so long to hear that it is accused, and to answer."""
 
 
 class Accusation(Episode):
@@ -51,6 +53,8 @@ class Contradiction(Episode):
         self.members: set[str] = set()
 
     def text(self) -> str:
+        if not self.members:
+            return ""
         it_is = "it is" if len(self.members) == 1 else "they are"
         return f"{names(self.members)} refuted the suspicion: {it_is} alive."
 
@@ -61,12 +65,13 @@ class Accusations:
     def __init__(self, episodes: Episodes) -> None:
         self._episodes = episodes
         self._accused: dict[str, Accusation] = {}
-        self._alive_since: dict[str, float] = {}
+        self._trusted_until: dict[str, float] = {}
+        self._contradictions: dict[str, Contradiction] = {}
 
     def accused(self, event: Event) -> None:
         """A member is suspect or dead."""
         member, at_seconds = event.fields["member"], event.at_seconds
-        if at_seconds - self._alive_since.get(member, -math.inf) < LATE_SECONDS:
+        if at_seconds < self._trusted_until.get(member, -math.inf):
             return
         known = self._accused.get(member)
         if known is not None and known.kind == event.kind:
@@ -82,10 +87,18 @@ class Accusations:
         """A member is neither suspect nor dead any more."""
         member = event.fields["member"]
         if self._accused.pop(member, None) is not None:
-            self._alive_since[member] = event.at_seconds
-            self._episodes.grow(Contradiction(event.at_seconds)).members.add(member)
+            self._trusted_until[member] = event.at_seconds + LATE_SECONDS
+            self._contradictions[member] = self._episodes.grow(Contradiction(event.at_seconds))
+            self._contradictions[member].members.add(member)
 
     def started(self, member: str, at_seconds: float) -> None:
         """A member was started again. The story says so, and that is enough."""
-        self._accused.pop(member, None)
-        self._alive_since[member] = at_seconds
+        was_accused = self._accused.pop(member, None) is not None
+        self._trusted_until[member] = at_seconds + (
+            RESTART_SECONDS if was_accused else LATE_SECONDS
+        )
+        # Its own events can come after those of the others: the reader has to connect again.
+        told = self._contradictions.pop(member, None)
+        if told is not None and told.last_seconds > at_seconds - LATE_SECONDS:
+            told.members.discard(member)
+            self._episodes.changed(told)

@@ -67,6 +67,9 @@ class DurableReports:
             "is_slow": self._host.disk_speeds.own.is_slow,
         }
 
+    def syncs(self) -> list[int]:
+        return [*self._store.syncs.counts]
+
     def backup_done(self, _: Connection, arguments: Arguments) -> Arguments:
         now = self._wall_seconds()
         if abs(now - self._backup_seconds) >= COUNT_SECONDS:

@@ -31,6 +31,7 @@ class Reports(NamedTuple):
     :ivar trouble: why the node should get no requests, although the cluster is founded; or empty.
     :ivar suspects: the members that clients should ask last.
     :ivar sync_ms: of the disks that writes wait for; 0 if they are fast.
+    :ivar syncs: the counts of the histogram of its own syncs.
     """
 
     status: Callable[[], Arguments]
@@ -39,6 +40,7 @@ class Reports(NamedTuple):
     trouble: Callable[[], str] = lambda: ""
     suspects: Callable[[], list[str]] = list
     sync_ms: Callable[[], int] = int
+    syncs: Callable[[], list[int] | None] = lambda: None
 
 
 class StatusResponders:
@@ -74,7 +76,7 @@ class StatusResponders:
             commands.GetBootstrapState: lambda _, __: write_view(self._cluster.view()),
             commands.DescribeTopology: lambda _, __: self._topology(),
             commands.GetEpoch: lambda _, __: {"epoch": self._epoch()},
-            commands.Status: lambda _, __: self._status(),
+            commands.Status: self._status,
             commands.DescribeReplicas: self._describe,
             commands.DescribeDisks: lambda _, __: {"sync_ms": self._reports.sync_ms()},
             commands.ReadEvents: self._read_events,
@@ -89,7 +91,7 @@ class StatusResponders:
         leaders = [self._router.partitions.leader(each) for each in partitions]
         return write_topology(topology, leaders, self._reports.suspects())
 
-    def _status(self) -> Arguments:
+    def _status(self, _: Connection, arguments: Arguments) -> Arguments:
         topology, me, support = self._cluster.topology, self._cluster.me, self._handshakes.support
         return {
             **write_member(me),
@@ -108,6 +110,7 @@ class StatusResponders:
             "cluster_version_supported": support.version,
             "cluster_version_max": support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
+            "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._router.request_counts(),
             **self._reports.status(),
         }

@@ -40,6 +40,17 @@ class RateTests(SynchronousTestCase):
         rates = self.rates.update(1.0, {"a": counted(3, 0), "b": counted(7, 0)})
         self.assertEqual(rates.reads, 7.0)
 
+    def test_syncs(self) -> None:
+        """The slowest disk counts, but not its past, and not across a restart."""
+
+        def synced(number, slow):
+            return counted(0, 0) | {"syncs": counted(number, 0, slow)["durations"]}
+
+        self.rates.update(0.0, {"a": synced(0, 0), "b": synced(0, 0)})
+        for at, disk, seconds in ((2, (5, 5), 0.199), (4, (9, 5), 0.001), (6, (1, 0), 0.001)):
+            rates = self.rates.update(at, {"a": synced(1000 * at, 0), "b": synced(*disk)})
+            self.assertAlmostEqual(rates.sync_seconds, seconds, places=3)
+
     def test_older_node(self) -> None:
         """A node of an earlier release sends no counters."""
         older = {"reads": None, "writes": None, "durations": None}

@@ -172,6 +172,18 @@ class StoryTests(SynchronousTestCase):
         )
         self.assertEqual(events.texts(22.0), [suspects])
 
+    def test_a_restart_refutes_nothing(self) -> None:
+        """Not if its event comes late (node-2), and not if gossip does (node-3)."""
+        events = founded()
+        for member in "23":
+            events.accused(21.0, "1", "suspect", member, by="1")
+        events.contradicted(23.1, "1", "2")
+        for member in "23":
+            events.add(23.0, member, "started", how="back")
+        events.accused(24.5, "1", "dead", "3", by="1")
+        events.contradicted(24.6, "1", "3")
+        self.assertNotRegex(" ".join(events.texts(26.0)), "refuted|dead")
+
     def test_known_reasons(self) -> None:
         """A node that was asked to stop, or was started again, needs no accusation."""
         events = founded()
