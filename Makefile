@@ -33,8 +33,10 @@ UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/d
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
 
-run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003; Ctrl-C ends them
-	$(BIN)/kvcli local 3
+run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003, and HTTP on 8500; Ctrl-C ends them
+	@if $(BIN)/python -c 'import socket; socket.create_server(("127.0.0.1", 8500))' 2>/dev/null; \
+	then http=--http; else http=; echo "Port 8500 is taken, so there is no HTTP proxy."; fi; \
+	echo $(BIN)/kvcli local 3 $$http; exec $(BIN)/kvcli local 3 $$http
 
 ifeq ($(origin T)$(if $(T),,empty),command line)
 test test-all: $(FOR_ALL)

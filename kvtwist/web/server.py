@@ -156,10 +156,15 @@ class GetResource(Resource):
 
     def render_GET(self, request: WebRequest) -> int:
         """Answer now, or when the answer is there."""
-        making = maybeDeferred(self._make)
-        request.notifyFinish().addErrback(lambda _: making.cancel())  # the connection is lost
-        making.addCallback(partial(_reply, request)).addErrback(_fail, request)
-        return NOT_DONE_YET
+        making: Deferred[Any] = maybeDeferred(self._make)
+        return reply_later(request, making)
+
+
+def reply_later(request: WebRequest, making: Deferred[Reply]) -> int:
+    """Answer with the result of *making*, which is cancelled if the connection is lost."""
+    request.notifyFinish().addErrback(lambda _: making.cancel())
+    making.addCallback(partial(_reply, request)).addErrback(_fail, request)
+    return NOT_DONE_YET
 
 
 Paths: TypeAlias = Mapping[str, IResource]
@@ -188,13 +193,14 @@ class HttpPort:
         self._site = Site(reactor, for_all, for_this_machine)
         self._port: IListeningPort | None = None
 
-    def listen(self) -> None:
+    def listen(self, option: str = "--http") -> None:
         """Open the port, if it is not open yet.
 
+        :param option: with which the user chose the address, for the error.
         :raises ConfigurationError: when that is not possible.
         """
         if self._port is None:
-            self._port = listen(self._reactor, self._address, self._site, "--http")
+            self._port = listen(self._reactor, self._address, self._site, option)
 
     def stop(self) -> Deferred[None]:
         """Close the port and all its connections. Fires when the port is closed."""

@@ -22,6 +22,7 @@ from kvtwist import errors, software
 from kvtwist.cli import run
 from kvtwist.cli.cluster import members
 from kvtwist.cli.local import local
+from kvtwist.cli.local.proxies import HTTP, REDIS
 from kvtwist.cli.main import main
 from kvtwist.cli.program import EXIT_CODES, Invocation, cli
 from kvtwist.cli.run import exit_code_of, explain
@@ -605,11 +606,32 @@ class PassedOnTests(CommandLineTestCase):
         others = dict.fromkeys(usual, True)
         given = {"replicas": 5, "partitions": 16}
         expected = [
-            mock.call(None, 8001, {}, mock.ANY, page_port=8101, redis_port=0, **usual),
-            mock.call(5, 65531, given, mock.ANY, page_port=0, redis_port=0, **others),
-            mock.call(None, 8001, {}, mock.ANY, page_port=8101, redis_port=6379, **usual),
+            mock.call(None, 8001, {}, mock.ANY, page_port=8101, proxies={}, **usual),
+            mock.call(5, 65531, given, mock.ANY, page_port=0, proxies={}, **others),
+            mock.call(None, 8001, {}, mock.ANY, page_port=8101, proxies={REDIS: 6379}, **usual),
         ]
         self.assertEqual(run_local.mock_calls, expected)
+
+    def test_local_http(self) -> None:
+        """A bare ``--http`` starts the proxy. With a port it keeps its released meaning."""
+        run_local = mock.Mock()
+        self.patch(local, "run_local", run_local)
+        for words, page_port, proxies in (
+            ("3 --http", 8101, {HTTP: 8500}),
+            ("--http --redis 3", 8101, {HTTP: 8500, REDIS: 6379}),
+            ("--http --dashboard-port 7", 7, {HTTP: 8500}),
+            ("--http-port 9 --dashboard-port=0", 0, {HTTP: 9}),
+            ("--http 9000", 9000, {}),
+            ("--http=9000 --http", 9000, {HTTP: 8500}),
+        ):
+            status, _, said = self.kvcli("local", *words.split())
+            got = run_local.call_args.kwargs
+            self.assertEqual((status, got["page_port"], got["proxies"]), (0, page_port, proxies))
+            self.assertEqual("--http-port" in said, page_port == 9000, words)
+        self.assert_usage_error("local", "--http", "3", says="kvcli local 3 --http")
+        self.assert_usage_error("local", "--http=90", "--dashboard-port=91", says="only one")
+        for wrong in ("", "x", "65536"):
+            self.assert_usage_error("local", f"--http={wrong}", says="--http")
 
 
 async def _counted(*_: object, **__: object) -> Counted:

@@ -7,12 +7,21 @@ import json
 import signal
 import socket
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from unittest import skipIf
 from urllib.request import Request, urlopen
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.processes.nodes import KVCLI, SECONDS_MAX, Processes, Program, free_ports_in_a_row
+from tests.processes.nodes import (
+    KVCLI,
+    SECONDS_MAX,
+    Processes,
+    Program,
+    free_ports,
+    free_ports_in_a_row,
+)
 
 
 class LocalTests(SynchronousTestCase):
@@ -48,6 +57,18 @@ class LocalTests(SynchronousTestCase):
         local.wait_for("2 nodes are ready")
         self.assertEqual(self.processes.kvcli("get", "k", peers=self.peers).stdout, b"v\n")
         self.stop(local, signal.SIGTERM)
+
+    def test_http_proxy(self) -> None:
+        """It has transactions also in memory, and ends with the cluster."""
+        (port,) = free_ports(1)
+        local = self.local("--memory", "--dashboard-port=0", f"--http-port={port}", nodes=1)
+        local.wait_for(f"http://127.0.0.1:{port}/v1/kv/")
+        sets = [{"KV": {"Verb": "set", "Key": key, "Value": "eA=="}} for key in "abc"]
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+            connection.request("PUT", "/v1/txn", json.dumps(sets))
+            self.assertEqual(connection.getresponse().status, 200)
+        self.stop(local, signal.SIGINT)
+        self.assertRaises(ConnectionRefusedError, connection.connect)
 
     def test_options_of_another_node(self) -> None:
         """They are in the environment, and do not reach these nodes."""

@@ -15,8 +15,11 @@ from twisted.internet.defer import DeferredQueue
 from twisted.trial.unittest import TestCase
 from twisted.web.resource import Resource
 
+from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.ring import hash_bytes, partition_of
+from kvtwist.core.status.view import story_message
+from kvtwist.core.story import StoryItem
 from kvtwist.web.page import page
 from kvtwist.web.server import GetResource, HttpPort, WebRequest, html
 from kvtwist.web.viewers import Viewers
@@ -224,7 +227,7 @@ class RecordingTests(PageTests):
         now, speed = await self.browser.evaluate("[time, speed]")
         self.assertTrue(19.5 < now < 20, now)
         self.assertEqual(speed, 0.1)
-        await self.sees("#ring .vote", "1 vote for C")
+        await self.sees("#ring .vote", "1 vote for node-3")
 
     async def test_keys(self) -> None:
         """The page finds the same partition for a key as `kvtwist.core.ring`."""
@@ -246,6 +249,7 @@ class RecordingTests(PageTests):
         self.assertIn(f"{hash_bytes(b'user:42'):,}", steps)
         self.assertIn(f"Partition {partition_of(b'user:42', 16)}", steps)
         self.assertIn("When 2 of 3 replicas have it on disk", steps)
+        self.assertNotIn("leads", await self.text("#ring"))  # arrows would cross the labels
 
     async def test_a_partition_that_moves(self) -> None:
         """It has one copy more for a while. The new copy is in the picture, but does not count."""
@@ -258,6 +262,45 @@ class RecordingTests(PageTests):
         self.assertIn("new", await self.text("#partitions [data-partition='1']"))
         steps = "stepsOf({tag: 'a', hash: 1, partition: 1}, timeline.at(10)).at(-1)[1]"
         self.assertIn("2 of 3 replicas", await self.browser.evaluate(steps))
+
+    async def test_charts(self) -> None:
+        """They end at the chosen moment, and have a gap where nothing was measured."""
+        times = {20: 8, 30: None, 40: 4, 60: 90}
+        await self.show(cluster(), *({"t": t, "rates": {"sync_ms": times[t]}} for t in times))
+        await self.browser.evaluate("goTo(50, false)")
+        self.assertRegex(await self.text("#charts"), "peak 1,234.*4.0 ms p99 sync.*peak 8.0 ms")
+        line = await self.browser.evaluate(f"{_element('path.sync_ms')}.getAttribute('d')")
+        self.assertEqual(line, "M300.0 0.0H400.0M500.0 50.0H600")
+
+    async def test_short_names(self) -> None:
+        """A badge has a part of its node's name, whatever the order of the members."""
+        await self.show(cluster())
+        for names, short in (
+            ("node-10 node-2 node-1", "10 2 1"),
+            ("node-1", "1"),
+            ("kv-oslo kv-rome", "o r"),
+            ("eu-1 eu-2 us-1", "e1 e2 u1"),
+            ("ip-10-0-0-7.lan ip-10-0-0-114.lan", "7 114"),
+            ("mars maui", "mar mau"),
+        ):
+            found = await self.browser.evaluate(f"abbreviations({names.split()})")
+            self.assertEqual(found, short.split())
+
+    async def test_without_a_majority(self) -> None:
+        """The survivor does not say that it works, but it does during an election."""
+        details = {"address": "a:1", "version": "0.3.0", "uptime_minutes": 1565, "keys": 1200}
+        details |= {"data_bytes": 1536, "free_bytes": 40 << 30}
+        dead = story_message(21, [StoryItem(1, 21, "dead", "info", "node-2 is dead.")])
+        second = dead | {"nodes": {"node-3": ["down"]}}
+        await self.show(cluster(details={"node-1": details}), FAILOVER[1], second)
+        for moment, how in ((20, "works"), (21, "has no majority for 1 partition")):
+            await self.browser.evaluate(f"goTo({moment}, false)")
+            self.assertEqual(await self.text("#nodes .how"), how)
+        self.assertEqual(await self.text("#story li.bad p"), "node-2 is dead.")
+        self.assertRegex(
+            await self.text("#nodes .details"),
+            "1,200 keys.*1.5 KiB.*40 GiB disk free.*a:1.*v0.3.0.*up 1 d 2 h",
+        )
 
     async def test_save(self) -> None:
         """The saved file is a recording of the same page."""
@@ -287,6 +330,7 @@ class RecordingTests(PageTests):
                 "partitions": {"0": hostile, HOSTILE: hostile, "1": ["", 0, 0, HOSTILE, []]},
                 "summary": [HOSTILE, HOSTILE, HOSTILE],
                 "rates": {"writes": HOSTILE, "reads": None, "slowest_ms": HOSTILE},
+                "details": {"node-1": {"address": HOSTILE, "version": HOSTILE, "keys": HOSTILE}},
                 "cuts": [[HOSTILE, "node-1"]],
                 "votes": [[HOSTILE, 1, HOSTILE, ["node-1", HOSTILE]]],
                 "story": [
@@ -327,6 +371,12 @@ class LivePageTests(PageTests):
         self.assertIn("s ago", await self.text("#ago"))
         await self.click("#now")
         await self.sees("#nodes .away", "node-2")
+
+    async def test_item_after_the_last_message(self) -> None:
+        """Messages are dated back, but what a person does is not. It is shown when it is due."""
+        self.facts = [cluster(story=[item(-1, 10.3, "You killed it.", level="act")])]
+        await self.show()
+        await self.sees("#story", "You killed it.")
 
     async def test_server_that_is_gone(self) -> None:
         """The page says that its server is gone, and where to look instead. It continues when the
@@ -386,7 +436,8 @@ class LivePageTests(PageTests):
         await self.sees("#nodes li:nth-child(1)", "works, joins")
         await self.sees("#nodes li:nth-child(2)", "works, leaves")
         await self.sees("#nodes li:nth-child(3)", "is down, its replicas are rebuilt elsewhere")
-        self.assertTrue(await self.browser.evaluate(f"{_element('#add-node')}.hidden"))
+        for local_only in ("#add-node", "#keys-panel"):
+            self.assertTrue(await self.browser.evaluate(f"{_element(local_only)}.hidden"))
         self.viewers.send([{"t": 11.0, "can": ["kill", "add"]}])
         await self.browser.until(f"!{_element('#add-node')}.hidden")
         await self.click("#add-node")
@@ -431,8 +482,9 @@ class LocalClusterTests(BrowserTests):
         self.processes = Processes(nodes=1)
         self.addCleanup(self.processes.close)
         await super().setUp()
-        port, (page_port,) = free_ports_in_a_row(3), free_ports(1)
-        command = (*KVCLI, "local", "3", f"--port={port}", f"--http={page_port}")
+        port, (page_port,) = free_ports_in_a_row(4), free_ports(1)  # one for node-4
+        self.peers = f":{port}"
+        command = (*KVCLI, "local", "3", f"--port={port}", f"--dashboard-port={page_port}")
         self.local = self.processes.run(command, "local")
         self.addCleanup(self.stop)
         line = self.local.wait_for("http://localhost.*")
@@ -465,6 +517,30 @@ class LocalClusterTests(BrowserTests):
             await self.press(good)
             await self.sees("#sentence", "Everything works.")
         self.assertEqual(await self.text("#trouble"), "")
+
+    async def test_key_browser(self) -> None:
+        """It turns pages and fits a phone. Keys and values stay text, and out of recordings."""
+        client = Client(reactor, self.peers)
+        self.addCleanup(client.close)
+        await client.put_many({f"a{number:02}": "x" * 2000 for number in range(20)})
+        await client.put(f"b{HOSTILE}", HOSTILE, ttl_seconds=9000)
+        await self.browser.look_like(360, 800)
+        await self.click("#keys-form button")
+        await self.sees("#keys-note", "Page 1: 20 keys")
+        self.assertLess(await self.browser.evaluate("byId('keys').scrollWidth"), 360)
+        await self.click("#keys-buttons :last-child")
+        await self.sees("#keys", f"b{HOSTILE}{HOSTILE}2 h")
+        saved = await self.browser.evaluate("""
+            URL.createObjectURL = blob => { window.saved = blob.text(); return 'data:,' };
+            HTMLAnchorElement.prototype.click = () => {}; save(); window.saved""")
+        self.assertNotIn("alert(1)", saved)
+        await self.browser.evaluate("byId('prefix').value = 'a1'")
+        await self.click("#keys-form button")
+        await self.sees("#keys-note", "Page 1: 10 keys")
+        await self.browser.evaluate("location.hash = 'wrong'")
+        await self.click("#keys-buttons :first-child")
+        await self.sees("#keys-trouble", "open the address")
+        self.assertEqual(await self.text("#keys"), "")
 
     async def test_add_a_node(self) -> None:
         """A node that is added on the page becomes a member."""

@@ -131,8 +131,37 @@ def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, .
         invocation.run(work)
 
 
+_NODES_MAX = 16
+_PORT_OR_0 = click.IntRange(0, 65535)
+_BARE = "proxy"
+"""The value of an ``--http`` without a port."""
+
+
+def _bare_or_ports(
+    context: click.Context, option: click.Parameter, given: tuple[str, ...]
+) -> list[int | None]:
+    return [None if each == _BARE else _PORT_OR_0(each, option, context) for each in given]
+
+
+def _dashboard_port(
+    invocation: Invocation, chosen: int | None, http: list[int | None], nodes: int | None
+) -> int | None:
+    """``--http PORT`` is the released name of ``--dashboard-port``."""
+    port = next((each for each in reversed(http) if each is not None), None)
+    if port is None:
+        return chosen
+    meaning = f"--http {port} means --dashboard-port={port}"
+    if nodes is None and 1 <= port <= _NODES_MAX:
+        raise click.UsageError(f"{meaning}. For the HTTP proxy, write: kvcli local {port} --http")
+    if chosen is not None:
+        raise click.UsageError(f"{meaning}: give only one. The HTTP proxy's port is --http-port.")
+    if port:
+        invocation.printer.error(f"{meaning}; the HTTP proxy's port is --http-port")
+    return port
+
+
 @cli.command()
-@click.argument("nodes", type=click.IntRange(1, 16), required=False, metavar="[N]")
+@click.argument("nodes", type=click.IntRange(1, _NODES_MAX), required=False, metavar="[N]")
 @click.option(
     "--port",
     type=click.IntRange(1, 65535),
@@ -141,9 +170,24 @@ def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, .
     help="The first node's port; the others have the next ones.",
 )
 @click.option(
-    "--http",
-    type=click.IntRange(0, 65535),
+    "--dashboard-port",
+    type=_PORT_OR_0,
     help="The port of the dashboard; 0: none.  [default: --port + 100]",
+)
+@click.option(
+    "--http",
+    is_flag=False,
+    flag_value=_BARE,
+    multiple=True,
+    callback=_bare_or_ports,
+    metavar="[PORT]",
+    help="Without PORT: also start a proxy for HTTP clients. With it: the old name of "
+    "--dashboard-port.",
+)
+@click.option(
+    "--http-port",
+    type=click.IntRange(1, 65535),
+    help="The port of that proxy; implies --http.  [default: 8500]",
 )
 @click.option("--redis", is_flag=True, help="Also start a proxy for Redis clients.")
 @click.option(
@@ -167,7 +211,9 @@ def local(
     invocation: Invocation,
     nodes: int | None,
     port: int,
-    http: int | None,
+    dashboard_port: int | None,
+    http: list[int | None],
+    http_port: int | None,
     redis: bool,
     redis_port: int | None,
     memory: bool,
@@ -186,12 +232,20 @@ def local(
     For a new cluster use --fresh, which deletes the old data.
     """
     from kvtwist.cli.local.local import run_local
+    from kvtwist.cli.local.proxies import HTTP, REDIS
     from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, ClusterSettings
     from kvtwist.errors import ConfigurationError
+    from kvtwist.http.config import DEFAULT_PORT as HTTP_PORT
     from kvtwist.redis.config import DEFAULT_PORT as REDIS_PORT
 
     if nodes is not None and port + nodes - 1 > 65535:
         raise click.UsageError(f"{nodes} ports from {port} on exceed 65535: choose another --port")
+    page_port = _dashboard_port(invocation, dashboard_port, http, nodes)
+    proxies = {}
+    if http_port or None in http:
+        proxies[HTTP] = http_port or HTTP_PORT
+    if redis_port or redis:
+        proxies[REDIS] = redis_port or REDIS_PORT
     chosen = {"replicas": replicas, "partitions": partitions}
     settings = {name: number for name, number in chosen.items() if number is not None}
     try:
@@ -202,8 +256,8 @@ def local(
             port,
             settings,
             invocation.printer,
-            page_port=min(port + 100, 65535) if http is None else http,
-            redis_port=redis_port or (REDIS_PORT if redis else 0),
+            page_port=min(port + 100, 65535) if page_port is None else page_port,
+            proxies=proxies,
             in_memory=memory,
             is_fresh=fresh,
             verbose=verbose,

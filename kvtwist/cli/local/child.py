@@ -1,4 +1,4 @@
-"""One process of ``kvcli local``: a node, or the Redis proxy."""
+"""One process of ``kvcli local``: a node, or a proxy."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Child(ProcessProtocol):
         plain = {
             name: value
             for name, value in os.environ.items()
-            if not name.startswith(("KVNODE_", "KVREDIS_", "KVTWIST_CERT"))
+            if not name.startswith(("KVNODE_", "KVREDIS_", "KVHTTP_", "KVTWIST_CERT"))
         }
         reactor.spawnProcess(self, sys.executable, [*twistd, *arguments], env=plain)
 

@@ -1,9 +1,9 @@
-"""The page of ``kvcli local``. It has buttons that kill, freeze, start and add nodes.
+"""The page of ``kvcli local``. It can kill, freeze, start and add nodes, and list keys.
 
 ``kvcli`` serves it, and no node does. So it survives every node that is killed.
 
 Any program on this machine could send what a button sends. So the address of the page ends with a
-secret, and each button sends it.
+secret, and each button sends it, also those of the key browser.
 """
 
 from __future__ import annotations
@@ -15,17 +15,19 @@ import sys
 import threading
 import time
 import webbrowser
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from twisted.internet.defer import Deferred
 from twisted.web import http
 from twisted.web.resource import Resource
 
+from kvtwist.cli.local.keys import page_of_keys
 from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address, parse_addresses
-from kvtwist.errors import ConfigurationError
+from kvtwist.errors import ConfigurationError, KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.web.page import page
-from kvtwist.web.server import GetResource, HttpPort, WebRequest, html
+from kvtwist.web.server import GetResource, HttpPort, Reply, WebRequest, as_json, html, reply_later
 from kvtwist.web.source import ClusterSource
 from kvtwist.web.watcher import Watcher
 
@@ -54,7 +56,7 @@ class LocalPage:
         self._client = Client(reactor, peers, insecure=True)
         addresses = parse_addresses(peers)
         source = ClusterSource(reactor, self._client.ask, lambda: addresses, states)
-        facts = {"title": "A cluster on this machine", "can": [*acts]}
+        facts = {"title": "A cluster on this machine", "can": [*acts, "browse"]}
         self._watcher = Watcher(reactor, source, time.time, facts)
         secret = secrets.token_urlsafe(16)
         self.url = f"http://localhost:{port}/#{secret}"
@@ -62,7 +64,8 @@ class LocalPage:
         paths = {
             "/": GetResource(lambda: live),
             "/events": self._watcher.viewers,
-            "/act": _Act(secret, self._act),
+            "/act": act_resource(secret, self._act),
+            "/keys": keys_resource(secret, self._client),
         }
         here = Address(LOOPBACK, port)
         self._port = HttpPort(reactor, here, {}, paths, self._watcher.stop)
@@ -72,7 +75,7 @@ class LocalPage:
 
         :raises ConfigurationError: when the port cannot be used.
         """
-        self._port.listen()
+        self._port.listen("--dashboard-port")
 
     async def close(self) -> None:
         await self._port.stop()
@@ -83,39 +86,68 @@ class LocalPage:
         self._watcher.look_soon()
 
 
-class _Act(Resource):
-    """``POST /act``: a button was pressed. The body is for example ``{"do": "kill", "node":
-    "node-2"}``."""
+def act_resource(secret: str, act: Callable[[str, str], None]) -> Resource:
+    """``POST /act``: a button was pressed, for example ``{"do": "kill", "node": "node-2"}``."""
+
+    async def answer(what: str, name: str) -> Reply:
+        try:
+            act(what, name)
+        except ConfigurationError as error:
+            return _refusal(http.CONFLICT, str(error))
+        return Reply("", status=http.NO_CONTENT)
+
+    return _Post(secret, ("do", "node"), answer)
+
+
+def keys_resource(secret: str, client: Client) -> Resource:
+    """``POST /keys``: a page of the key browser."""
+
+    async def answer(prefix: str, start: str) -> Reply:
+        try:
+            return as_json(await page_of_keys(client, prefix.encode(), bytes.fromhex(start)))
+        except (Unavailable, OutcomeUnknown) as error:
+            why = "A listing needs a majority of the replicas of each partition."
+            return _refusal(http.SERVICE_UNAVAILABLE, f"{why} The keys cannot be listed: {error}")
+        except KvtwistError as error:
+            return _refusal(http.BAD_REQUEST, str(error))
+        except ValueError:
+            return _refusal(http.BAD_REQUEST, 'send a UTF-8 "prefix", and its "next" as "start"')
+
+    return _Post(secret, ("prefix", "start"), answer)
+
+
+class _Post(Resource):
+    """Takes the secret, and a JSON object whose *fields* are the arguments of *answer*."""
 
     isLeaf = True
 
-    def __init__(self, secret: str, act: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, secret: str, fields: Sequence[str], answer: Callable[..., Awaitable[Reply]]
+    ) -> None:
         super().__init__()
         self._secret = secret.encode()
-        self._act = act
+        self._fields = fields
+        self._answer = answer
 
-    def render_POST(self, request: WebRequest) -> bytes:
+    def render_POST(self, request: WebRequest) -> int:
         """Do it. Otherwise answer with the reason."""
+        return reply_later(request, Deferred.fromCoroutine(self._reply(request)))
+
+    async def _reply(self, request: WebRequest) -> Reply:
         given = request.requestHeaders.getRawHeaders(b"X-Kvtwist-Secret") or [b""]
         if not secrets.compare_digest(given[0], self._secret):
-            return _refuse(request, http.FORBIDDEN, "open the address that kvcli local has printed")
+            return _refusal(http.FORBIDDEN, "open the address that kvcli local has printed")
         try:
             asked = json.loads(request.content.read())
-            what, name = str(asked["do"]), str(asked["node"])
+            arguments = [str(asked[name]) for name in self._fields]
         except (ValueError, KeyError, TypeError, RecursionError):
-            return _refuse(request, http.BAD_REQUEST, 'send {"do": ..., "node": ...}')
-        try:
-            self._act(what, name)
-        except ConfigurationError as error:
-            return _refuse(request, http.CONFLICT, str(error))
-        request.setResponseCode(http.NO_CONTENT)
-        return b""
+            fields = ", ".join(f'"{name}": ...' for name in self._fields)
+            return _refusal(http.BAD_REQUEST, f"send {{{fields}}}")
+        return await self._answer(*arguments)
 
 
-def _refuse(request: WebRequest, status: int, why: str) -> bytes:
-    request.setResponseCode(status)
-    request.setHeader("Content-Type", "text/plain; charset=utf-8")
-    return f"{why}\n".encode()
+def _refusal(status: int, why: str) -> Reply:
+    return Reply(f"{why}\n", status=status)
 
 
 def open_browser(url: str) -> None:

@@ -15,6 +15,7 @@ from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE
 from kvtwist.cli.local.child import Child
 from kvtwist.cli.local.dashboard import LocalPage, open_browser
 from kvtwist.cli.local.old_data import delete_old_data, free_name, new_nodes, nodes_to_start
+from kvtwist.cli.local.proxies import Proxy
 from kvtwist.cli.run import run
 from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
@@ -23,7 +24,6 @@ from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.status.health import by_trouble
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
-from kvtwist.redis.config import check_lua
 from kvtwist.wire.survey import Survey
 
 READY_SECONDS_MAX = 30.0
@@ -89,15 +89,19 @@ class LocalCluster:
         child.ended.addCallback(self._ended, child)
         return child
 
-    async def start_proxy(self, port: int) -> bool:
-        """Start the Redis proxy, and return whether it has opened its port."""
+    async def start_proxies(self, ports: Mapping[Proxy, int]) -> bool:
+        """Start the proxies, and return whether all have opened their ports."""
         if self.is_stopping:
             return False
-        options = [f"--addr=:{port}", f"--peers={self.peers}"]
-        if "--memory" in self._options:  # it has transactions only within one partition
-            options.append("--prefix={redis}:")
-        proxy = self._spawn("kvredis", "kvredis", *options)
-        while proxy in self._running:
+        children = {}
+        for proxy, port in ports.items():
+            options = [f"--addr=:{port}", f"--peers={self.peers}"]
+            options += [f"--prefix={proxy.tagged_prefix}"] if "--memory" in self._options else []
+            children[port] = self._spawn(proxy.plugin, proxy.plugin, *options)
+        return all([await self._listens(child, port) for port, child in children.items()])
+
+    async def _listens(self, child: Child, port: int) -> bool:
+        while child in self._running:
             with suppress(OSError), socket.create_connection((LOOPBACK, port), timeout=1):
                 return True
             await task.deferLater(self._reactor, 0.05, lambda: None)
@@ -227,7 +231,7 @@ def run_local(
     printer: Printer,
     *,
     page_port: int,
-    redis_port: int = 0,
+    proxies: Mapping[Proxy, int],
     in_memory: bool = False,
     is_fresh: bool = False,
     verbose: bool = False,
@@ -237,7 +241,7 @@ def run_local(
     :param nodes: ``None`` for as many as the cluster in this directory has, or 3.
     :param settings: the cluster settings that the user gave.
     :param page_port: the port of the page; 0 for no page.
-    :param redis_port: the port of the Redis proxy; 0 for none.
+    :param proxies: the proxies to start, with their ports.
     :param is_fresh: delete the data of an earlier cluster first.
     :raises ConfigurationError: the old data belongs to another cluster, or a port is in use.
     """
@@ -245,13 +249,14 @@ def run_local(
     names, joining = new_nodes(nodes) if is_new else nodes_to_start(nodes, settings)
     members = {name: Address(LOOPBACK, port + at) for at, name in enumerate(names)}
     _check_ports(members.values())
-    if redis_port:
-        if redis_port in (page_port, *(each.port for each in members.values())):
+    ports = [page_port, *proxies.values(), *(each.port for each in members.values())]
+    for proxy, its_port in proxies.items():
+        if ports.count(its_port) > 1:
             raise ConfigurationError(
-                f"port {redis_port} is used twice: choose another --redis-port"
+                f"port {its_port} is used twice: choose another {proxy.option}"
             )
-        _check_ports([Address(LOOPBACK, redis_port)], "--redis-port", "Redis")
-        check_lua()
+        _check_ports([Address(LOOPBACK, its_port)], proxy.option, proxy.original)
+        proxy.check()
     if is_fresh:
         delete_old_data()
     options = [f"--{name}={number}" for name, number in settings.items()]
@@ -260,7 +265,7 @@ def run_local(
     async def work(reactor: Any) -> int:
         cluster = LocalCluster(reactor, members, options, printer, verbose, joining)
         acts = ACTS if in_memory else (*ACTS, ADD)
-        return await _run(reactor, cluster, printer, len(names), page_port, redis_port, acts)
+        return await _run(reactor, cluster, printer, len(names), page_port, proxies, acts)
 
     run(work)
 
@@ -287,7 +292,7 @@ async def _run(
     printer: Printer,
     nodes: int,
     page_port: int,
-    redis_port: int,
+    proxies: Mapping[Proxy, int],
     acts: Sequence[str],
 ) -> int:
     def stop() -> None:
@@ -296,13 +301,13 @@ async def _run(
     Interruption(lambda: reactor.callFromThread(stop))
     cluster.start()
     page = None
-    if await cluster.is_ready() and (not redis_port or await cluster.start_proxy(redis_port)):
+    if await cluster.is_ready() and await cluster.start_proxies(proxies):
         printer.line(
             f"{'1 node is' if nodes == 1 else f'{nodes} nodes are'} ready; Ctrl-C stops them. "
             f"In another terminal: kvcli --peers={cluster.peers} put user:42 alice"
         )
-        if redis_port:
-            printer.line(f"Redis clients: redis://{LOOPBACK}:{redis_port}")
+        for proxy, port in proxies.items():
+            printer.line(proxy.announcement.format(Address(LOOPBACK, port)))
         page = _open_page(reactor, cluster, printer, page_port, acts) if page_port else None
     elif not cluster.is_stopping:
         await cluster.stop()

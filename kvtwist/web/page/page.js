@@ -16,6 +16,7 @@ const isLive = !recording.length;
 
 let timeline = new Timeline();
 let ring = null;
+const keyBrowser = new KeyBrowser(post);
 
 /* What is shown. */
 let time = 0;
@@ -110,7 +111,7 @@ let shownTime = null;
 function showIfChanged() {
   const votes = timeline.votesAt(time, VOTE_SECONDS * (followsNow ? 1 : speed)).length;
   const summary = headline()[1];
-  const facts = [timeline.count(time), timeline.messages.length, votes, summary].join();
+  const facts = [timeline.count(time), timeline.messages.length, timeline.story(time).length, votes, summary].join();
   const now = followsNow ? Math.floor(time) : time; // The clock of a live page has only seconds.
   if (facts !== shown) show();
   else if (now !== shownTime) showTime();
@@ -152,9 +153,9 @@ function show() {
   const size = `${counted(members.length, "node")}, ${copyCount(state.copies)} of everything`;
   draw(byId("title"), state.title ? `${state.title} · ${size}` : size);
   document.title = state.title ? `${state.title} · kvtwist` : "kvtwist";
-  drawFigures(state.rates);
   drawNodes(state, can, act);
   byId("add-node").hidden = !can.includes("add");
+  keyBrowser.show(isLive && state.can?.includes("browse"));
   drawCaption(state, chosen);
   drawSteps(way, state);
   byId("caption").hidden = way !== null && chosen === null;
@@ -167,6 +168,7 @@ function show() {
 function showTime() {
   const { begin, end } = timeline, from = isLive ? Math.min(begin, end - 60) : begin;
   const items = timeline.story(Infinity);
+  drawCharts(timeline, time);
   drawTimeBar(from, end, time, items);
   const bar = byId("time"), latest = items.find(item => toldAt(item) <= time);
   bar.min = from;
@@ -233,17 +235,21 @@ function beginStream(first) {
   for (const [id, item] of timeline.items) if (item.level !== "act") timeline.items.delete(id);
 }
 
-/* The secret is in the address that `kvcli local` has printed. */
+/* Gives the `answer`, or the `trouble` as a text. The secret is in the address that `kvcli local` has printed. */
+async function post(path, fields, signal) {
+  const headers = { "Content-Type": "application/json", "X-Kvtwist-Secret": location.hash.slice(1) };
+  try {
+    const reply = await fetch(path, { method: "POST", headers, body: JSON.stringify(fields), signal });
+    const text = await reply.text();
+    return reply.ok ? { answer: text && JSON.parse(text) } : { trouble: text || reply.statusText };
+  } catch {
+    return { trouble: "The server does not answer." };
+  }
+}
+
 async function act(what, node) {
   if (what === "kill") tried.add("kill");
-  const request = {
-    method: "POST",
-    headers: { "Content-Type": "application/json", "X-Kvtwist-Secret": location.hash.slice(1) },
-    body: JSON.stringify({ do: what, node }),
-  };
-  const answer = await fetch("act", request).catch(() => null);
-  const trouble = !answer ? "The server does not answer." : answer.ok ? "" : await answer.text();
-  draw(byId("trouble"), trouble);
+  draw(byId("trouble"), (await post("act", { do: what, node })).trouble);
 }
 
 /* -- Save ------------------------------------------------------------------------------------------------ */

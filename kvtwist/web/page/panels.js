@@ -123,12 +123,25 @@ function duration(ms) {
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
+/* In its two largest units: "3 h 5 min". */
+function period(seconds) {
+  const parts = [[seconds / 86400, "d"], [(seconds / 3600) % 24, "h"], [(seconds / 60) % 60, "min"], [seconds % 60, "s"]];
+  const first = parts.findIndex(([number]) => number >= 1);
+  const shown = parts.slice(first, first + 2).filter(([number]) => number >= 1);
+  return shown.map(([number, unit]) => `${Math.floor(number)} ${unit}`).join(" ") || "0 s";
+}
+
+function byteCount(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10)), number = bytes / 1024 ** power;
+  return `${number.toFixed(power && number < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
 /* For people who hear the page, and do not see it. */
 const spoken = text => element("span", { class: "visually-hidden" }, text);
 
 function badge(members, name, kind = "") {
-  const look = { class: `badge ${colourOf(members, name)} ${kind}`, "aria-hidden": "true" };
-  return element("span", look, letterOf(members, name));
+  const look = { class: `badge ${colourOf(members, name)} ${kind}`, title: name, "aria-hidden": "true" };
+  return element("span", look, shortName(members, name));
 }
 
 /* -- The sentence at the top ----------------------------------------------------------------------------- */
@@ -140,34 +153,44 @@ function drawHeadline([level, sentence, more], secondsAgo) {
   draw(byId("more"), more);
 }
 
-function drawFigures(rates) {
-  const figure = (value, unit) => element("div", element("b", value), element("span", unit));
-  draw(byId("figures"), rates && [
-    figure(withCommas(rates.writes ?? 0), "writes/s"),
-    figure(withCommas(rates.reads ?? 0), "reads/s"),
-    figure(rates.slowest_ms ? `< ${duration(rates.slowest_ms)}` : "–", "p99 latency"),
-  ]);
-}
-
 /* -- Nodes ----------------------------------------------------------------------------------------------- */
 
 /* `can` lists the buttons that may be shown. `onAct` gets the button's name and the node's name. */
-function drawNodes({ members, nodes, copies }, can, onAct) {
+function drawNodes({ members, nodes, copies, partitions, details }, can, onAct) {
+  const stuck = Object.values(partitions).filter(row => lacksMajority(row, nodes));
   byId("nodes").classList.toggle("many", members.length > 4);
   draw(byId("nodes"), members.map(name => {
     const node = nodes[name] ?? ["starting"], [state, , , membership, accusation] = node;
     const verdict = accusation && `declared ${accusation} by the others`;
-    const how = [NODE_STATES[state] ?? state, verdict, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
+    const blocked = state === "up" && stuck.filter(row => row[4].some(([member]) => member === name)).length;
+    const own = blocked ? `has no majority for ${counted(blocked, "partition")}` : NODE_STATES[state] ?? state;
+    const how = [own, verdict, MEMBERSHIPS[membership]].filter(Boolean).join(", ");
     const buttons = (BUTTONS[state] ?? []).filter(each => can.includes(each));
-    return element("li", { key: name, class: `card node ${looks(state)} ${membership ? "changing" : ""}` },
+    const look = `card node ${blocked ? "troubled" : looks(state)} ${membership ? "changing" : ""}`;
+    return element("li", { key: name, class: look },
       badge(members, name),
       element("div",
         element("b", { title: name }, name),
         element("span", { class: "how" }, how)),
       element("p", workOf(node, copies)),
+      details?.[name] && element("p", { class: "details" }, detailsOf(details[name], state).map(line => element("span", line))),
       buttons.length > 0 && element("div", { class: "buttons" }, buttons.map(each =>
         element("button", { onclick: () => onAct(each, name) }, capitalized(each), spoken(` ${name}`)))));
   }));
+}
+
+function lacksMajority([leader, , , , copies], nodes) {
+  const voters = copies.filter(([, , how]) => how !== "new");
+  return !leader && 2 * voters.filter(copy => isComplete(copy) && !isAway(nodes[copy[0]]?.[0])).length <= voters.length;
+}
+
+/* Some lines. A node in memory has no disk, and a gateway no keys. */
+function detailsOf({ address, version, uptime_minutes, keys, data_bytes, free_bytes }, state) {
+  if (!version || (isAway(state) && state !== "cut off")) return [address];
+  return [
+    [keys >= 0 && counted(keys, "key"), data_bytes >= 0 && byteCount(data_bytes), free_bytes >= 0 && `${byteCount(free_bytes)} disk free`],
+    [address, `v${version}`, `up ${uptime_minutes ? period(60 * uptime_minutes) : "< 1 min"}`],
+  ].map(parts => parts.filter(Boolean).join(" · "));
 }
 
 function workOf([state, leads = 0, held = 0], copies) {
@@ -200,7 +223,7 @@ function drawCaption({ count, partitions }, chosen) {
 function drawSteps(way, state) {
   draw(byId("steps"), way && stepsOf(way, state).map(([title, text], n) =>
     element("li", { key: `${way.key} ${n}`, class: `step-${n + 1}` },
-      element("b", element("i", n + 1), title), ` ${text}`)));
+      element("b", element("i", stepLetter(n + 1)), title), ` ${text}`)));
 }
 
 /* The way of a write, in titles and sentences. */

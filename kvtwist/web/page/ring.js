@@ -9,7 +9,6 @@
 const CENTRE = 400;
 const LEADER_BAND = [266, 330];
 const COPY_BANDS = [[240, 258], [214, 232], [194, 207], [178, 189]];
-const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+*"; // as `kvcli ring`
 const COLOURS = 8;
 const ARCS_MAX = 256;
 
@@ -24,8 +23,30 @@ function looks(state) {
   return `${isAway(state) ? "away" : ""} ${isCalm ? "" : "troubled"}`;
 }
 
-/* The letter of a node, and the class that has its colours. */
-const letterOf = (members, name) => LETTERS[Math.max(0, members.indexOf(name)) % LETTERS.length];
+/* Where a name has no room, a part of it stands for it: "2" for node-2. The first of these ways counts that
+   tells most members apart. Each gets a name without the words that all members begin with. */
+const ABBREVIATIONS = [
+  rest => rest.match(/\d{1,3}(?!\d)/)?.[0] ?? rest.slice(0, 1),
+  rest => rest.slice(0, 1),
+  rest => rest.slice(0, 1) + (rest.slice(1).match(/\d{1,2}(?=\D*$)/)?.[0] ?? rest.slice(1, 2)),
+  rest => rest.slice(0, 3),
+  rest => rest.slice(-3),
+];
+const abbreviated = new WeakMap(); // by list of members
+
+function abbreviations(members) {
+  const words = members.map(name => name.split(/(?<=[-_.])/));
+  const shared = words[0].findIndex((word, n) => words.some(each => each[n] !== word || n === each.length - 1));
+  const ways = ABBREVIATIONS.map(way => words.map(each => way(each.slice(shared).join(""))));
+  return ways.reduce((best, each) => (new Set(each).size > new Set(best).size ? each : best));
+}
+
+function shortName(members, name) {
+  if (!abbreviated.has(members)) abbreviated.set(members, abbreviations(members));
+  return abbreviated.get(members)[members.indexOf(name)] ?? "?";
+}
+
+/* The class that has the colours of a node. */
 const colourOf = (members, name) => `who-${Math.max(0, members.indexOf(name)) % COLOURS}`;
 
 /* A partition of which nothing is known yet: leader, term, commit index, trouble, copies. */
@@ -103,7 +124,7 @@ class Ring {
       state.unreached && element("g", { key: "program", class: "program" }, this.program(state.unreached)),
       element("g", { key: "arcs", class: kinds.filter(Boolean).join(" ") },
         this.arcs.map((_, number) => this.arc(number, state, number === lit))),
-      element("g", { key: "nodes" }, this.members.map(name => this.node(name, state.nodes[name]))),
+      element("g", { key: "nodes" }, this.members.map(name => this.node(name, state.nodes[name], !way))),
       element("g", { key: "votes" }, this.votes(votes)),
       way && element("g", { key: `way of ${way.key}`, class: "way" }, this.way(way, state)),
     );
@@ -131,7 +152,7 @@ class Ring {
       element("path", { class: `leads ${who}`, d: shape.leader.path }),
       shape.copies.map(({ path, letter }, n) => this.copy(path, letter, others[n], n < this.others)),
       this.count <= 64 &&
-        label(`letter ${who}`, shape.leader.letter, leader ? letterOf(this.members, leader) : "?"),
+        label(`letter ${who}`, shape.leader.letter, leader ? shortName(this.members, leader) : "?"),
       hasNumber && label("number", shape.number, partition),
       element("path", { class: "frame", d: shape.frame }));
     this.drawn.set(row, { arc, isLit, partition });
@@ -143,19 +164,20 @@ class Ring {
     const [name, , how] = copy;
     return [
       element("path", { class: `copy ${how} ${colourOf(this.members, name)}`, d: path }),
-      this.count <= 32 && label("small", letter, letterOf(this.members, name)),
+      this.count <= 32 && label("small", letter, shortName(this.members, name)),
     ];
   }
 
-  node(name, [state, leads = 0] = ["starting"]) {
+  /* The arrows of a key can come from any side. So there are no labels then: the steps below name the nodes. */
+  node(name, [state, leads = 0] = ["starting"], hasLabel) {
     const { x, y, radius } = this.places.get(name), size = this.members.length;
     const isAbove = size > 1 && y < CENTRE - 5;
     const edge = isAbove ? y - radius - 8 : y + radius + 6;
     const work = state === "up" ? `leads ${leads}` : NODE_STATES[state] ?? state;
     return element("g", { key: name, class: `node ${looks(state)} ${colourOf(this.members, name)}` },
       element("g", { transform: `translate(${x} ${y}) scale(${radius / 42})` },
-        element("circle", { r: 42 }), label("letter", [0, 1], letterOf(this.members, name))),
-      size < 6 && [
+        element("circle", { r: 42 }), label("letter", [0, 1], shortName(this.members, name))),
+      hasLabel && size < 6 && [
         element("text", { class: "name", x, y: edge, dy: isAbove ? "-1.3em" : "0.6em" }, shortened(name, 12)),
         element("text", { class: "work", x, y: edge, dy: isAbove ? "-0.3em" : "2em" }, work),
       ]);
@@ -177,11 +199,11 @@ class Ring {
   program(unreached) {
     const [x, y] = pointAt(0.875, 340), isCutOff = unreached.length === this.members.length;
     const from = unreached.length ? 86 : 64; // There is a second line of text.
-    const letters = unreached.map(name => letterOf(this.members, name)).join(", ");
+    const names = unreached.map(name => shortName(this.members, name)).join(", ");
     return [
       element("line", { class: unreached.length ? "link cut" : "link", x1: from, y1: from, x2: x, y2: y }),
       label("name", [76, 46], "program"),
-      unreached.length > 0 && label("work", [76, 68], isCutOff ? "reaches no node" : `does not reach ${letters}`),
+      unreached.length > 0 && label("work", [76, 68], isCutOff ? "reaches no node" : `does not reach ${names}`),
     ];
   }
 
@@ -199,7 +221,7 @@ class Ring {
       const from = this.places.get(voter), to = this.places.get(candidate);
       const { path, marker: [x, y] } = this.curve(from, to, isCrowded ? 34 : 72);
       const votes = count > 1 ? `${count} votes` : "1 vote";
-      const text = isCrowded ? votes : `${votes} for ${letterOf(this.members, candidate)}`;
+      const text = isCrowded ? votes : `${votes} for ${shortened(candidate, 12)}`;
       const width = 7 * text.length + 14;
       return element("g", { key, class: `vote ${colourOf(this.members, candidate)}` },
         element("path", { d: path, "marker-end": "url(#arrow)" }),
@@ -250,7 +272,7 @@ class Ring {
     ];
   }
 
-  /* The key beside its place. In a narrow window there is only room for its number. */
+  /* The key beside its place. In a narrow window there is only room for its marker. */
   placeOfKey(key, turn) {
     const text = shortened(key, 10), width = 9.2 * text.length + 44, outside = 55;
     const [x, y] = pointAt(turn, 366), side = Math.sin(2 * Math.PI * turn);
@@ -265,7 +287,10 @@ class Ring {
   }
 }
 
-/* A number in a circle. */
+/* The steps of a key have letters, because nodes and partitions have numbers. */
+const stepLetter = number => "abcde"[number - 1];
+
+/* A step in a circle. */
 function marker([x, y], number) {
-  return [element("circle", { cx: x, cy: y, r: 11 }), label("", [x, y + 1], number)];
+  return [element("circle", { cx: x, cy: y, r: 11 }), label("", [x, y + 1], stepLetter(number))];
 }

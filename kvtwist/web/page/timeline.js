@@ -87,6 +87,14 @@ class Timeline {
     return now && shown && now[1] === shown[1] ? now : shown;
   }
 
+  /* [time, rates] for `from`, and for each change until `to`. In a gap there are no rates. */
+  rates(from, to) {
+    const changes = this.messages.slice(0, this.count(to)).filter(each => each.rates).map(each => [each.t, each.rates]);
+    const gaps = this.gaps.filter(([at]) => at < to).map(([at]) => [at, {}]);
+    const all = [...changes, ...gaps].sort(([a], [b]) => a - b);
+    return [[from, all.findLast(([at]) => at <= from)?.[1] ?? {}], ...all.filter(([at]) => at > from)];
+  }
+
   votesAt(time, seconds) {
     return this.votes.filter(([at]) => at <= time && at > time - seconds);
   }

@@ -17,6 +17,15 @@ from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError
 
 
+def post(resource, body, secret="s3cret"):
+    """Returns the transport that gets the answer."""
+    channel, transport = Site(resource, reactor=Clock()).buildProtocol(None), StringTransport()
+    channel.makeConnection(transport)
+    head = f"POST / HTTP/1.0\r\nX-Kvtwist-Secret: {secret}\r\nContent-Length: {len(body)}"
+    channel.dataReceived(head.encode() + b"\r\n\r\n" + body)
+    return transport
+
+
 class ActTests(SynchronousTestCase):
     """``POST /act``."""
 
@@ -30,13 +39,7 @@ class ActTests(SynchronousTestCase):
 
     def post(self, body: bytes, secret: str = "s3cret") -> str:
         """Press a button. Returns the whole answer."""
-        site = Site(local_page._Act("s3cret", self.act), reactor=Clock())
-        channel, transport = site.buildProtocol(None), StringTransport()
-        channel.makeConnection(transport)
-        head = f"POST /act HTTP/1.0\r\nX-Kvtwist-Secret: {secret}\r\nContent-Length: {len(body)}"
-        channel.dataReceived(head.encode() + b"\r\n\r\n" + body)
-        answer: bytes = transport.value()
-        return answer.decode()
+        return post(local_page.act_resource("s3cret", self.act), body, secret).value().decode()
 
     def test_button(self) -> None:
         """A button does something, and needs no answer."""
@@ -69,5 +72,5 @@ class StoppedTests(SynchronousTestCase):
         self.patch(local, "_open_page", self.fail)
         cluster = mock.Mock(is_stopping=True, all_ended=succeed(None))
         cluster.is_ready = mock.AsyncMock(return_value=False)
-        running = local._run(Clock(), cluster, Printer(False), 3, 8101, 0, ())
+        running = local._run(Clock(), cluster, Printer(False), 3, 8101, {}, ())
         self.assertEqual(self.successResultOf(Deferred.fromCoroutine(running)), 0)

@@ -1,0 +1,94 @@
+"""The key browser of the dashboard: one page of keys, as JSON.
+
+It is here and not in `kvtwist.web`, so that no node can serve it.
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from contextlib import suppress
+from typing import Any, Final
+
+from kvtwist.api.records import Record
+from kvtwist.cli.local.proxies import HTTP
+from kvtwist.client import Client
+from kvtwist.http.consul.layout import Layout, entry_of
+from kvtwist.http.consul.settings import Settings
+
+KEYS_MAX: Final = 20
+SHOWN_BYTES_MAX: Final = 1024
+"""Of each value."""
+READ_BYTES_MAX: Final = 8 << 20
+"""Nodes send only whole values. So a page ends early when its values have so many bytes."""
+
+_HOLDER: Final = re.compile(rb"(\S{1,255}) (\d{1,10}) [0-9a-f]{16}")
+"""`kvtwist.recipes.acquisition.unique_name`. Nothing else tells a lock from another key."""
+_LAYOUTS: Final = [
+    Layout(each, Settings().meta_prefix) for each in (b"", HTTP.tagged_prefix.encode())
+]
+"""Those that the HTTP proxy of ``kvcli local`` can have."""
+
+
+async def page_of_keys(client: Client, prefix: bytes, start: bytes) -> dict[str, Any]:
+    """The keys with *prefix*, from *start* on. `docs/monitoring.md` lists the fields.
+
+    :raises KvtwistError: when a partition that may have such keys is unavailable.
+    """
+    scan = client.scan(prefix, start=start or None, limit=KEYS_MAX + 1, keys_only=True)
+    keys = [item.key async for item in scan]
+    rows: list[dict[str, Any]] = []
+    read_bytes = 0
+    for number, key in enumerate(keys):
+        if number == KEYS_MAX or read_bytes >= READ_BYTES_MAX:
+            return {"keys": rows, "next": key.hex()}
+        if (record := await client.get(key)) is not None:
+            read_bytes += len(record.value)
+            holder = _process(record) or await _session(client, key, record)
+            rows.append(_row(key, record, holder))
+    return {"keys": rows, "next": None}
+
+
+def _row(key: bytes, record: Record, holder: str | None) -> dict[str, Any]:
+    return {
+        "key": _shown(key, len(key)),
+        "value": _shown(record.value, SHOWN_BYTES_MAX),
+        "version": str(record.version),  # JavaScript's numbers have only 53 bits
+        "ttl_seconds": record.ttl_seconds,
+        "holder": holder,
+    }
+
+
+def _process(record: Record) -> str | None:
+    """Who has this native lock."""
+    found = _HOLDER.fullmatch(record.value)
+    if found is None or record.ttl_seconds is None:
+        return None
+    return f"process {int(found[2])} on {found[1].decode(errors='replace')}"
+
+
+async def _session(client: Client, key: bytes, record: Record) -> str | None:
+    """The live session that has acquired *key* over HTTP."""
+    for layout in _LAYOUTS:
+        if key.startswith(layout.prefix) and (sidecar := layout.sidecar(key)):
+            name = entry_of(key, record, await client.get(sidecar)).extras.session[:36]
+            # Any client can write these records.
+            with suppress(ValueError, LookupError, TypeError):
+                if name and (session := await client.get(layout.session(name))):
+                    return f"session {name} {json.loads(session.value)['Name']:.100}".rstrip()
+    return None
+
+
+def _shown(data: bytes, bytes_max: int) -> dict[str, Any]:
+    """The start of *data*: as it is if that is text, otherwise with Python's escapes."""
+    start, is_cut = data[:bytes_max], len(data) > bytes_max
+    try:
+        # A cut in the middle of a character does not make a text binary.
+        text = codecs.getincrementaldecoder("utf-8")().decode(start, final=not is_cut)
+        is_binary = re.search(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]", text) is not None
+    except UnicodeDecodeError:
+        is_binary = True
+    if is_binary:
+        text = repr(start)[2:-1]
+    return {"text": text, "bytes": len(data), "is_binary": is_binary, "is_cut": is_cut}

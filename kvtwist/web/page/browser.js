@@ -1,0 +1,67 @@
+"use strict";
+
+/* The key browser of `kvcli local`. It reads only when it is asked to: its reads count in the charts.
+   What it reads is no part of the timeline, so no recording has it. */
+
+const LINE_LETTERS_MAX = 48;
+
+class KeyBrowser {
+  /* `post` sends a request to the server. */
+  constructor(post) {
+    this.post = post;
+    this.reading = null; // Aborts the latest request.
+    byId("keys-form").onsubmit = event => {
+      event.preventDefault();
+      this.read(byId("prefix").value, [""]);
+    };
+  }
+
+  show(isShown) {
+    byId("keys-panel").hidden = !isShown;
+    if (isShown && !this.reading) this.read("", [""]);
+  }
+
+  /* `starts` says where the wanted page begins, after those of all pages before it. */
+  async read(prefix, starts) {
+    this.reading?.abort();
+    const { signal } = (this.reading = new AbortController());
+    draw(byId("keys-note"), "Reading…");
+    const { answer, trouble } = await this.post("keys", { prefix, start: starts.at(-1) }, signal);
+    if (signal.aborted) return;
+
+    const { keys, next } = answer ?? { keys: [] };
+    const button = (text, to) => element("button", { disabled: !to, onclick: () => this.read(prefix, to) }, text);
+    draw(byId("keys-trouble"), trouble);
+    draw(byId("keys-note"), answer &&
+      `Page ${starts.length}: ${counted(keys.length, "key")}, as of ${new Date().toLocaleTimeString("en-GB")}`);
+    draw(byId("keys-buttons"),
+      button("Refresh", starts),
+      button("Previous", starts.length > 1 && starts.slice(0, -1)),
+      button("Next", next && [...starts, next]));
+    draw(byId("keys"), keys.length > 0 && [
+      element("thead", element("tr", ["Key", "Value", "TTL", "Lock holder", "Size", "Version"].map(title =>
+        element("th", { scope: "col" }, title)))),
+      element("tbody", keys.map(lineOfKey)),
+    ]);
+  }
+}
+
+function lineOfKey({ key, value, version, ttl_seconds, holder }) {
+  return element("tr", { key: `${key.is_binary} ${key.text}` },
+    element("th", { scope: "row", class: "data" }, folded(key)),
+    element("td", { class: "data" }, folded(value)),
+    element("td", { "data-title": "TTL" }, ttl_seconds !== null && period(Math.ceil(ttl_seconds))),
+    element("td", { "data-title": "held by", class: "holder" }, holder),
+    element("td", byteCount(value.bytes)),
+    element("td", { "data-title": "version" }, version));
+}
+
+/* A key or a value. A long one unfolds. */
+function folded({ text, bytes, is_binary, is_cut }) {
+  const kind = (is_binary || !bytes) && element("small", is_binary ? "binary " : "empty");
+  if (text.length <= LINE_LETTERS_MAX && !text.includes("\n")) return [kind, element("code", text)];
+  return element("details",
+    element("summary", kind, element("code", shortened(text, LINE_LETTERS_MAX))),
+    element("code", text),
+    is_cut && element("small", " … kvcli get prints the whole value."));
+}
