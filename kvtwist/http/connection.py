@@ -135,14 +135,19 @@ class Connection(Protocol):
 
     def _parse(self) -> None:
         assert self._parser is not None
+        if self._state == _IDLE and self._input == b"\r\n":  # RFC 9112, 2.2: it may follow a body
+            self._input.clear()
+            return
         try:
             request, rest = self._parser.feed(bytes(self._input))
+            self._request_bytes += len(self._input) - len(rest)
+            if self._request_bytes > SLICE_BYTES and not self._reserved_bytes:  # as with chunks
+                self._check_room(self._request_bytes)
         except Refused as refusal:
             if isinstance(refusal, WrongToken):
                 self._owner.connections.login_failed(self)
             self._refuse(refusal)
             return
-        self._request_bytes += len(self._input) - len(rest)
         self._input = bytearray(rest)
         if request is not None:
             self._run(request)
@@ -156,15 +161,15 @@ class Connection(Protocol):
             self._is_stranger = False
             self._owner.connections.authenticated(self)
         if SLICE_BYTES < request.announced_bytes <= body_bytes_max:
-            self._reserve(request.announced_bytes)
+            self._check_room(request.announced_bytes)
+            self._reserved_bytes = request.announced_bytes
         return body_bytes_max
 
-    def _reserve(self, body_bytes: int) -> None:
+    def _check_room(self, request_bytes: int) -> None:
         """Refuse early. At the limit, requests that run would be cut off, with unknown outcomes."""
-        owner = self._owner
-        if owner.connections.held_bytes + body_bytes > owner.limits.held_bytes_max * BODIES_SHARE:
+        others_bytes = self._owner.connections.held_bytes - self._counted_bytes
+        if others_bytes + request_bytes > self._owner.limits.held_bytes_max * BODIES_SHARE:
             raise Refused(429, _NO_ROOM)
-        self._reserved_bytes = body_bytes
 
     def _run(self, request: Incoming) -> None:
         self._state, self.deadline, self._connection = _RUNNING, math.inf, request.connection

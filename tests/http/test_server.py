@@ -125,6 +125,11 @@ class ProtocolTests(ServerCase):
                 (len(socket.statuses), socket.disconnecting), (responses, responses == 1)
             )
 
+    def test_an_empty_line_after_a_body_begins_no_request(self):
+        socket = self.read(self.connect(head("PUT /", "Content-Length: 1") + b"x\r\n"))
+        self.clock.advance(60)
+        self.assertEqual(self.read(socket.send(head())).statuses, [200, 200])
+
     def test_head_has_no_body(self):
         self.assertEqual(self.read(self.connect(head("HEAD /") + head())).value().count(b"done"), 1)
 
@@ -200,6 +205,14 @@ class LimitTests(ServerCase):
         sockets = [self.connect(head("PUT /", "Content-Length: 30000")) for _ in range(3)]
         sockets.append(self.connect(head("PUT /", CHUNKED) + b"ffff\r\n" + bytes(45_000)))
         self.assertEqual([each.statuses for each in sockets], [[], [], [429], [429]])
+
+    def test_chunked_bodies_cut_off_no_running_request(self):
+        self.start(limits=Limits(held_bytes_max=100_000))
+        running = self.connect(head("PUT /park", "Content-Length: 45000") + bytes(45_000))
+        start = head("PUT /", CHUNKED) + b"ffff\r\n" + bytes(19_000)
+        sockets = [self.connect(start).send(b"x") for _ in range(3)]
+        self.assertFalse(running.disconnecting)
+        self.assertEqual([each.statuses for each in sockets], [[], [429], [429]])
 
     def test_a_partial_body_needs_no_garbage_collection(self):
         if gc.isenabled():
