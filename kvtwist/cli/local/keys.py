@@ -72,9 +72,9 @@ async def _session(client: Client, key: bytes, record: Record) -> str | None:
     """The live session that has acquired *key* over HTTP."""
     for layout in _LAYOUTS:
         if key.startswith(layout.prefix) and (sidecar := layout.sidecar(key)):
-            name = entry_of(key, record, await client.get(sidecar)).extras.session[:36]
             # Any client can write these records.
-            with suppress(ValueError, LookupError, TypeError):
+            with suppress(ValueError, LookupError, TypeError, RecursionError):
+                name = entry_of(key, record, await client.get(sidecar)).extras.session[:36]
                 if name and (session := await client.get(layout.session(name))):
                     return f"session {name} {json.loads(session.value)['Name']:.100}".rstrip()
     return None

@@ -78,6 +78,14 @@ class KeysTests(DurableCase):
             put(f"/v1/session/destroy/{name}")
             self.assertIsNone(self.pages(f"{prefix}leader")[0][0]["holder"])
 
+    def test_records_that_no_proxy_wrote(self):
+        self.put("k", "v")
+        for sidecar in ('[0, 1, "id", "release"]', "[" * 100_000):
+            self.put("kvhttp:m/k{k}", sidecar)
+            for session in ("", "{}", '{"Name": null}', "[" * 100_000):
+                self.put("kvhttp:s/{id}", session)
+                self.assertIsNone(self.pages("k")[0][0]["holder"])
+
     def test_refusals(self):
         self.assertEqual(self.ask(secret="guess")[0], 403)
         self.assertEqual([self.ask(start="x")[0], self.ask("\ud800")[0]], [400, 400])
