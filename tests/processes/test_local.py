@@ -9,6 +9,7 @@ import socket
 import sys
 from contextlib import closing
 from http.client import HTTPConnection
+from pathlib import Path
 from unittest import skipIf
 from urllib.request import Request, urlopen
 
@@ -24,13 +25,22 @@ from tests.processes.nodes import (
 )
 
 
+class PortTests(SynchronousTestCase):
+    @skipIf(sys.platform != "linux", "it reads /proc")
+    def test_no_connection_and_no_other_test_gets_a_port_of_a_row(self) -> None:
+        outgoing_min = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
+        with free_ports_in_a_row(101) as one, free_ports_in_a_row(101) as two:
+            self.assertGreater(abs(one - two), 100)
+            self.assertLess(max(one, two) + 100, outgoing_min)
+
+
 class LocalTests(SynchronousTestCase):
     """A cluster in the foreground."""
 
     def setUp(self) -> None:
+        self.port = self.enterContext(free_ports_in_a_row(101))  # the page gets the last one
         self.processes = Processes(nodes=1)
         self.addCleanup(self.processes.close)
-        self.port = free_ports_in_a_row(2)  # the page gets the port that is 100 higher
         self.peers = f":{self.port},:{self.port + 1}"
 
     def local(self, *options: str, nodes: int = 2) -> Program:

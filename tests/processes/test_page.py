@@ -482,7 +482,8 @@ class LocalClusterTests(BrowserTests):
         self.processes = Processes(nodes=1)
         self.addCleanup(self.processes.close)
         await super().setUp()
-        port, (page_port,) = free_ports_in_a_row(4), free_ports(1)  # one for node-4
+        page_port = self.enterContext(free_ports_in_a_row(5))  # the last is for node-4
+        port = page_port + 1
         self.peers = f":{port}"
         command = (*KVCLI, "local", "3", f"--port={port}", f"--dashboard-port={page_port}")
         self.local = self.processes.run(command, "local")

@@ -28,7 +28,7 @@ class OldDataTests(CommandLineTestCase):
         """Use an empty directory, and start no node."""
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.mktemp_directory())
-        self.port = free_ports_in_a_row(3)  # a cluster may run on the usual ports
+        self.port = self.enterContext(free_ports_in_a_row(3))  # the usual ports may be in use
         self.started: list[object] = []
         self.patch(local, "run", self.started.append)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.processes.nodes import KVCLI, Processes, free_ports, free_ports_in_a_row
+from tests.processes.nodes import KVCLI, Processes, free_ports_in_a_row
 from tests.processes.redis.servers import Caller, started
 from tests.redis.replies import request, take_replies
 
@@ -116,9 +116,9 @@ class ProxyTests(SynchronousTestCase):
 
 class LocalTests(SynchronousTestCase):
     def setUp(self):
+        self.port = self.enterContext(free_ports_in_a_row(3))
         self.processes = self.enterContext(closing(Processes(nodes=0)))
-        (self.port,) = free_ports(1)
-        ports = f"--port={free_ports_in_a_row(2)}", f"--redis-port={self.port}"
+        ports = f"--port={self.port + 1}", f"--redis-port={self.port}"
         self.command = (*KVCLI, "local", "2", "--http=0", *ports)
 
     def test_until_it_is_stopped(self):
