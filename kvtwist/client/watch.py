@@ -197,7 +197,11 @@ class Watch(AsyncIterator[Change]):
             if end_seconds < inf:
                 seconds = max(0.0, end_seconds - cluster.seconds())
                 waiting.addTimeout(seconds, cluster.reactor, self._timed_out)
-            (await waiting)()
+            try:
+                (await waiting)()
+            except GeneratorExit:  # or `aclose` would resume the reader that is being destroyed
+                self._results.waiting.remove(waiting)
+                raise
 
     def _timed_out(self, *_: object) -> None:
         prefix = quoted(self._prefix.removeprefix(self._cluster.hidden))

@@ -201,6 +201,18 @@ class MemoryTests(WatchCase):
         self.assertLessEqual(len(self.cluster.network.timers()), before)
         self.assertEqual(self.flushLoggedErrors(), [])
 
+    def test_a_reader_that_is_destroyed(self):
+        """As at the end of a program."""
+
+        async def read():
+            async with self.client.watch("") as watch:
+                await anext(watch)
+
+        reading = Deferred.fromCoroutine(reader := read())
+        self.cluster.run(1.0)
+        reader.close()
+        self.assertNoResult(reading)
+
     def test_closed_client(self) -> None:
         """If the client is closed, the program gets an error."""
         watcher = self.watch()
