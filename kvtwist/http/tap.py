@@ -14,6 +14,7 @@ with importing():
     from kvtwist.errors import ConfigurationError
     from kvtwist.http.config import DEFAULT_PORT, ApiLimits, Limits, ServerConfig
     from kvtwist.http.consul.api import Api
+    from kvtwist.http.consul.layout import Layout
     from kvtwist.http.consul.settings import Settings
     from kvtwist.http.responses import Refused
     from kvtwist.http.server import Server
@@ -79,6 +80,7 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
             if self["held-bytes-max"] < 4 * self[option]:
                 raise ConfigurationError(f"--held-bytes-max must be at least 4 times --{option}")
         prefixes = self.as_bytes("prefix"), self.as_bytes("meta-prefix")
+        Layout(*prefixes)  # refuses bad ones
         self.settings = Settings(
             str(self.listen), *prefixes, self["timeout"], **limit_values(ApiLimits, self)
         )

@@ -36,6 +36,7 @@ class OptionTests(SynchronousTestCase):
             (f"--token-file={os.devnull}", "must have one line"),
             ("--allowed-hosts=kv:8500", "without ports"),
             ("--held-bytes-max=4MiB", "--listing-bytes-max"),
+            ("--meta-prefix=", "must not be empty"),
             ("--http=:8500", "another port"),
         ):
             with mock.patch.object(sys, "__stderr__", io.StringIO()) as errors:

@@ -31,6 +31,8 @@ Alarm: TypeAlias = Deferred[None]
 
 
 class Subject(NamedTuple):
+    """A key, or all keys with a prefix."""
+
     key: bytes
     is_prefix: bool = False
 
@@ -56,6 +58,8 @@ def ring(alarm: Alarm) -> None:
 
 
 class Alarms:
+    """The alarms of one proxy, and their watches."""
+
     def __init__(self, store: Store) -> None:
         self._store = store
         self._layout = store.layout

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Hashable, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -25,24 +26,30 @@ class _Member(Generic[_Job]):
     answer: Deferred[Any]
     writes: bool
     has_begun: bool = False
+    timer: Any = None
 
-    def timed_out(self, _: object, seconds: float) -> None:
-        error = OutcomeUnknown if self.writes and self.has_begun else Unavailable
-        raise error(f"no answer within {seconds:g} s: the cluster has no quorum, or is too busy")
+    def stop_timer(self, result: _Result) -> _Result:
+        if self.timer.active():
+            self.timer.cancel()
+        return result
 
 
 class Groups(Generic[_Job, _Result]):
-    """:param work: returns a result for each job of a group, within *timeout_seconds*."""
+    """:param work: returns a result for each job of a group, within *timeout_seconds*.
+    :param extend: can postpone the deadline of a job that has had to wait.
+    """
 
     def __init__(
         self,
         reactor: Any,
         work: Callable[[list[_Job]], Coroutine[Any, Any, Sequence[_Result | Failure]]],
         timeout_seconds: float,
+        extend: Callable[[float], float] = float,
     ) -> None:
         self._reactor = reactor
         self._work = work
         self._timeout_seconds = timeout_seconds
+        self._extend = extend
         self._waiting: dict[Hashable, list[_Member[_Job]]] = {}
 
     def run(self, subject: Hashable, job: _Job, writes: bool = False) -> Deferred[_Result]:
@@ -50,11 +57,21 @@ class Groups(Generic[_Job, _Result]):
         member = _Member(job, Deferred(), writes)
         if subject in self._waiting:
             self._waiting[subject].append(member)
-            member.answer.addTimeout(self._timeout_seconds, self._reactor, member.timed_out)
+            self._time(member, self._reactor.seconds() + self._timeout_seconds)
+            member.answer.addBoth(member.stop_timer)
         else:
             self._waiting[subject] = [member]
             Deferred.fromCoroutine(self._serve(subject))
         return member.answer
+
+    def _time(self, member: _Member[_Job], deadline: float, reached: float = -inf) -> None:
+        if (end := self._extend(deadline)) > reached:
+            seconds = max(0, end - self._reactor.seconds())
+            member.timer = self._reactor.callLater(seconds, self._time, member, deadline, end)
+            return
+        error = OutcomeUnknown if member.writes and member.has_begun else Unavailable
+        why = "the cluster has no quorum, or is too busy"
+        member.answer.errback(error(f"no answer within {self._timeout_seconds:g} s: {why}"))
 
     async def _serve(self, subject: Hashable) -> None:
         waiting = self._waiting[subject]

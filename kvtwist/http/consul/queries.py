@@ -30,6 +30,8 @@ no client spins."""
 
 
 class Query(NamedTuple):
+    """Equal queries share a read and its response."""
+
     subject: Subject
     form: Form
     is_stale: bool = False
@@ -51,12 +53,14 @@ class _State(NamedTuple):
 
 
 class Queries:
+    """:ivar waiters: the number of those that block."""
+
     def __init__(self, store: Store) -> None:
         self.waiters = 0
         self._store = store
         self._alarms = Alarms(store)
         self._groups: Groups[Query, _State] = Groups(
-            store.reactor, self._read_for_all, store.settings.timeout_seconds
+            store.reactor, self._read_for_all, store.settings.timeout_seconds, self._extended
         )
         self._listings = Semaphore(LISTINGS_AT_ONCE)
         self._progress_deadline = 0.0
@@ -120,11 +124,13 @@ class Queries:
         state = self._state(query, [entry], entry.index) if entry else self._state(query, [], 0)
         return [state] * len(queries)
 
+    def _extended(self, deadline: float) -> float:
+        """A listing waits for its turn beyond its deadline, but not in an outage."""
+        return max(deadline, min(self._progress_deadline, deadline + QUEUE_SECONDS_MAX))
+
     async def _list(self, query: Query, deadline: float) -> _State:
         store, prefix = self._store, query.subject.key
-        # It waits for its turn beyond its deadline, but not in an outage.
-        latest = min(self._progress_deadline, deadline + QUEUE_SECONDS_MAX)
-        deadline = max(deadline, latest)
+        deadline = self._extended(deadline)
         store.check_time(deadline, "other listings have used up the time")
         if query.form.name == "sessions":
             items = await listings.scan(store, prefix, deadline)

@@ -19,6 +19,8 @@ LOCK_DELAY_SECONDS_MAX: Final = 60
 
 
 class Sessions:
+    """Those of all proxies with the same ``--meta-prefix``."""
+
     def __init__(self, store: Store) -> None:
         self._store = store
         self._layout = store.layout

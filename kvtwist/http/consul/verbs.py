@@ -45,6 +45,8 @@ class Entry(NamedTuple):
 
 
 class Operation(NamedTuple):
+    """One element of a ``txn``."""
+
     verb: str
     key: bytes
     value: bytes = b""

@@ -41,6 +41,8 @@ class _Job(NamedTuple):
 
 
 class Writes:
+    """Concurrent requests on the same keys share a commit."""
+
     def __init__(self, store: Store, sessions: Sessions) -> None:
         self._store = store
         self._sessions = sessions

@@ -21,12 +21,13 @@ class QueryTests(ProxyCase):
 
     @simulated
     async def test_listings_queue_unless_there_is_an_outage(self):
-        self.cluster.network.quality = NetworkQuality(0.2)
-        await self.a.put("k")
-        sent = [self.a.get(f"{number}?keys") for number in range(24)]
+        self.cluster.network.quality = NetworkQuality(0.1)
+        proxy = Proxy(self.new_client())  # existing links keep their delays
+        await proxy.put("k")
+        sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
         self.assertEqual({(await each).status for each in sent}, {404})
-        with self.cut_off(self.kv):
-            sent = [self.a.get(f"{number}?keys") for number in range(24)]
+        with self.cut_off(proxy.client):
+            sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
             await self.sleep(3.2)
         self.assertEqual({self.successResultOf(each).status for each in sent}, {500})
 
