@@ -88,7 +88,7 @@ def pack(extras: Extras) -> bytes:
 
 def unpack(sidecar: bytes) -> Extras:
     """What a native client may have written there means nothing."""
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         match json.loads(sidecar):
             case [int(flags), int(lock_index), str(session), str(behavior), *_]:
                 return Extras(flags, lock_index, session, behavior)

@@ -10,12 +10,12 @@ then agree, the index grows with deletions too, and writes to other keys do not 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
-from kvtwist.client import Client, Item
+from kvtwist.client import Client, Item, Scan
 from kvtwist.errors import (
     DiskFull,
     Forbidden,
@@ -36,35 +36,49 @@ RESTLESS: Final = (
 )
 
 
-async def snapshot(store: Store, prefix: bytes, is_stale: bool, deadline: float) -> list[Entry]:
-    """:param is_stale: whether each key may be of another moment."""
+async def snapshot(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
     while True:
-        entries = await _entries(store, prefix, deadline, keys_only=False)
-        if not await store.settle(entries, deadline):
-            if is_stale:
-                return entries
-            first = {each.key: each.index // 2 for each in entries}
-            again = await _versions(store, prefix, deadline)
-            if again == first:
-                return entries
-            with suppress(TooLarge):
-                return await _read(store, prefix, {*first, *again}, deadline)
+        entries, _ = await _settled(store, prefix, deadline)
+        first = {each.key: each.index // 2 for each in entries}
+        again = await _versions(store, prefix, deadline)
+        if again == first:
+            return entries
+        with suppress(TooLarge):
+            return await _read(store, prefix, {*first, *again}, deadline)
         store.check_time(deadline, RESTLESS)
+
+
+async def stale(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
+    """Each key may be of another moment."""
+    before = await _sidecars(store, prefix, deadline)
+    entries, after = await _settled(store, prefix, deadline)
+    found: dict[bytes, Entry | None] = {each.key: each for each in entries}
+    for key in found:
+        if before.get(key) != after.get(key):  # the value may be that of either sidecar
+            found |= (await store.read([key], deadline)).entries
+    return [*filter(None, found.values())]
 
 
 async def names(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
     """Without values, and not of one moment."""
+    return (await _settled(store, prefix, deadline, keys_only=True))[0]
+
+
+async def _settled(
+    store: Store, prefix: bytes, deadline: float, keys_only: bool = False
+) -> tuple[list[Entry], dict[bytes, Item]]:
+    """Also returns the sidecars, which are read after the values."""
     while True:
-        entries = await _entries(store, prefix, deadline, keys_only=True)
+        items = await scan(store, prefix, deadline, keys_only)
+        sidecars = await _sidecars(store, prefix, deadline) if items else {}
+        entries = [entry_of(each.key, each, sidecars.get(each.key)) for each in items]
         if not await store.settle(entries, deadline):
-            return entries
+            return entries, sidecars
 
 
-async def _entries(store: Store, prefix: bytes, deadline: float, keys_only: bool) -> list[Entry]:
-    items = await scan(store, prefix, deadline, keys_only)
-    found = await scan(store, store.layout.sidecars + prefix, deadline) if items else []
-    sidecars = {store.layout.key_of(each.key): each for each in found}
-    return [entry_of(each.key, each, sidecars.get(each.key)) for each in items]
+async def _sidecars(store: Store, prefix: bytes, deadline: float) -> dict[bytes, Item]:
+    found = await scan(store, store.layout.sidecars + prefix, deadline)
+    return {store.layout.key_of(each.key): each for each in found}
 
 
 async def _versions(store: Store, prefix: bytes, deadline: float) -> dict[bytes, int]:
@@ -86,11 +100,12 @@ async def scan(store: Store, prefix: bytes, deadline: float, keys_only: bool = F
     """:raises TooLarge: as soon as they are over the limit."""
     items, size_bytes, limit = [], 0, store.settings.listing_bytes_max
     client = store.within(deadline)
-    async with aclosing(_visible(store, client, prefix, prefix, keys_only)) as found:
+    for found in _visible(store, client, prefix, prefix, keys_only):
         async for item in found:
             items.append(item)
             size_bytes += len(item.key) + len(item.value) + ENTRY_BYTES
             if size_bytes > limit:
+                await found.aclose()
                 raise TooLarge(
                     f"the listing is over --listing-bytes-max={limit}: use a longer prefix"
                 )
@@ -98,18 +113,18 @@ async def scan(store: Store, prefix: bytes, deadline: float, keys_only: bool = F
 
 
 async def keys_from(store: Store, prefix: bytes, start: bytes, limit: int) -> list[bytes]:
-    keys = [each.key async for each in _visible(store, store.client, prefix, start, True, limit)]
-    return keys[:limit]
+    scans = _visible(store, store.client, prefix, start, True, limit)
+    return [each.key for found in scans async for each in found][:limit]
 
 
-async def _visible(
+def _visible(
     store: Store,
     client: Client,
     prefix: bytes,
     start: bytes,
     keys_only: bool,
     limit: int | None = None,
-) -> AsyncGenerator[Item, None]:
+) -> Iterator[Scan]:
     """Scans around the proxy's own records, unless *prefix* is among them."""
     hidden = store.layout.hidden
     ranges: Iterable[tuple[bytes, bytes | None]] = [(start, None)]
@@ -117,10 +132,7 @@ async def _visible(
         ranges = [(start, hidden)] if start < hidden else []
         ranges = [*ranges, (max(start, hidden + b"\xff"), None)]
     for first, end in ranges:
-        wanted = client.scan(prefix, start=first, end=end, keys_only=keys_only, limit=limit)
-        async with aclosing(wanted) as items:
-            async for item in items:
-                yield item
+        yield client.scan(prefix, start=first, end=end, keys_only=keys_only, limit=limit)
 
 
 async def index_of(store: Store, prefix: bytes, entries: Sequence[Entry], deadline: float) -> int:

@@ -19,11 +19,9 @@ from kvtwist.http.consul.replies import Form
 from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
 from kvtwist.http.messages import Response
-from kvtwist.semaphore import Semaphore
 
 LISTINGS_AT_ONCE: Final = 4
 """This bounds their memory."""
-QUEUE_SECONDS_MAX: Final = 30.0
 PAUSE_SECONDS: Final = 1.0
 """Before another read in an outage. And before the answer to an index that cannot be ours, so that
 no client spins."""
@@ -59,11 +57,9 @@ class Queries:
         self.waiters = 0
         self._store = store
         self._alarms = Alarms(store)
-        self._groups: Groups[Query, _State] = Groups(
-            store.reactor, self._read_for_all, store.settings.timeout_seconds, self._extended
-        )
-        self._listings = Semaphore(LISTINGS_AT_ONCE)
-        self._progress_deadline = 0.0
+        seconds = store.settings.timeout_seconds
+        self._keys = Groups[Query, _State](store.reactor, self._get, seconds)
+        self._listings = Groups[Query, _State](store.reactor, self._list, seconds, LISTINGS_AT_ONCE)
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -73,7 +69,7 @@ class Queries:
     def answer(self, query: Query, known: int, wait_seconds: float) -> Deferred[Response]:
         """:param known: 0 does not block."""
         if not known:
-            return self._groups.run(query, query).addCallback(_State.answer)
+            return self._read(query).addCallback(_State.answer)
         if self.waiters >= (limit := self._store.settings.waiters_max):
             raise Overloaded(f"the proxy has --waiters-max={limit} blocking queries already")
         return Deferred.fromCoroutine(self._counted(query, known, wait_seconds))
@@ -82,7 +78,7 @@ class Queries:
         self.waiters += 1
         try:
             state = await self._changed(query, known, self._store.seconds() + wait_seconds)
-            return (state or await self._groups.run(query, query)).answer(known)
+            return (state or await self._read(query)).answer(known)
         finally:
             self.waiters -= 1
 
@@ -93,7 +89,7 @@ class Queries:
             with self._alarms.set([query.subject, *holders]) as alarm:
                 state, until = None, end
                 with suppress(Unavailable, Overloaded):
-                    state = await self._groups.run(query, query)
+                    state = await self._read(query)
                 if state is None:
                     until = now() + PAUSE_SECONDS * (1 + self._store.random())
                 elif _is_foreign(query, state, known):
@@ -115,33 +111,29 @@ class Queries:
             if timer.active():
                 timer.cancel()
 
-    async def _read_for_all(self, queries: list[Query]) -> list[_State]:
-        query, store, deadline = queries[0], self._store, self._store.deadline()
-        key, is_prefix = query.subject
-        if is_prefix:
-            return [await self._listings.run(self._list, query, deadline)] * len(queries)
-        entry = (await store.read((key,), deadline)).entries[key]
+    def _read(self, query: Query) -> Deferred[_State]:
+        return (self._listings if query.subject.is_prefix else self._keys).run(query, query)
+
+    async def _get(self, queries: list[Query]) -> list[_State]:
+        query, key = queries[0], queries[0].subject.key
+        entry = (await self._store.read((key,), self._store.deadline())).entries[key]
         state = self._state(query, [entry], entry.index) if entry else self._state(query, [], 0)
         return [state] * len(queries)
 
-    def _extended(self, deadline: float) -> float:
-        """A listing waits for its turn beyond its deadline, but not in an outage."""
-        return max(deadline, min(self._progress_deadline, deadline + QUEUE_SECONDS_MAX))
-
-    async def _list(self, query: Query, deadline: float) -> _State:
-        store, prefix = self._store, query.subject.key
-        deadline = self._extended(deadline)
-        store.check_time(deadline, "other listings have used up the time")
+    async def _list(self, queries: list[Query]) -> list[_State]:
+        query, store, deadline = queries[0], self._store, self._store.deadline()
+        prefix = query.subject.key
         if query.form.name == "sessions":
             items = await listings.scan(store, prefix, deadline)
             entries = [entry_of(each.key, each, None) for each in items]
         elif query.form.name == "keys":
             entries = await listings.names(store, prefix, deadline)
+        elif query.is_stale:
+            entries = await listings.stale(store, prefix, deadline)
         else:
-            entries = await listings.snapshot(store, prefix, query.is_stale, deadline)
+            entries = await listings.snapshot(store, prefix, deadline)
         index = await listings.index_of(store, prefix, entries, deadline)
-        self._progress_deadline = store.deadline()
-        return self._state(query, entries, index)
+        return [self._state(query, entries, index)] * len(queries)
 
     def _state(self, query: Query, entries: list[Entry], index: int) -> _State:
         layout = self._store.layout

@@ -55,16 +55,26 @@ class Writes:
         return self._groups.run(keys, _Job(keys, (operation,)), writes=True)
 
     async def transaction(self, operations: Sequence[Operation]) -> Outcome:
-        keys = {each.key for each in operations if each.verb not in ON_TREES}
+        named = {each.key for each in operations if each.verb not in ON_TREES}
+        writes, deadline = any(each.verb in WRITING for each in operations), self._store.deadline()
+        keys = await self._with_trees(named, operations)
+        while True:
+            job = _Job(keys, operations, needs_indexes=True)
+            outcome = await self._groups.run((keys, writes), job, writes)
+            if writes or (keys := await self._with_trees({*keys}, operations)) == job.keys:
+                return outcome
+            self._store.check_time(deadline, CONTENDED)
+
+    async def _with_trees(
+        self, keys: set[bytes], operations: Sequence[Operation]
+    ) -> tuple[bytes, ...]:
         for prefix in sorted({each.key for each in operations if each.verb in ON_TREES}):
             keys.update(await keys_from(self._store, prefix, prefix, KEYS_MAX + 1))
             if len(keys) > KEYS_MAX:
                 raise TooLarge(
                     f"a transaction has at most {KEYS_MAX} keys, with those of its trees"
                 )
-        job = _Job(tuple(sorted(keys)), operations, needs_indexes=True)
-        writes = any(each.verb in WRITING for each in operations)
-        return await self._groups.run((job.keys, writes), job, writes)
+        return tuple(sorted(keys))
 
     async def delete_tree(self, prefix: bytes) -> None:
         """In as few transactions as the cluster takes."""
@@ -134,6 +144,9 @@ class Writes:
         if not view.changed:
             return outcomes
         when = [*map(before.unchanged, (*self._decisive(before, looking), *delays.values()))]
+        if looking and len(keys) > 1:  # the end of a holder changes its key, before any settling
+            holders = [each.extras.session for each in before.entries.values() if each]
+            view.sessions.update(filter(None, holders))
         when += [Condition(layout.session(each), None) for each in sorted(view.sessions)]
         store.check_time(deadline, CONTENDED)
         versions = await self._commit(before, view, when, deadline)

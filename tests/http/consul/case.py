@@ -2,12 +2,14 @@
 
 import json
 from base64 import b64encode
+from functools import partial
 from random import Random
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from kvtwist.http.consul.api import Api
 from kvtwist.http.consul.settings import Settings
 from kvtwist.http.messages import JSON, Request
+from kvtwist.testing.network import Network
 from tests.recipes.case import RecipeCase
 
 
@@ -61,6 +63,10 @@ class ProxyCase(RecipeCase):
     def setUp(self):
         super().setUp()
         self.a, self.b = Proxy(self.kv), Proxy(self.other)
+
+    def slow_network(self, quality):
+        network = self.cluster.network
+        network.quality, network.delay_seconds = quality, partial(Network.delay_seconds, network)
 
     def before_next(self, owner, name, interfere):
         """The next call of this coroutine function awaits *interfere* first."""

@@ -30,7 +30,7 @@ class Run(ProxyCase):
     def play(self, seed):
         self.setUp()
         self.random, self.counts, self.holder, self.states = Random(seed), Counter(), None, {}
-        self.cluster.network.quality = NetworkQuality(0.002, late=0.1, late_seconds=0.03)
+        self.slow_network(NetworkQuality(0.002, late=0.1, late_seconds=0.03))
         self.proxies, self.unanswered, self.is_over = [self.a, self.b], [], False
         self.result(self.a.txn(*(op("set", key, "100", Flags=100) for key in ACCOUNTS)))
         tasks = [self.transfer, self.transfer, self.audit, self.audit, *[self.lock] * 3]

@@ -4,9 +4,9 @@ from twisted.internet.defer import CancelledError, fail
 
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull
-from kvtwist.http.consul import alarms
+from kvtwist.http.consul import alarms, listings, queries, writes
 from kvtwist.testing.network import NetworkQuality
-from tests.http.consul.case import Proxy, ProxyCase
+from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.recipes.case import simulated
 
 
@@ -21,8 +21,8 @@ class QueryTests(ProxyCase):
 
     @simulated
     async def test_listings_queue_unless_there_is_an_outage(self):
-        self.cluster.network.quality = NetworkQuality(0.1)
-        proxy = Proxy(self.new_client())  # existing links keep their delays
+        self.slow_network(NetworkQuality(0.15))
+        proxy = self.a
         await proxy.put("k")
         sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
         self.assertEqual({(await each).status for each in sent}, {404})
@@ -30,6 +30,37 @@ class QueryTests(ProxyCase):
             sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
             await self.sleep(3.2)
         self.assertEqual({self.successResultOf(each).status for each in sent}, {500})
+
+    @simulated
+    async def test_abandoned_listings_do_not_run(self):
+        scans = self.calls("scan")
+        for each in [self.a.get(f"{number}?keys") for number in range(20)]:
+            each.cancel()
+            self.failureResultOf(each, CancelledError)
+        await self.sleep(1)
+        self.assertEqual(len(scans), queries.LISTINGS_AT_ONCE)
+
+    @simulated
+    async def test_a_stale_listing_has_the_flags_of_each_value(self):
+        async def scan(store, prefix, *more, original=listings.scan):
+            items = await original(store, prefix, *more)
+            if prefix == b"p/":
+                await self.b.put("p/a?flags=2", "two")
+                await self.b.put("p/b")
+            return items
+
+        await self.a.txn(op("set", "p/a", "one", Flags=1), op("set", "p/b", "one", Flags=1))
+        self.patch(listings, "scan", scan)
+        found = (await self.a.get("p/?recurse&stale")).json
+        self.assertEqual([(e["Value"], e["Flags"]) for e in found], [("dHdv", 2), (None, 0)])
+
+    @simulated
+    async def test_a_tree_during_a_rename(self):
+        await self.a.put("q/a")
+        rename = op("delete", "q/a"), op("set", "q/b")
+        self.before_next(writes.Writes, "_attempt", lambda: self.b.txn(*rename))
+        results = (await self.a.txn(op("get-tree", "q/"))).json["Results"]
+        self.assertEqual([each["KV"]["Key"] for each in results], ["q/b"])
 
     @simulated
     async def test_each_change_wakes_and_raises_the_index(self):

@@ -1,7 +1,9 @@
 """Sessions and their locks."""
 
+from functools import partial
+
 from kvtwist.http.consul.writes import Writes
-from tests.http.consul.case import ProxyCase
+from tests.http.consul.case import ProxyCase, op
 from tests.recipes.case import simulated, together
 
 
@@ -83,3 +85,15 @@ class SessionTests(ProxyCase):
         await self.sleep(61)
         self.a.api.stop()
         self.assertEqual([*await self.contents()], ["kept", "kvhttp:m/kept{kept}"])
+
+    @simulated
+    async def test_a_fence_ends_with_its_session(self):
+        for verb in ("check-session", "check-index", "delete-cas"):
+            name = await self.a.session()
+            await self.a.put(f"{verb}?acquire={name}")
+            fence = op(verb, verb, Index=(await self.a.get(verb)).index, Session=name)
+            self.before_next(
+                Writes, "_commit", partial(self.b.send, "PUT", f"session/destroy/{name}")
+            )
+            self.assertEqual((await self.a.txn(fence, op("set", "data"))).status, 409, verb)
+            self.assertEqual((await self.a.send("GET", f"session/info/{name}")).json, [])
