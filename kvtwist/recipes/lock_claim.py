@@ -43,7 +43,8 @@ it no longer than this."""
 RACES_MAX: Final = 3
 """After so many lost races a waiter overwrites the claim. With a slow network it would lose all."""
 QUICK_TURN_SECONDS: Final = 0.1
-"""Longer turns do not count: they cause few requests, and rests disturb the order."""
+SLOW_TURN_WEIGHT: Final = 0.25
+"""Longer turns count less: they cause few requests, and rests disturb the order."""
 RESTLESS_TURNS: Final = 8
 REST_SECONDS: Final = 0.05
 REST_SECONDS_MAX: Final = 4.0
@@ -75,7 +76,7 @@ class Claim:
         self._ttl_seconds = min(ttl_seconds, TTL_SECONDS_MAX)
         self._version = 0
         self._joined = self._looked = 0.0
-        self._lost_races = self._turns = 0
+        self._lost_races, self._turns = 0, 0.0
         self._resting: Deferred[None] | None = None
         self._running: Deferred[None] | None = None
         self._waiting: Deferred[Any] | None = None
@@ -104,7 +105,8 @@ class Claim:
 
     async def rest(self, seconds_max: float) -> None:
         """Another client has taken the lock. Pause if many seem to wait."""
-        self._turns += self._context.seconds() - self._looked < QUICK_TURN_SECONDS
+        is_quick = self._context.seconds() - self._looked < QUICK_TURN_SECONDS
+        self._turns += 1 if is_quick else SLOW_TURN_WEIGHT
         if not self.is_mine and (seconds := min(self._rest_seconds(), seconds_max)) > 0:
             self._resting = self._context.pause_up_to(seconds)
             await self._resting
@@ -112,7 +114,7 @@ class Claim:
 
     def _rest_seconds(self) -> float:
         more, waited_seconds = self._turns - RESTLESS_TURNS, self._context.seconds() - self._joined
-        seconds = backoff(more, REST_SECONDS, REST_SECONDS_MAX) if more >= 0 else 0.0
+        seconds = backoff(int(more), REST_SECONDS, REST_SECONDS_MAX) if more >= 0 else 0.0
         return min(seconds, waited_seconds / 2)
 
     def leave(self) -> Deferred[None]:
