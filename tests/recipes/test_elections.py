@@ -91,6 +91,16 @@ class ElectionTests(RecipeCase):
         self.assertLess(len(waits), 100 * 30)
 
     @simulated
+    async def test_nor_does_a_slow_turn(self):
+        async def lead(client):
+            async with client.election("e").lead():
+                await self.sleep(0.11)
+
+        waits = self.calls("wait")
+        await together(lead(self.new_client()) for _ in range(100))
+        self.assertLess(len(waits), 100 * 100)
+
+    @simulated
     async def test_set_value_without_an_answer(self):
         async with self.kv.election("boss").lead("a", ttl_seconds=30) as leader:
             with self.cut_off(self.kv, one_way=True), self.assertRaises(OutcomeUnknown):
