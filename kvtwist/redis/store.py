@@ -39,11 +39,11 @@ from kvtwist.errors import (
     Unavailable,
     UnknownCommand,
 )
+from kvtwist.proxy.reads import Reads
 from kvtwist.redis.batches import CONTENDED, Batches, Writer
 from kvtwist.redis.commands.table import Call
 from kvtwist.redis.counters import Counter, counters_of
 from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
-from kvtwist.redis.reads import Reads
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import KEEP, NEVER, Unread, View, check_used
 
