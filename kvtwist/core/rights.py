@@ -66,7 +66,7 @@ class KeyRights:
     def check(self, key: bytes) -> None:
         """:raises Forbidden: when *key* is none of them."""
         if not key.startswith(self._prefixes):
-            raise self._forbidden(f"{_shown(key)} lacks it")
+            raise self._forbidden(f"{_shown(key) or 'the empty key'} lacks it")
 
     def check_range(self, start: bytes, end: bytes | None) -> None:
         """Check all keys from *start* to *end*, which is not in the range itself.

@@ -303,7 +303,8 @@ async def _run(
     page = None
     if await cluster.is_ready() and await cluster.start_proxies(proxies):
         printer.line(
-            f"{'1 node is' if nodes == 1 else f'{nodes} nodes are'} ready; Ctrl-C stops them. "
+            f"{'1 node is' if nodes == 1 else f'{nodes} nodes are'} ready; Ctrl-C stops "
+            f"{'it' if nodes == 1 else 'them'}. "
             f"In another terminal: kvcli --peers={cluster.peers} put user:42 alice"
         )
         for proxy, port in proxies.items():

@@ -39,6 +39,8 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.values import read_topology
 
+NO_LEADER = "it knows no leader: an election is under way, or there is no quorum"
+
 
 class NodeCalls:
     """Carries out `kvtwist.client.Client.ask`, ``ask_leader`` and ``change_map``."""
@@ -89,10 +91,11 @@ class NodeCalls:
                 if isinstance(error, KeyLocked | NotLeader):
                     locked = error if isinstance(error, KeyLocked) else None
                 if self._seconds() >= deadline or self._links.is_stopped:
+                    why = NO_LEADER if isinstance(error, NotLeader) and not named else error
                     # The deadline may have cut the last attempt short.
                     raise locked or Unavailable(
                         f"partition {partition} cannot be read from {member.name} at "
-                        f"{member.address}: {error}{runner.timeout_note(timeout_seconds)}",
+                        f"{member.address}: {why}{runner.timeout_note(timeout_seconds)}",
                         waiting_for=[member.name],
                     ) from (None if locked else error)
                 if error is locked:  # only the leader says so

@@ -436,7 +436,7 @@ class RequestRunner:
 
     def timeout_note(self, seconds: float) -> str:
         """Ends the error of a call whose time is up: its last attempt had a shorter timeout."""
-        return "" if self._links.is_stopped else f" (timeout: {seconds:g} s)"
+        return "" if self._links.is_stopped else f" (timeout: {round(seconds, 3) or seconds:g} s)"
 
     def _final_error(self, request: Request) -> KvtwistError:
         """The request's error when there is no time for another attempt."""
