@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.client import Client
 from kvtwist.core.text import excerpt
-from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused, TooLarge
+from kvtwist.errors import Forbidden, KvtwistError, OutcomeUnknown, Refused, TooLarge
 from kvtwist.http.consul import parsing, replies
 from kvtwist.http.consul.alarms import Subject
 from kvtwist.http.consul.layout import KEY_BYTES_MAX, entry_of
@@ -93,6 +93,11 @@ class Api:
 
     def start(self) -> None:
         self._sweeping = Deferred.fromCoroutine(sweep(self._store))
+        self._store.client.get(self._layout.sessions).addErrback(self._check_rights)
+
+    def _check_rights(self, failure: Failure) -> None:
+        if failure.trap(Forbidden, KvtwistError) is Forbidden:
+            self._warn(f"requests will fail, because --cert lacks --meta-prefix: {failure.value}")
 
     def stop(self) -> None:
         """From now on no query blocks."""
@@ -170,6 +175,8 @@ class Api:
     async def _delete(self, request: Request, name: bytes) -> Response:
         how = parsing.one_of(request.query, "cas", "recurse")
         if how == "recurse":
+            if request.query[how].lower() not in ("", "1", "true"):
+                raise Rejected("recurse takes no value: leave it out to delete one key")
             await self._writes.delete_tree(self._checked(Operation("delete-tree", name)).key)
             return replies.TRUE
         index = number("cas", request.query.get("cas", "0"))

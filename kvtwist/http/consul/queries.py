@@ -5,11 +5,11 @@ A query blocks while the two are *equal*, not while ours is lower: a restore can
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.client import Record
 from kvtwist.errors import Overloaded, Unavailable
 from kvtwist.http.consul import listings, replies
 from kvtwist.http.consul.alarms import Alarm, Alarms, Subject, ring
@@ -19,6 +19,7 @@ from kvtwist.http.consul.replies import Form
 from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
 from kvtwist.http.messages import Response
+from kvtwist.proxy.reads import Reads
 
 LISTINGS_AT_ONCE: Final = 4
 """This bounds their memory."""
@@ -60,6 +61,7 @@ class Queries:
         seconds = store.settings.timeout_seconds
         self._keys = Groups[Query, _State](store.reactor, self._get, seconds)
         self._listings = Groups[Query, _State](store.reactor, self._list, seconds, LISTINGS_AT_ONCE)
+        self._reads = Reads(store.reactor, store.client)
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -69,10 +71,19 @@ class Queries:
     def answer(self, query: Query, known: int, wait_seconds: float) -> Deferred[Response]:
         """:param known: 0 does not block."""
         if not known:
+            key, is_prefix = query.subject
+            if not is_prefix and key in self._store.plain:
+                return self._reads.get(key).addCallback(self._if_plain, query)
             return self._read(query).addCallback(_State.answer)
         if self.waiters >= (limit := self._store.settings.waiters_max):
             raise Overloaded(f"the proxy has --waiters-max={limit} blocking queries already")
         return Deferred.fromCoroutine(self._counted(query, known, wait_seconds))
+
+    def _if_plain(self, record: Record | None, query: Query) -> Response | Deferred[Response]:
+        entry = record and entry_of(query.subject.key, record, None)
+        if entry and self._store.plain.confirms(entry):
+            return self._state(query, [entry], entry.index).answer()
+        return self._read(query).addCallback(_State.answer)
 
     async def _counted(self, query: Query, known: int, wait_seconds: float) -> Response:
         self.waiters += 1
@@ -88,8 +99,11 @@ class Queries:
         while now() < end and not self._is_stopped:
             with self._alarms.set([query.subject, *holders]) as alarm:
                 state, until = None, end
-                with suppress(Unavailable, Overloaded):
+                try:
                     state = await self._read(query)
+                except (Unavailable, Overloaded):
+                    if now() >= end or self._is_stopped:
+                        raise
                 if state is None:
                     until = now() + PAUSE_SECONDS * (1 + self._store.random())
                 elif _is_foreign(query, state, known):

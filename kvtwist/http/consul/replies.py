@@ -92,7 +92,7 @@ def of_error(error: KvtwistError | Rejected) -> Response:
         case TooLarge():  # Terraform and Vault look for "is too large"
             status, text = 413, f"the request or its result is too large: {error}"
         case Forbidden():
-            status, text = 403, f"the proxy's certificate does not allow this: {error}"
+            status, text = 403, f"the proxy's --cert must allow the key and --meta-prefix: {error}"
         case DifferentTags():
             text = (
                 "nothing was changed: for this, a cluster in memory needs a proxy with a hash tag "

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from kvtwist.client import Client, Condition, Delete, Get, Put, Record
 from kvtwist.errors import ConditionsFailed, ManyFailed, OutcomeUnknown, Unavailable
 from kvtwist.http.consul.layout import Layout, entry_of, pack
+from kvtwist.http.consul.plain import PlainKeys
 from kvtwist.http.consul.settings import Settings
 from kvtwist.http.consul.verbs import PLAIN, Entry, Extras
 
@@ -52,6 +53,7 @@ class Store:
         self.settings = settings
         self.random = random
         self.layout = Layout(settings.prefix, settings.meta_prefix)
+        self.plain = PlainKeys()
         self.seconds: Callable[[], float] = reactor.seconds
 
     def deadline(self) -> float:
@@ -79,6 +81,7 @@ class Store:
             for key, sidecar in zip(keys, sidecars, strict=True):
                 record = records[key]
                 entries[key] = record and entry_of(key, record, records.get(sidecar))
+                self.plain.note(key, entries[key])
             if not await self.settle(filter(None, entries.values()), deadline):
                 return snapshot
         return Snapshot({}, {})

@@ -26,7 +26,16 @@ from kvtwist.http.consul.groups import Groups
 from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
 from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
-from kvtwist.http.consul.verbs import BLIND, ON_TREES, READING, WRITING, Operation, Outcome, View
+from kvtwist.http.consul.verbs import (
+    BLIND,
+    ON_TREES,
+    READING,
+    WRITING,
+    Entry,
+    Operation,
+    Outcome,
+    View,
+)
 
 BATCH_KEYS_MAX: Final = 32
 PAUSE_SECONDS: Final = 0.002
@@ -150,6 +159,9 @@ class Writes:
         when += [Condition(layout.session(each), None) for each in sorted(view.sessions)]
         store.check_time(deadline, CONTENDED)
         versions = await self._commit(before, view, when, deadline)
+        for key in view.changed & versions.keys():
+            new = view.entries[key]
+            store.plain.note(key, new and Entry(*new[:3], 2 * versions[key]))
         if jobs[0].needs_indexes:
             versions = versions or await self._read_back(view, deadline)
             for results, _ in outcomes:

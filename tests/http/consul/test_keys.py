@@ -109,6 +109,7 @@ class KeyTests(ProxyCase):
             (500, "PUT", "kv/k?acquire=nobody"),
             (500, "PUT", "session/create", {"TTL": "9s"}),
             (400, "DELETE", "kv/?recurse"),
+            (400, "DELETE", "kv/k?recurse=false"),
             (400, "DELETE", "kv/k?recurse&cas=2"),
             *((400, "GET", f"kv/k?{each}") for each in ("index=x", "wait=5", "stale&consistent")),
             *(

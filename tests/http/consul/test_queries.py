@@ -1,9 +1,10 @@
 """Listings, indexes and blocking queries."""
 
 from twisted.internet.defer import CancelledError, fail
+from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.client import Client
-from kvtwist.errors import DiskFull
+from kvtwist.errors import DiskFull, Forbidden
 from kvtwist.http.consul import alarms, listings, queries, writes
 from kvtwist.testing.network import NetworkQuality
 from tests.http.consul.case import Proxy, ProxyCase, op
@@ -121,6 +122,31 @@ class QueryTests(ProxyCase):
         await self.other.put("k", "")
         await self.sleep(4)
         self.assertEqual(self.successResultOf(waiting).status, 200)
+
+    @simulated
+    async def test_an_outage_delays_the_end_by_one_timeout(self):
+        with self.cut_off(self.kv):
+            waiting = self.a.get("k?index=1&wait=1s")
+            await self.sleep(4)
+        self.assertEqual(self.successResultOf(waiting).status, 500)
+
+    @simulated
+    async def test_a_known_plain_key_needs_no_sidecar(self):
+        await self.a.put("k")
+        reads = self.calls("transaction")
+        self.assertEqual((await self.a.entry("k", "Flags"), reads), ((0,), []))
+        for flags in (7, 0, 8):
+            await self.b.put(f"k?flags={flags}")
+            self.assertEqual([await self.a.entry("k", "Flags") for _ in "12"], [(flags,)] * 2)
+        await self.a.put("k")
+        await self.b.delete("k")
+        self.assertEqual((await self.a.get("k")).status, 404)
+
+    def test_a_certificate_without_the_meta_prefix(self):
+        self.patch(Client, "get", lambda *_: fail(Forbidden()))
+        with capturedLogs() as events:
+            self.a.api.start()
+        self.assertIn("--meta-prefix", formatEvent(*events))
 
     @simulated
     async def test_nobody_spins_or_hangs_with_an_unusable_index(self):
