@@ -200,7 +200,7 @@ class Watch(AsyncIterator[Change]):
             try:
                 (await waiting)()
             except GeneratorExit:  # or `aclose` would resume the reader that is being destroyed
-                self._results.waiting.remove(waiting)
+                waiting.pause()
                 raise
 
     def _timed_out(self, *_: object) -> None:

@@ -205,12 +205,13 @@ class MemoryTests(WatchCase):
         """As at the end of a program."""
 
         async def read():
-            async with self.client.watch("") as watch:
+            async with self.client.watch("", timeout_seconds=3) as watch:
                 await anext(watch)
 
         reading = Deferred.fromCoroutine(reader := read())
         self.cluster.run(1.0)
         reader.close()
+        self.cluster.run(3.0)
         self.assertNoResult(reading)
 
     def test_closed_client(self) -> None:
