@@ -25,7 +25,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.http.consul.layout import entry_of
-from kvtwist.http.consul.store import KEYS_MAX, Store
+from kvtwist.http.consul.store import KEYS_MAX, Store, together
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
 
 ENTRY_BYTES: Final = 256
@@ -53,9 +53,11 @@ async def stale(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
     before = await _sidecars(store, prefix, deadline)
     entries, after = await _settled(store, prefix, deadline)
     found: dict[bytes, Entry | None] = {each.key: each for each in entries}
-    for key in found:
-        if before.get(key) != after.get(key):  # the value may be that of either sidecar
-            found |= (await store.read([key], deadline)).entries
+
+    async def read_again(key: bytes) -> None:  # its value may be that of either sidecar
+        found.update((await store.read([key], deadline)).entries)
+
+    await together(read_again(key) for key in found if before.get(key) != after.get(key))
     return [*filter(None, found.values())]
 
 

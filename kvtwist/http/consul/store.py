@@ -8,8 +8,9 @@ A session never comes back. If it exists after a key was read, it did so at that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -23,7 +24,7 @@ from kvtwist.http.consul.verbs import PLAIN, Entry, Extras
 
 KEYS_MAX: Final = 512
 """With their sidecars, they fit into a transaction."""
-SETTLED_AT_ONCE: Final = 64
+AT_ONCE: Final = 64
 RESERVE_PART: Final = 0.2
 """No write begins with less of the timeout left: cut short, it would have an unknown outcome."""
 _LATE_SECONDS: Final = 0.01
@@ -104,9 +105,7 @@ class Store:
         ]
         if dead:
             graces = await self.get_each([key for _, key in dead], deadline)
-            for at in range(0, len(dead), SETTLED_AT_ONCE):
-                some = dead[at : at + SETTLED_AT_ONCE]
-                await _together(self._release(each, graces[key], deadline) for each, key in some)
+            await together(self._release(each, graces[key], deadline) for each, key in dead)
         return bool(dead)
 
     async def _release(self, entry: Entry, grace: Record | None, deadline: float) -> None:
@@ -134,9 +133,10 @@ class Store:
         return [own, Delete(self.layout.sidecar(key))] if has_sidecar else [own]
 
 
-async def _together(coroutines: Iterable[Any]) -> None:
-    """Raises the first error when all have ended."""
-    ends: Any = await DeferredList(map(Deferred.fromCoroutine, coroutines), consumeErrors=True)
-    for has_succeeded, result in ends:
-        if not has_succeeded:
-            result.raiseException()
+async def together(coroutines: Iterator[Any]) -> None:
+    """Runs `AT_ONCE` of them at a time, and raises the first error when those have ended."""
+    while some := [*map(Deferred.fromCoroutine, islice(coroutines, AT_ONCE))]:
+        ends: Any = await DeferredList(some, consumeErrors=True)
+        for has_succeeded, result in ends:
+            if not has_succeeded:
+                result.raiseException()

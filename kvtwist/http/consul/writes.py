@@ -64,19 +64,17 @@ class Writes:
         return self._groups.run(keys, _Job(keys, (operation,)), writes=True)
 
     async def transaction(self, operations: Sequence[Operation]) -> Outcome:
-        named = {each.key for each in operations if each.verb not in ON_TREES}
         writes, deadline = any(each.verb in WRITING for each in operations), self._store.deadline()
-        keys = await self._with_trees(named, operations)
+        keys = await self._keys_of(operations)
         while True:
             job = _Job(keys, operations, needs_indexes=True)
             outcome = await self._groups.run((keys, writes), job, writes)
-            if writes or (keys := await self._with_trees({*keys}, operations)) == job.keys:
+            if writes or {*job.keys}.issuperset(keys := await self._keys_of(operations)):
                 return outcome
             self._store.check_time(deadline, CONTENDED)
 
-    async def _with_trees(
-        self, keys: set[bytes], operations: Sequence[Operation]
-    ) -> tuple[bytes, ...]:
+    async def _keys_of(self, operations: Sequence[Operation]) -> tuple[bytes, ...]:
+        keys = {each.key for each in operations if each.verb not in ON_TREES}
         for prefix in sorted({each.key for each in operations if each.verb in ON_TREES}):
             keys.update(await keys_from(self._store, prefix, prefix, KEYS_MAX + 1))
             if len(keys) > KEYS_MAX:

@@ -46,14 +46,19 @@ class QueryTests(ProxyCase):
         async def scan(store, prefix, *more, original=listings.scan):
             items = await original(store, prefix, *more)
             if prefix == b"p/":
-                await self.b.put("p/a?flags=2", "two")
-                await self.b.put("p/b")
+                await self.b.txn(
+                    *(op("set", key, "two", Flags=2) for key in keys), op("set", "p/b")
+                )
             return items
 
-        await self.a.txn(op("set", "p/a", "one", Flags=1), op("set", "p/b", "one", Flags=1))
+        keys = [f"p/a{number}" for number in range(70)]
+        await self.a.txn(*(op("set", key, "one", Flags=1) for key in (*keys, "p/b")))
+        self.slow_network(NetworkQuality(0.03))
         self.patch(listings, "scan", scan)
         found = (await self.a.get("p/?recurse&stale")).json
-        self.assertEqual([(e["Value"], e["Flags"]) for e in found], [("dHdv", 2), (None, 0)])
+        self.assertEqual(
+            [(e["Value"], e["Flags"]) for e in found], [("dHdv", 2)] * 70 + [(None, 0)]
+        )
 
     @simulated
     async def test_a_tree_during_a_rename(self):
