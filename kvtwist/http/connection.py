@@ -107,8 +107,8 @@ class Connection(Protocol):
         if ITCPTransport.providedBy(self._tcp):
             self._tcp.setTcpNoDelay(True)
             self._tcp.setTcpKeepAlive(True)
-            with suppress(AttributeError, OSError):  # not every system has it
-                option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT
+            with suppress(KeyError, OSError):  # not every system has it
+                option = socket.IPPROTO_TCP, vars(socket)["TCP_NOTSENT_LOWAT"]
                 self.transport.getHandle().setsockopt(*option, KERNEL_UNSENT_BYTES)
         self.transport.registerProducer(self, False)
 
