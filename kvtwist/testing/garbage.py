@@ -13,12 +13,27 @@ from contextlib import contextmanager
 
 from twisted.internet.defer import DebugInfo
 
+PASSES_MAX = 16
+"""Other threads may keep making garbage."""
+
 
 class _Holds:
     """How many contexts hold off the collection now, and whether it was enabled before."""
 
     count = 0
     was_enabled = True
+
+
+def collect_quietly() -> None:
+    """Until nothing changes: the end of a coroutine can keep others for one more collection."""
+    report, DebugInfo.__del__ = DebugInfo.__del__, lambda self: None  # type: ignore[method-assign]
+    try:
+        for _ in range(PASSES_MAX):
+            before = len(gc.get_objects())
+            if not gc.collect() and len(gc.get_objects()) == before:
+                return
+    finally:
+        DebugInfo.__del__ = report  # type: ignore[method-assign]
 
 
 @contextmanager
@@ -30,15 +45,14 @@ def uncollected() -> Iterator[None]:
     if not _Holds.count:
         _Holds.was_enabled = gc.isenabled()
         gc.disable()
+        gc.freeze()  # so that the collections at the end look only at new objects
     _Holds.count += 1
     try:
         yield
     finally:
         _Holds.count -= 1
         if not _Holds.count:
-            report, DebugInfo.__del__ = DebugInfo.__del__, lambda self: None  # type: ignore[method-assign]
-            gc.collect(0)  # all new objects are still in the youngest generation
-            gc.collect(1)  # the end of a coroutine can keep others for one more collection
-            DebugInfo.__del__ = report  # type: ignore[method-assign]
+            collect_quietly()
+            gc.unfreeze()
             if _Holds.was_enabled:
                 gc.enable()

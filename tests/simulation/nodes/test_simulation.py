@@ -9,13 +9,12 @@ import sys
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import patch
 
 from twisted.internet.defer import DebugInfo
 from twisted.trial.reporter import TestResult
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.testing.garbage import uncollected
+from kvtwist.testing.garbage import collect_quietly, uncollected
 from tests.linearizability.history import Answer, Kind, Operation, Outcome
 from tests.simulation.nodes.invariants import Breakdown
 from tests.simulation.nodes.judging import miscounted
@@ -45,10 +44,7 @@ class RunCase(SynchronousTestCase):
         self.flushLoggedErrors(Breakdown)
         if self._has_logged:
             # They have kept their runs alive. Killed programs must not end in a later test.
-            # Not `self.patch`: trial has run the cleanups already, so it would never be undone.
-            with patch.object(DebugInfo, "__del__", lambda _: None):
-                gc.collect()
-                gc.collect()
+            collect_quietly()
 
 
 class RunCaseTests(SynchronousTestCase):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 from kvtwist.core.ring import partition_of
 from tests.simulation.nodes.simulation import run_alone
 from tests.simulation.nodes.test_simulation import RunCase
@@ -49,6 +51,9 @@ class SimulationTests(RunCase):
         self.assertEqual(first.digest, again.digest)
         for kind in ("fenced", "value set", "permit", "effect", "leased", "LockLost"):
             self.assertIn(kind, first.counts + other.counts, "X1")
+        for _ in range(3):
+            gc.collect()
+        self.assertEqual(self.flushLoggedErrors(), [], "a killed program has ended after its run")
 
     def test_transactions_span_partitions(self) -> None:
         for keys in ((QUEUE, ORDERS), (QUEUE, EFFECTS), (ELECTION, FENCED[1])):
