@@ -219,9 +219,9 @@ class DataDirectory:
         restored = self.record.restored
         if restored is not None and restored.partitions != partitions:
             raise ConfigurationError(
-                f"{self._path} was restored from a backup of {restored.partitions} partitions, "
+                f"{self._path} was restored with {restored.partitions} partitions, "
                 f"not {partitions}: start every initial member with "
-                f"--partitions={restored.partitions}"
+                f"--partitions={restored.partitions}, or restore with --partitions={partitions}"
             )
 
     def check_watermarks(self, restored: Mapping[int, tuple[int, Restored]]) -> None:

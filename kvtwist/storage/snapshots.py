@@ -31,7 +31,6 @@ from kvtwist.core.state.fields import MalformedBytes
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.partition_state import StateView as StateView
 from kvtwist.core.state.records import RecordTuple, encode_record
-from kvtwist.core.state.sessions import Sessions
 from kvtwist.core.state.snapshot import Restore, Snapshot
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
@@ -150,11 +149,9 @@ class SnapshotWriter:
         self.data_version = data_version + 1
         self._group = group
         self._index = index
-        self._batches = _Batches(batch_bytes)
+        self._batches = Batches(batch_bytes)
         self._batches.begin(self.discard())  # an earlier snapshot may have left data
-        records = _WriteOnlyRecords(self._batches, group, self.data_version)
-        due = _WriteOnlyDue(self._batches, group, self.data_version)
-        self._restore = Restore(PartitionState(0, 0, records, due))
+        self._restore = Restore(write_only_state(self._batches, group, self.data_version))
         self._header: Header | None = None
 
     def feed(self, chunk: bytes) -> list[Batch]:
@@ -166,10 +163,9 @@ class SnapshotWriter:
         self._restore.feed(chunk)
         return self._batches.take_full()
 
-    def finish(self, *, with_sessions: bool = True) -> Iterator[Batch]:
+    def finish(self) -> Iterator[Batch]:
         """Call this after the last chunk. Returns the remaining batches to commit.
 
-        :param with_sessions: whether to keep the client sessions.
         :raises MalformedBytes: the snapshot is cut off or damaged, or is not the announced one.
         """
         contents = self._restore.finish()
@@ -177,18 +173,7 @@ class SnapshotWriter:
             raise MalformedBytes(
                 f"the snapshot ends at entry {contents.applied_index}, not at {self._index}"
             )
-        if not with_sessions:
-            contents.sessions = Sessions()
-        self._header = Header(
-            self.data_version,
-            contents.generation,
-            contents.revision,
-            contents.applied_index,
-            contents.log_time_ms,
-            contents.data_bytes,
-            contents.key_count,
-            contents.transactions.latest > 0,
-        )
+        self._header = header_of(contents, self.data_version)
         return self._last_batches(contents)
 
     def _last_batches(self, contents: PartitionState) -> Iterator[Batch]:
@@ -227,14 +212,6 @@ class SnapshotWriter:
         logs.save_replaced(batch, self._group, base)
         return logs.save(batch, self._group, ready, base.index)
 
-    def begin(self, batch: Batch, generation: int) -> Header:
-        """Like `install`, for a group that has no data on this node. The caller must also save a
-        log that begins after the snapshot."""
-        assert self._header is not None, "finish was not called"
-        header = self._header._replace(generation=generation)
-        save_header(batch, self._group, header)
-        return header
-
     def discard(self) -> Batch:
         """Return a batch that deletes everything that was written."""
         batch = Batch()
@@ -242,7 +219,26 @@ class SnapshotWriter:
         return batch
 
 
-class _Batches:
+def header_of(state: PartitionState, data_version: int) -> Header:
+    return Header(
+        data_version,
+        state.generation,
+        state.revision,
+        state.applied_index,
+        state.log_time_ms,
+        state.data_bytes,
+        state.key_count,
+        state.transactions.latest > 0,
+    )
+
+
+def write_only_state(batches: Batches, group: int, data_version: int) -> PartitionState:
+    """Its records go into *batches*. No key may be put twice."""
+    where = batches, group, data_version
+    return PartitionState(0, 0, _WriteOnlyRecords(*where), _WriteOnlyDue(*where))
+
+
+class Batches:
     """Collects changes in batches of a limited size."""
 
     def __init__(self, batch_bytes: int) -> None:
@@ -280,7 +276,7 @@ class _Batches:
 class _WriteOnlyRecords:
     """`kvtwist.core.state.partition_state.Records` that supports only `put`."""
 
-    def __init__(self, batches: _Batches, group: int, data_version: int) -> None:
+    def __init__(self, batches: Batches, group: int, data_version: int) -> None:
         self._batches = batches
         self._prefix = data_prefix(RECORD, group, data_version)
         self._count = 0
@@ -311,7 +307,7 @@ class _WriteOnlyRecords:
 class _WriteOnlyDue:
     """`kvtwist.core.state.partition_state.ExpiryIndex` that supports only `put`."""
 
-    def __init__(self, batches: _Batches, group: int, data_version: int) -> None:
+    def __init__(self, batches: Batches, group: int, data_version: int) -> None:
         self._batches = batches
         self._prefix = data_prefix(DUE, group, data_version)
 

@@ -54,7 +54,7 @@ class RestoreCase(BackupCase):
     def write(self, key: str, value: str) -> None:
         self.values[key] = Record(value.encode(), self.put(key, value))
 
-    def restored_disk(self, number: int, file: Path) -> SteadyDisk:
+    def restored_disk(self, number: int, file: Path, partitions: int | None = None) -> SteadyDisk:
         """A disk for node-*number* with *file* restored on it."""
         disk = SteadyDisk()
         identity = f"{number:031x}a"
@@ -63,7 +63,7 @@ class RestoreCase(BackupCase):
             identity = with_floor(identity, self.clock_us)
         directory = disk.open_directory(f"node-{number}", identity)
         with file.open("rb") as stream:
-            fill(directory, stream, None)
+            fill(directory, stream, None, partitions)
         directory.close()
         disk.crash()
         return disk
@@ -82,6 +82,40 @@ class RestoreCase(BackupCase):
     def found_in(self, cluster: DurableCluster, client: Client) -> dict[str, Record | None]:
         found: dict[str, Record | None] = cluster.network.result_of(client.get_many(self.values))
         return found
+
+
+class OtherNumberTests(RestoreCase):
+    def test_values_versions_and_ttls(self) -> None:
+        """The partitions' clocks differ. Versions grow even without a floor."""
+        self.clock_us, expiring = None, [f"ttl-{number}" for number in range(24)]
+        for key in expiring:
+            self.result(self.client.put(key, "", ttl_seconds=20))
+            self.cluster.run(0.3)
+        self.result(self.client.put_many({f"{{{key}}}": "stamps the log" for key in expiring}))
+        before = self.result(self.client.get_many(expiring))
+        self.result(self.begin_backup())
+        for partitions in (1, 4, 32):
+            cluster = DurableCluster(1, partitions)
+            cluster.disks[1] = self.restored_disk(1, self.file, partitions)
+            self.assertEqual(check_view(cluster.disks[1].synced).problems, [])
+            cluster.found()
+            client, result = cluster.client(), cluster.network.result_of
+            self.assertEqual(self.found_in(cluster, client), self.values)
+            after = result(client.get_many(expiring))
+            passed = [before[key].ttl_seconds - after[key].ttl_seconds for key in expiring]
+            self.assertLess(max(passed) - min(passed), 0.2)
+            self.assertTrue(-0.1 < min(passed) < 3, passed)
+            newest = max(self.values, key=lambda key: self.values[key].version)
+            self.assertGreater(result(client.put(newest, "")), self.values[newest].version)
+            cluster.run(21)
+            self.assertEqual(result(client.count("ttl-")), 0)
+
+    def test_bad_numbers(self) -> None:
+        directory = Path(self.mktemp())
+        for number in (0, -4, 3, 1 << 20):
+            with self.assertRaisesRegex(ConfigurationError, "power of two"):
+                restore(None, directory, "n", "a" * 32, RocksEngine, None, number)
+        self.assertFalse(directory.exists())
 
 
 class RestoreTests(RestoreCase):

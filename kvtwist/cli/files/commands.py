@@ -90,6 +90,12 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
     help="Begin new versions above N, if that is more than the clock in microseconds. "
     "At most 2**52.",
 )
+@click.option(
+    "--partitions",
+    type=int,
+    metavar="N",
+    help="Of the new cluster: a power of two, the same for all members.  [default: as in FILE]",
+)
 @json_too
 @click.pass_obj
 def restore(
@@ -99,6 +105,7 @@ def restore(
     data_dir: Path | None,
     digest: str | None,
     versions_above: int,
+    partitions: int | None,
 ) -> None:
     """Make a new node's data directory from the backup FILE.
 
@@ -124,7 +131,9 @@ def restore(
 
     directory = data_dir or Path(f"{name}.kvtwist")
     end_imports()
-    sys.exit(run_restore(file, directory, name, digest, invocation.printer, versions_above))
+    sys.exit(
+        run_restore(file, directory, name, digest, invocation.printer, versions_above, partitions)
+    )
 
 
 @cli.command()

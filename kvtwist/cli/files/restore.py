@@ -26,6 +26,7 @@ def run_restore(
     known_digest: str | None,
     printer: Printer,
     versions_above: int = 0,
+    partitions: int | None = None,
 ) -> int:
     """Make *directory* from *file*, print the next step, and return the exit code."""
     interruption = Interruption(interrupt)
@@ -35,7 +36,7 @@ def run_restore(
         identity = with_floor(secrets.token_hex(16), floor)
         with open_backup(file, "restored") as stream:
             header, digest, _ = restore(
-                stream, directory, name, identity, RocksEngine, known_digest
+                stream, directory, name, identity, RocksEngine, known_digest, partitions
             )
     except KeyboardInterrupt:
         end_by(interruption.number)

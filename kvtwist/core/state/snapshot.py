@@ -26,7 +26,7 @@ only needs memory for one chunk, and for data that changes meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from hashlib import blake2b
 from struct import Struct
 from typing import TypeAlias, TypeVar
@@ -43,6 +43,7 @@ from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import (
     HEADER_BYTES,
     REVISION_MAX,
+    RecordTuple,
     decode_record,
     encode_header,
 )
@@ -69,6 +70,8 @@ _COUNT = Struct(">I")
 _CHECKSUM_BYTES = 32
 _ANSWER_BYTES_MAX = 1 << 16
 _ITEM_BYTES_MAX = 2 * BYTES_MAX
+
+_Put: TypeAlias = Callable[[bytes, RecordTuple], None]
 
 
 class Snapshot:
@@ -169,12 +172,14 @@ class Restore:
 
     :param state: an empty state to fill, for example one on disk, if the partition does not fit
         into memory. Do not use it before `finish` returns it. By default a new one in memory.
+    :param put: takes the records instead of *state*, which has the fields of the header by then.
     """
 
     __slots__ = ("_checksum", "_chunks", "_held_bytes", "_parser", "_result", "_tail", "_wanted")
 
-    def __init__(self, state: PartitionState | None = None) -> None:
-        self._parser = _parse(PartitionState(0) if state is None else state)
+    def __init__(self, state: PartitionState | None = None, put: _Put | None = None) -> None:
+        state = PartitionState(0) if state is None else state
+        self._parser = _parse(state, state.put if put is None else put)
         self._wanted = next(self._parser)
         self._result: tuple[PartitionState, bytes] | None = None
         self._chunks: list[bytes] = []
@@ -253,7 +258,7 @@ _Parser: TypeAlias = Generator[int, bytes, _Parsed]
 """Yields the number of bytes that it needs next. The caller sends exactly these bytes."""
 
 
-def _parse(state: PartitionState) -> _Parser[tuple[PartitionState, bytes]]:
+def _parse(state: PartitionState, put: _Put) -> _Parser[tuple[PartitionState, bytes]]:
     """Fill *state*. Returns it with the checksum from the end of the stream."""
     magic, kind, version = _HEAD.unpack((yield _HEAD.size))
     if magic != _MAGIC:
@@ -272,7 +277,7 @@ def _parse(state: PartitionState) -> _Parser[tuple[PartitionState, bytes]]:
     state.sessions = Sessions((yield from _parse_sessions(session_count, applied_index)))
     if version == _VERSION_WITH_ITEMS:
         yield from _parse_items(state)
-    yield from _parse_records(state, record_count)
+    yield from _parse_records(state, record_count, put)
     return state, (yield _CHECKSUM_BYTES)
 
 
@@ -326,7 +331,7 @@ def _parse_items(state: PartitionState) -> _Parser[None]:
         latest = name
 
 
-def _parse_records(state: PartitionState, count: int) -> _Parser[None]:
+def _parse_records(state: PartitionState, count: int, put: _Put) -> _Parser[None]:
     latest: bytes | None = None
     for _ in range(count):
         key_bytes, record_bytes = _LENGTHS.unpack((yield _LENGTHS.size))
@@ -341,7 +346,7 @@ def _parse_records(state: PartitionState, count: int) -> _Parser[None]:
         version = record[1]
         if (latest is not None and key <= latest) or version > state.revision:
             raise MalformedBytes(f"{key!r} of version {version} after {latest!r}")
-        state.put(key, record)
+        put(key, record)
         latest = key
 
 

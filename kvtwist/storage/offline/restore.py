@@ -16,17 +16,16 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from shutil import rmtree
 from typing import NamedTuple
 
-from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
-from kvtwist.core.cluster.topology import check_name
+from kvtwist.core.cluster.topology import ClusterSettings, check_name
 from kvtwist.core.cluster.version_floor import floor_of
-from kvtwist.core.raft import Configuration, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.errors import ConfigurationError, StoreDamaged
-from kvtwist.storage import lock, logs
+from kvtwist.storage import lock
 from kvtwist.storage.backup import (
     OLD_FORMAT,
     BackupHeader,
@@ -37,19 +36,15 @@ from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch, Engine
 from kvtwist.storage.new_file import sync_directory
 from kvtwist.storage.offline.legacy.records import convert_snapshot
-from kvtwist.storage.snapshots import SnapshotWriter
+from kvtwist.storage.offline.regrouping import Regrouping
 
-TERM = 1
-"""The term of the last entry before the log of a restored group begins."""
-_NO_MEMBERS = Configuration()
-"""The members of the groups are known only when the cluster is founded."""
 _DIGEST = re.compile(r"[0-9A-Fa-f]{64}")
 
 _PART = "restore.part"
 
 
 class Contents(NamedTuple):
-    """What a verified backup has."""
+    """What a verified backup has. *header* has the number of partitions that were made of it."""
 
     header: BackupHeader
     digest: str
@@ -67,38 +62,51 @@ def restore(
     identity: str,
     make_engine: Callable[[Path], Engine],
     known_digest: str | None = None,
+    partitions: int | None = None,
 ) -> Contents:
     """Create *directory* from a backup, for the node *name*. After an error it is as before.
 
     :param identity: a new identity for the node, with its `kvtwist.core.cluster.version_floor`.
     :param known_digest: refuse a backup with another digest.
+    :param partitions: of the new cluster; by default as many as the backup has.
     :raises ConfigurationError: the directory is not empty, this release cannot read the backup, or
         it has versions above the floor.
     :raises StoreDamaged: the backup is damaged.
     :raises OSError, StorageError: the backup cannot be read, or the directory cannot be written.
     """
     check_name(name)
+    if partitions is not None:
+        ClusterSettings(partitions)
     with _new_files(directory.resolve()) as part:
         new_directory = DataDirectory(part, make_engine, name, identity)
         try:
-            return fill(new_directory, stream, known_digest)
+            return fill(new_directory, stream, known_digest, partitions)
         finally:
             new_directory.close()
 
 
-def fill(directory: DataDirectory, stream: Readable, known_digest: str | None) -> Contents:
+def fill(
+    directory: DataDirectory,
+    stream: Readable,
+    known_digest: str | None,
+    partitions: int | None = None,
+) -> Contents:
     """Write a whole backup into an empty directory, then save durably that it is complete.
 
     :raises StoreDamaged: the directory must not be used.
     """
     floor = floor_of([directory.record.identity])
-    contents = read_partitions(stream, directory.engine, known_digest, floor)
+    contents = read_partitions(stream, directory.engine, known_digest, floor, partitions)
     directory.save_restored(contents.restored_from)
     return contents
 
 
 def read_partitions(
-    stream: Readable, engine: Engine | None, known_digest: str | None, floor: int = 0
+    stream: Readable,
+    engine: Engine | None,
+    known_digest: str | None,
+    floor: int = 0,
+    partitions: int | None = None,
 ) -> Contents:
     """Verify a backup, and write its partitions into *engine*, without a sync.
 
@@ -114,50 +122,29 @@ def read_partitions(
         if engine is not None:
             engine.commit(batch, sync=False)
 
-    reader, keys = BackupReader(stream), 0
+    reader = BackupReader(stream)
+    header = replace(reader.header, partitions=partitions or reader.header.partitions)
+    groups = Regrouping(reader.header.partitions, header.partitions, commit)
     for number, applied_index, chunks in reader.partitions():
         try:
             current = convert_snapshot(chunks) if reader.format == OLD_FORMAT else chunks
-            keys += _write_group(group_of(number), applied_index, current, floor, commit)
+            _check_floor(floor, groups.add(number, applied_index, current))
         except (MalformedBytes, UnknownKind) as error:
             raise StoreDamaged(f"partition {number} of the backup: {error}") from error
     if known_digest is not None and reader.digest != known_digest.lower():
         raise StoreDamaged(
             f"the digest of the backup is {reader.digest}, not {known_digest.lower()}"
         )
-    return Contents(reader.header, reader.digest, keys)
+    return Contents(header, reader.digest, groups.finish())
 
 
-def _write_group(
-    group: int,
-    applied_index: int,
-    chunks: Iterator[bytes],
-    floor: int,
-    commit: Callable[[Batch], None],
-) -> int:
-    """Create a group: its state, and a log that continues after it. Return its number of keys.
-    Sessions are left out, because they belong to clients of the old cluster."""
-    writer = SnapshotWriter(group, 0, applied_index)
-    for chunk in chunks:
-        for batch in writer.feed(chunk):
-            commit(batch)
-    for batch in writer.finish(with_sessions=False):
-        commit(batch)
-    batch = Batch()
-    header = writer.begin(batch, FIRST_GENERATION)
-    if header.has_transactions:
-        raise MalformedBytes("it has the state of transactions, which no backup has")
-    revision = header.revision
+def _check_floor(floor: int, revision: int) -> None:
     if 0 < floor <= revision:
         raise ConfigurationError(
             f"the backup has version {revision}, and new versions would begin at {floor}: correct "
             "this machine's clock, or give --versions-above a number that the old cluster never "
             "reached"
         )
-    logs.save_base(batch, group, SnapshotMetadata(applied_index, TERM, _NO_MEMBERS))
-    logs.save(batch, group, Ready(1, HardState(TERM, 0, applied_index)), applied_index)
-    commit(batch)
-    return header.key_count
 
 
 @contextmanager

@@ -195,7 +195,7 @@ class MigrateTests(OldDataTestCase):
 
     def test_interrupted(self) -> None:
         """Wherever it stops, no node starts with a part of the data, and a second run finishes."""
-        for step in (0, 1, 2, 5, 10, 11, 12, 13, 21, 32):
+        for step in (0, 1, 2, 3, 4, 5, 6, 7, 9, 14):
             self.fresh()
             self.assertFalse(self.stop_at(step), step)
             for path in ALL:
@@ -206,10 +206,12 @@ class MigrateTests(OldDataTestCase):
                     self.assertIn("kvcli migrate", err)
             self.migrate(*reversed(ALL))
             self.assert_whole(*ALL)
+        self.fresh()
+        self.assertTrue(self.stop_at(15), "X1: there are later steps")
 
     def test_old_nodes_ran_between_two_runs(self) -> None:
         """What they acknowledged also reaches the directory that was converted already."""
-        self.stop_at(12)
+        self.stop_at(6)
         self.assertNotIn(b"n", contents(ONE))
         self.append(TWO, b"n", lambda _: [write(Put(b"n", b"new"))])
         self.migrate(*ALL)

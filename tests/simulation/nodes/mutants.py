@@ -716,7 +716,8 @@ def sessions_left_behind(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def finish(self: SnapshotWriter, **how: Any) -> Any:
-            return before(self, with_sessions=False)
+            self._restore.finish().sessions = Sessions()
+            return before(self)
 
         return finish
 
