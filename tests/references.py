@@ -159,6 +159,7 @@ def cluster_settings():
         (code(name), code(defaults[field]), f"{least:,} to {most:,}", BY_HAND)
         for name, (field, least, most) in SETTINGS.items()
     ]
+    rows.append((code("leaders"), code(defaults["leaders"]), "`node:NAME`, `zone:NAME`", BY_HAND))
     return ("name", "default", "range", "meaning"), rows
 
 

@@ -335,6 +335,7 @@ class DescribeTopology(amp.Command):
     * ``leaders``: the leader of each partition, as far as the node knows. The number is an index
       into ``members`` plus 1, or 0 if the node knows no leader.
     * ``replicas``: how many replicas people want of each partition.
+    * ``preferred``: the setting ``leaders``, unless it is ``spread``.
     * ``replicas_in_force``: how many each partition should have now. It is lower while there are
       too few members.
     * ``states``: for each member ``joining``, ``active``, ``lost`` or ``leaving``.
@@ -353,6 +354,7 @@ class DescribeTopology(amp.Command):
         (b"placement", Rows()),
         (b"leaders", Numbers(optional=True)),
         (b"replicas_in_force", Natural()),
+        (b"preferred", amp.Unicode(optional=True)),
         (b"states", amp.ListOf(amp.Unicode())),
         (b"zones", amp.ListOf(amp.Unicode())),
         (b"suspects", amp.ListOf(amp.Unicode(), optional=True)),

@@ -9,6 +9,7 @@ from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.bootstrap import BootstrapView
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import (
+    SPREAD,
     STATES,
     ClusterSettings,
     FoundingRecord,
@@ -104,6 +105,7 @@ def write_topology(
         "members": [write_member(member) for member in topology.members],
         "states": [member.state for member in topology.members],
         "zones": [member.zone for member in topology.members],
+        "preferred": None if topology.leaders == SPREAD else topology.leaders,
         "suspects": suspects or None,
         "placement": rows,
         "leaders": [index[name] + 1 if name else 0 for name in leaders],
@@ -143,4 +145,5 @@ def read_topology(answer: Arguments) -> PartitionMap:
         answer["is_paused"],
         answer["engine"] or "",
         frozenset(answer["suspects"] or ()),
+        answer["preferred"] or "",
     )

@@ -256,7 +256,7 @@ class CommandTests(SynchronousTestCase):
                 ],
                 "DescribeTopology": [
                     "cluster_id", "epoch", *settings, "members", "placement",
-                    "leaders?", "replicas_in_force", "states", "zones", "suspects?",
+                    "leaders?", "replicas_in_force", "preferred?", "states", "zones", "suspects?",
                     "is_paused", "engine?",
                 ],
                 "Gossip": [],

@@ -286,6 +286,7 @@ _SETTING_TYPES: dict[str, Any] = {
     "replicas": click.IntRange(1),
     "replace-after": WHOLE_SECONDS,
     "rate": size_between(1, 1 << 63),
+    "leaders": click.STRING,
 }
 
 
@@ -300,13 +301,14 @@ def _setting_value(context: click.Context, parameter: click.Parameter, given: st
 @click.argument("value", callback=_setting_value)
 @json_too
 @click.pass_obj
-def change_setting(invocation: Invocation, setting: str, value: int) -> None:
+def change_setting(invocation: Invocation, setting: str, value: int | str) -> None:
     """Change a setting while the cluster works.
 
     \b
     replicas       replication factor; each replica is on another member
     replace-after  time after which others get the replicas of a silent member: 600 (seconds), 10m
     rate           bytes that a node copies to other members in a second: 32MiB
+    leaders        which members lead while they are healthy: spread, node:NAME or zone:NAME
     """
     from kvtwist.cli.cluster.members import change_setting as work
 

@@ -238,23 +238,30 @@ async def _wait_until_gone(client: Client, peers: str, names: Collection[str], w
 
 
 async def change_setting(
-    client: Client, printer: Printer, peers: str, name: str, value: int
+    client: Client, printer: Printer, peers: str, name: str, value: int | str
 ) -> int:
     await changeable(client, peers)
     await client.change_map("set", name, f"{value}")
     if printer.as_json:
         printer.object({name: value})
     else:
-        printer.line(f"{name} is {value:,} now")
+        printer.line(f"{name} is {_shown(value)} now")
     return EXIT_OK
+
+
+def _shown(value: int | str) -> str:
+    return value if isinstance(value, str) else f"{value:,}"
 
 
 async def show_settings(client: Client, printer: Printer, peers: str) -> int:
     _, topology = await survey_and_map(client, peers)
     values = {name: getattr(topology, field) for name, (field, *_) in SETTINGS.items()}
+    values["leaders"] = topology.leaders
     if printer.as_json:
         printer.object({**values, "replicas_in_force": topology.replicas_in_force})
         return EXIT_OK
-    for line in table(("SETTING", "VALUE"), [(name, f"{each:,}") for name, each in values.items()]):
+    for line in table(
+        ("SETTING", "VALUE"), [(name, _shown(each)) for name, each in values.items()]
+    ):
         printer.line(line)
     return EXIT_OK

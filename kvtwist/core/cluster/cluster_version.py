@@ -16,7 +16,7 @@ version release what it adds
 1       0.1.0
 2       0.2.0   each member keeps lineages, so each can reveal a rollback
 3       0.2.0   transactions: their entries, and their state in stores and snapshots
-4       0.3.0   transactions in two commits, and shared locks
+4       0.3.0   transactions in two commits, shared locks, and preferred leaders
 ======= ======= ===========================================================================
 """
 
@@ -31,6 +31,7 @@ from kvtwist.core.words import joined
 FIRST_VERSION: Final = 1
 CLUSTER_VERSION: Final = 4
 """The highest version that this release supports."""
+LEADERS_SINCE: Final = 4
 
 SINCE: Final[dict[type, int]] = {
     commands.Write: 1,

@@ -86,7 +86,7 @@ class Group:
 
     @property
     def owner(self) -> str:
-        """The member that should lead the group."""
+        """The member that should lead the group, unless the map prefers others."""
         return self.members[0]
 
     def replica_of(self, member: str) -> int | None:

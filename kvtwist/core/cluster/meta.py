@@ -22,6 +22,7 @@ from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from kvtwist.core.cluster.groups import Group, WantedReplica, partition_of_group
 from kvtwist.core.cluster.topology import (
+    SPREAD,
     ClusterSettings,
     FoundingRecord,
     Member,
@@ -60,6 +61,8 @@ def encode(topology: Topology) -> bytes:
         "next_group": topology.next_group,
         "revoked": topology.revoked,
     }
+    if topology.leaders != SPREAD:  # founders of all releases must compute the same bytes
+        fields["leaders"] = topology.leaders
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -89,6 +92,7 @@ def decode(data: bytes, epoch: int) -> Topology:
             next_group=fields["next_group"],
             cluster_version=fields["cluster_version"],
             revoked=tuple(fields["revoked"]) if fields["format"] > 4 else (),
+            leaders=fields.get("leaders", SPREAD),
             **{name: fields["settings"][name] for name in _SETTINGS},
         )
     except (ValueError, TypeError, KeyError, IndexError, RecursionError) as error:

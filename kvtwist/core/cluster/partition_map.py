@@ -23,6 +23,7 @@ class PartitionMap:
     :ivar is_paused: whether no replica may be moved or repaired.
     :ivar engine: the external engine that has the data, for people. Empty if the members have it.
     :ivar suspects: the names of the members that are suspect or dead, according to the node.
+    :ivar preferred: where leaders should be: ``node:NAME`` or ``zone:NAME``. Empty: spread.
     """
 
     cluster_id: str
@@ -35,6 +36,7 @@ class PartitionMap:
     is_paused: bool = False
     engine: str = ""
     suspects: frozenset[str] = frozenset()
+    preferred: str = ""
 
     def partition_of(self, key: bytes) -> int:
         return partition_of(key, self.settings.partitions)

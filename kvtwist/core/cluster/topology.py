@@ -35,6 +35,7 @@ PARTITIONS_MAX = 4096
 REPLICAS_DEFAULT = 3
 REPLICAS_MAX = 64
 TOKENS_PER_MEMBER_MAX = 4096
+SPREAD = "spread"
 REPLACE_AFTER_SECONDS_DEFAULT = 300
 MOVE_BYTES_PER_SECOND_DEFAULT = 16 << 20
 
@@ -103,6 +104,10 @@ class Member:
     def full_name(self) -> str:
         """Name and identity. A later node with the same name has another full name."""
         return f"{self.name}:{self.identity}"
+
+    def is_at(self, place: str) -> bool:
+        """:param place: ``node:NAME`` or ``zone:NAME``."""
+        return place == f"node:{self.name}" or (bool(self.zone) and place == f"zone:{self.zone}")
 
     @property
     def zone_on_ring(self) -> str:
@@ -228,7 +233,8 @@ class Topology:
     :ivar move_bytes_per_second: how fast a node may copy partitions to other members.
     :ivar is_paused: whether no replica may be moved or replaced. Changes that have begun go on.
     :ivar revoked: the serial numbers of revoked certificates, in hexadecimal digits; sorted.
-    :ivar placement: the members that hold each partition, as the groups say.
+    :ivar leaders: `SPREAD`, or the place of the members that should lead (`Member.is_at`).
+    :ivar placement: the members that hold each partition. The first should lead it.
     """
 
     founding: FoundingRecord
@@ -243,18 +249,27 @@ class Topology:
     move_bytes_per_second: int = MOVE_BYTES_PER_SECOND_DEFAULT
     is_paused: bool = False
     revoked: tuple[str, ...] = ()
+    leaders: str = SPREAD
     cluster_id: str = field(init=False, compare=False)
     placement: Placement = field(init=False, repr=False, compare=False)
     _by_name: dict[str, Member] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        rows = tuple(
-            self.groups[group_of(partition)].members
-            for partition in range(self.settings.partitions)
-        )
-        object.__setattr__(self, "cluster_id", self.founding.cluster_id)
-        object.__setattr__(self, "placement", Placement(rows))
         object.__setattr__(self, "_by_name", {member.name: member for member in self.members})
+        groups = [self.groups[group_of(number)] for number in range(self.settings.partitions)]
+        rows = [tuple(dict.fromkeys((*self._preferred(each), *each.members))) for each in groups]
+        object.__setattr__(self, "cluster_id", self.founding.cluster_id)
+        object.__setattr__(self, "placement", Placement(tuple(rows)))
+
+    def candidates(self, group: Group) -> tuple[str, ...]:
+        """The first of these members that is healthy should lead *group*."""
+        return *self._preferred(group), group.owner
+
+    def _preferred(self, group: Group) -> list[str]:
+        if self.leaders == SPREAD or group.id == META:
+            return []
+        members = filter(None, map(self._by_name.get, group.members))
+        return [each.name for each in members if each.is_at(self.leaders)]
 
     @property
     def settings(self) -> ClusterSettings:

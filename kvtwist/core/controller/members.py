@@ -20,12 +20,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvtwist.core.address import parse_address
-from kvtwist.core.cluster.cluster_version import Support, too_old
+from kvtwist.core.cluster.cluster_version import LEADERS_SINCE, Support, too_old
 from kvtwist.core.cluster.groups import LEAVING, Group, WantedReplica, group_of, partition_of_group
 from kvtwist.core.cluster.topology import (
     ACTIVE,
     JOINING,
     REPLICAS_MAX,
+    SPREAD,
     Member,
     Topology,
     check_name,
@@ -77,14 +78,14 @@ def change(
             return recommission(topology, subjects)
         case "remove", (node,):
             return remove(topology, node, seen)
+        case "set", ("leaders", place):
+            return prefer_leaders(topology, place)
         case "set", (setting, value):
             return change_setting(topology, setting, _number(value))
         case "revoke", (_, *_):
             return revoke(topology, subjects)
-        case "pause", ():
-            return pause(topology)
-        case "resume", ():
-            return resume(topology)
+        case "pause" | "resume", ():
+            return pause(topology) if name == "pause" else resume(topology)
         case "move", (partition, source, target):
             return move(topology, group_of(_number(partition)), source, target)
     raise Refused(f"there is no change {name!r} of the cluster with {len(subjects)} arguments")
@@ -213,12 +214,25 @@ def remove(topology: Topology, name: str, seen: Seen) -> Topology:
 def change_setting(topology: Topology, name: str, value: int) -> Topology:
     """Change one of the `SETTINGS`."""
     if name not in SETTINGS:
-        raise Refused(f"there is no setting {name}: use {listed(SETTINGS, 'or')}")
+        raise Refused(f"there is no setting {name}: use {listed([*SETTINGS, 'leaders'], 'or')}")
     field, lowest, highest = SETTINGS[name]
     if not lowest <= value <= highest:
         raise Refused(f"{name}={value} is not possible: use {lowest} to {highest}")
     after = _with(topology, **{field: value})
     return _with(after, replicas_in_force=min(after.replicas_in_force, after.replicas_wanted))
+
+
+def prefer_leaders(topology: Topology, place: str) -> Topology:
+    """Let the members at *place* lead the partitions of which they have replicas."""
+    if place not in (SPREAD, topology.leaders):
+        if not any(each.is_at(place) for each in topology.members):
+            raise Refused(
+                f"no member is at {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "
+                "name from kvcli member list"
+            )
+        if topology.cluster_version < LEADERS_SINCE:  # an older leader would hand them back
+            raise Refused(f"this needs cluster version {LEADERS_SINCE}: see kvcli status")
+    return _with(topology, leaders=place)
 
 
 def revoke(topology: Topology, serials: Collection[str]) -> Topology:

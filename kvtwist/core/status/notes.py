@@ -55,6 +55,22 @@ def notes(
         )
     if partition_map.is_paused:
         yield "replicas are neither moved nor repaired: use kvcli rebalance resume"
+    if partition_map.preferred:
+        yield _of_leaders(partition_map, verdicts)
+
+
+def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str:
+    place = partition_map.preferred
+    there = {each.name for each in partition_map.members if each.is_at(place)}
+    if not there:
+        return f"leaders prefer {place}, where no member is: use kvcli cluster set leaders"
+    reasons: dict[str, list[int]] = {}
+    for each in verdicts:
+        if each.partition is not None and each.leader not in there:
+            why = "no replica" if there.isdisjoint(each.members) else "no healthy replica yet"
+            reasons.setdefault(why, []).append(each.partition)
+    lacks = [f"{why} of {partitions(numbers)}" for why, numbers in reasons.items()]
+    return f"leaders prefer {place}" + (f", which has {joined(lacks)}" if lacks else "")
 
 
 def salvage_notes(

@@ -108,7 +108,7 @@ class Controller:
             reports = self._gossip.reports.items()
             disks = {name: each.disk for name, each in reports if each.disk is not None}
             self._host.compare_disks(self._cluster.founded(), disks)
-            self._host.balance_leaders(self._reconfiguration.changing)
+            self._host.balance_leaders(self._cluster.founded(), self._reconfiguration.changing)
             self._host.note_stalls(number)
             self._gossip.report(self._report())
         self._reconfiguration.tick()

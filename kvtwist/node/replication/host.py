@@ -262,7 +262,7 @@ class ReplicaHost:
             if replica.leads:
                 yield self.groups[id], replica
 
-    def balance_leaders(self, changing: Container[int]) -> None:
+    def balance_leaders(self, topology: Topology, changing: Container[int]) -> None:
         """Hand leaderships to their owners, except in groups whose replicas are *changing*.
 
         With a full disk, hand them to anyone: at the first attempt nobody may have been able.
@@ -271,7 +271,7 @@ class ReplicaHost:
         if self._transport.is_willing:
             slow, led = self.disk_speeds.slow_members, self.led_groups()
             if self._name in slow:
-                self._leader_balancer.balance(led, slow)
+                self._leader_balancer.balance(led, topology.candidates, slow)
             else:
                 sync_ms = self.disk_speeds.commit_sync_ms
                 settled = (
@@ -279,7 +279,7 @@ class ReplicaHost:
                     for group, replica in led
                     if group.id not in changing and sync_ms.get(group.id, 0) < BALANCED_SYNC_MS_MAX
                 )
-                self._leader_balancer.balance(settled, slow)
+                self._leader_balancer.balance(settled, topology.candidates, slow)
         elif self._store.condition is StoreCondition.FULL or self._space.is_exhausted:
             self._leader_balancer.hand_over_all(self.led_groups(), "disk")
 

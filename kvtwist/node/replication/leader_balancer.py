@@ -6,6 +6,9 @@ owner. So a leader that is not the owner hands over (Raft dissertation, 3.10). I
 owner has been alive for a while, is willing to lead, and has caught up. A node with a slow disk
 gets no leaderships, and hands each of its own to the next member of the row.
 
+The map can prefer other members to the owner. Leaderships only move up that order, so never in a
+circle.
+
 Only a few groups are handed over at a time. If that fails, or the leadership comes back, the next
 attempt waits longer each time. So a node that restarts again and again does not interrupt its
 partitions each time.
@@ -13,7 +16,8 @@ partitions each time.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
+from itertools import takewhile
 from typing import Final, Protocol
 
 from kvtwist.core.backoff import backoff
@@ -54,21 +58,28 @@ class LeaderBalancer:
         self._next_round: dict[int, int] = {}
         self._attempts: dict[int, int] = {}
 
-    def balance(self, led: Iterable[tuple[Group, Replica]], slow: Container[str] = ()) -> None:
+    def balance(
+        self,
+        led: Iterable[tuple[Group, Replica]],
+        candidates: Callable[[Group], Sequence[str]],
+        slow: Container[str] = (),
+    ) -> None:
         """Hand groups over to their owners. Called every `BALANCE_TICKS`.
 
+        :param candidates: who should lead a group, the best first.
         :param slow: the members with slow disks, which may include this one.
         """
         self._rounds += 1
         handovers_left = HANDOVERS_MAX
         is_slow = self._name in slow
         for group, replica in led:
-            if group.owner == self._name and not is_slow:
+            better = [*takewhile(self._name.__ne__, candidates(group))]
+            if not better and not is_slow:
                 self._attempts.pop(group.id, None)
                 continue
             if not handovers_left or self._rounds < self._next_round.get(group.id, 0):
                 continue
-            for name in group.members if is_slow else (group.owner,):
+            for name in dict.fromkeys((*candidates(group), *group.members) if is_slow else better):
                 if name in slow or self._liveness.alive_ticks(name) < STABLE_TICKS:
                     continue
                 to = group.replica_of(name)

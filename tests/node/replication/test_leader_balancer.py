@@ -15,6 +15,10 @@ from kvtwist.node.replication.leader_balancer import HANDOVERS_MAX, STABLE_TICKS
 from kvtwist.node.replication.replica import Replica
 
 
+def owner(group):
+    return [group.owner]
+
+
 class FakeLiveness:
     def __init__(self) -> None:
         self.ticks: dict[str, int] = {}
@@ -53,7 +57,7 @@ class LeaderBalancerTests(SynchronousTestCase):
 
     def looks(self, count: int, replica: FakeReplica, group: Group | None = None) -> None:
         for _ in range(count):
-            self.balancer.balance([(group or self.group, cast(Replica, replica))])
+            self.balancer.balance([(group or self.group, cast(Replica, replica))], owner)
 
     def test_the_owner_leads_when_it_is_steady(self) -> None:
         """The owner gets the leadership when it has been alive for a while, and not earlier."""
@@ -84,9 +88,9 @@ class LeaderBalancerTests(SynchronousTestCase):
         """A node that returns gets only a few leaderships at a time."""
         self.heard.ticks["node-1"] = 1000
         led = [(replace(self.group, id=at), FakeReplica()) for at in range(2, 40)]
-        self.balancer.balance(cast(Any, led))
+        self.balancer.balance(cast(Any, led), owner)
         self.assertEqual(sum(len(replica.to) for _, replica in led), HANDOVERS_MAX)
-        self.balancer.balance(cast(Any, led))
+        self.balancer.balance(cast(Any, led), owner)
         self.assertEqual(sum(len(replica.to) for _, replica in led), 2 * HANDOVERS_MAX)
 
     def test_the_owner_keeps_the_leadership(self) -> None:

@@ -1,0 +1,57 @@
+"""``kvcli cluster set leaders``."""
+
+from dataclasses import replace
+
+from kvtwist.core.cluster import meta
+from kvtwist.core.controller.members import prefer_leaders
+from kvtwist.core.status.health import Verdict
+from kvtwist.core.status.notes import notes
+from kvtwist.errors import Refused
+from tests.durable import DurableCase
+
+
+class PreferredLeaderTests(DurableCase):
+    size = 3
+    partitions = 4
+
+    def setUp(self):
+        super().setUp()
+        self.cluster.run(5)  # the cluster version rises
+
+    def prefer(self, place):
+        self.result(self.client.change_map("set", "leaders", place))
+
+    def leaders(self):
+        self.cluster.run(8)
+        return [each.name for each in self.result(self.client.topology()).leaders]
+
+    def test_a_node_leads_while_it_is_healthy(self):
+        spread = self.leaders()
+        self.prefer("node:node-3")
+        self.assertEqual({*self.leaders()}, {"node-3"})
+        self.cluster.crash(3)
+        for owner, leader in zip(spread, self.leaders(), strict=True):
+            self.assertIn(owner, (leader, "node-3"))
+        self.restart(3)
+        self.assertEqual({*self.leaders()}, {"node-3"})
+        self.prefer("spread")
+        self.assertEqual(self.leaders(), spread)
+
+    def test_a_zone_shares_the_leaders(self):
+        topology = self.cluster.nodes[1].cluster.founded()
+        zones = zip(topology.members, "abb", strict=True)
+        zoned = replace(topology, members=tuple(replace(each, zone=zone) for each, zone in zones))
+        after = meta.decode(meta.encode(prefer_leaders(zoned, "zone:b")), 9)
+        self.assertEqual({after.owner(number).name for number in range(4)}, {"node-2", "node-3"})
+        self.assertRaises(Refused, prefer_leaders, replace(zoned, cluster_version=3), "zone:b")
+        for place in ("", "zone:", "zone:b", "node-1", "node:node-9"):
+            self.assertRaises(Refused, self.prefer, place)
+
+    def test_status_explains(self):
+        self.prefer("node:node-3")
+        self.cluster.run(1)
+        known = self.result(self.client.topology())
+        verdicts = [Verdict(0, ("node-1",)), Verdict(1, ("node-3",), leader="node-1")]
+        [note] = notes(known, (), verdicts)
+        self.assertRegex(note, "node:node-3.* no replica of partition 0 .* healthy .* partition 1")
+        self.assertIn("no member", next(notes(replace(known, preferred="node:gone"), ())))
