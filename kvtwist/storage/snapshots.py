@@ -56,6 +56,7 @@ from kvtwist.storage.records import read_record
 from kvtwist.storage.states import (
     Header,
     StoredState,
+    header_of,
     load_header,
     load_sessions,
     load_transactions,
@@ -217,19 +218,6 @@ class SnapshotWriter:
         batch = Batch()
         remove_data(batch, self._group, self.data_version)
         return batch
-
-
-def header_of(state: PartitionState, data_version: int) -> Header:
-    return Header(
-        data_version,
-        state.generation,
-        state.revision,
-        state.applied_index,
-        state.log_time_ms,
-        state.data_bytes,
-        state.key_count,
-        state.transactions.latest > 0,
-    )
 
 
 def write_only_state(batches: Batches, group: int, data_version: int) -> PartitionState:

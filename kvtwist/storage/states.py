@@ -76,6 +76,19 @@ class Header(NamedTuple):
     has_transactions: bool = False
 
 
+def header_of(state: PartitionState, data_version: int) -> Header:
+    return Header(
+        data_version,
+        state.generation,
+        state.revision,
+        state.applied_index,
+        state.log_time_ms,
+        state.data_bytes,
+        state.key_count,
+        state.transactions.latest > 0,
+    )
+
+
 class StoredState:
     """A group's state machine, and its changes that are not in the store yet.
 
@@ -137,26 +150,12 @@ class StoredState:
         number = self.records.close_batch()
         self._save_sessions()
         self._save_transactions()
-        self._save_state()
+        save_header(self._write.batch, self._group, header_of(self._contents, self.data_version))
         return self._write.take(), number
 
     def committed(self, number: int) -> None:
         """All batches up to *number* are committed."""
         self.records.committed(number)
-
-    def _save_state(self) -> None:
-        contents = self._contents
-        header = Header(
-            self.data_version,
-            contents.generation,
-            contents.revision,
-            contents.applied_index,
-            contents.log_time_ms,
-            contents.data_bytes,
-            contents.key_count,
-            contents.transactions.latest > 0,
-        )
-        save_header(self._write.batch, self._group, header)
 
     def _save_transactions(self) -> None:
         """Most items come and go between two batches, and are never written."""

@@ -21,12 +21,11 @@ from kvtwist.core.state.records import NEVER, RecordTuple
 from kvtwist.core.state.snapshot import Restore
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.snapshots import BATCH_BYTES, Batches, header_of, write_only_state
-from kvtwist.storage.states import save_header
+from kvtwist.storage.snapshots import BATCH_BYTES, Batches, write_only_state
+from kvtwist.storage.states import FIRST_DATA_VERSION, header_of, save_header
 
 TERM = 1
 """The term of the last entry before the log of a restored group begins."""
-DATA_VERSION = 1
 _NO_MEMBERS = Configuration()
 """The members of the groups are known only when the cluster is founded."""
 
@@ -79,7 +78,7 @@ class Regrouping:
         last = Batch()
         for number, state in self._states.items():
             group, index = group_of(number), state.applied_index
-            save_header(last, group, header_of(state, DATA_VERSION))
+            save_header(last, group, header_of(state, FIRST_DATA_VERSION))
             logs.save_base(last, group, SnapshotMetadata(index, TERM, _NO_MEMBERS))
             logs.save(last, group, Ready(1, HardState(TERM, 0, index)), index)
         for batch in (*self._batches.take_all(), last):
@@ -88,7 +87,7 @@ class Regrouping:
 
     def _state(self, number: int, source: PartitionState) -> PartitionState:
         if (state := self._states.get(number)) is None:
-            state = write_only_state(self._batches, group_of(number), DATA_VERSION)
+            state = write_only_state(self._batches, group_of(number), FIRST_DATA_VERSION)
             state.generation, state.log_time_ms = FIRST_GENERATION, source.log_time_ms
             self._states[number] = state
         return state
