@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
@@ -17,11 +18,12 @@ from typing import NamedTuple
 from harness.generator import KEYS, Generator, together
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
-from harness.script import progress, script, seconds
+from harness.script import Failed, progress, script, seconds
 from kvtwist.testing.processes import Processes
 from peers import etcd
 
 WARM_UP_SECONDS_MAX = 1.0
+SETTLE_SECONDS = 4.0
 ETCD_WAYS = {"etcd, all": "all", "etcd, leader": "leader"}
 
 
@@ -76,6 +78,7 @@ class Result(NamedTuple):
     per_second: float
     p99_ms: float
     servers_us: float
+    busiest_us: float
     clients_us: float
     rss_bytes: float
 
@@ -93,6 +96,12 @@ def start_all(stack: ExitStack, row: Row, options: argparse.Namespace) -> dict[s
         progress(f"{title}: {row.keys:,} keys")
         running = Nodes.running(3, *options.node_option, python=python, has_tls=has_tls)
         nodes = stack.enter_context(running)
+        if options.leaders:
+            nodes.kvcli("status", "--wait")
+            time.sleep(SETTLE_SECONDS)  # until the cluster version has risen
+            if refusal := nodes.kvcli("cluster", "set", "leaders", options.leaders).stderr:
+                raise Failed(refusal.decode())
+            time.sleep(SETTLE_SECONDS)
         servers = [node.pid for node in nodes.nodes.values()]
         blocking = partial(nodes.load, row.keys, "blocking_load")
         series[title] = Series(servers, nodes.load(row.keys), blocking)
@@ -107,17 +116,19 @@ def start_all(stack: ExitStack, row: Row, options: argparse.Namespace) -> dict[s
 
 
 def measure(servers: Sequence[int], clients: list[Generator], row: Row, length: float) -> Result:
-    pids = servers, [client.pid for client in clients]
+    pids = *([pid] for pid in servers), [client.pid for client in clients]
     for pid in servers:
         take_peak_rss_bytes(pid)
     before = [cpu_seconds(each) for each in pids]
     sample = together(clients, row.operation, row.value_bytes, row.in_flight, length)
-    servers_us, clients_us = (
+    *each_us, clients_us = (
         (cpu_seconds(each) - then) * 1e6 / len(sample.latencies)
         for each, then in zip(pids, before, strict=True)
     )
     rss_bytes = max(map(take_peak_rss_bytes, servers))
-    return Result(sample.per_second, sample.p99_ms, servers_us, clients_us, rss_bytes)
+    return Result(
+        sample.per_second, sample.p99_ms, sum(each_us), max(each_us), clients_us, rss_bytes
+    )
 
 
 def measure_row(
@@ -151,11 +162,12 @@ def measure_row(
 
 HEAD = (
     f"{'':<26}{'op/s':>8}{'/ etcd':>8}{'spread':>8}{'p99 ms':>9}"
-    f"{'server us':>11}{'client us':>11}{'RSS MB':>8}"
+    f"{'server us':>11}{'busiest':>9}{'client us':>11}{'RSS MB':>8}"
 )
 LEGEND = """
 Medians of the rounds. / etcd: the ratio to the faster etcd. spread: (max - min) / median of op/s.
-us: CPU time per operation, of all servers or all clients. RSS: the peak of the largest server."""
+us: CPU time per operation, of all servers, the busiest one, and all clients.
+RSS: the peak of the largest server."""
 
 
 def lines(name: str, results: dict[str, list[Result]]) -> Iterator[str]:
@@ -169,7 +181,8 @@ def lines(name: str, results: dict[str, list[Result]]) -> Iterator[str]:
         yield (
             f"{name:<13}{title:<13}{one.per_second:>8,.0f}{one.per_second / theirs:>8.2f}"
             f"{(max(rates) - min(rates)) / one.per_second:>8.0%}{one.p99_ms:>9.1f}"
-            f"{one.servers_us:>11,.0f}{one.clients_us:>11,.0f}{rss_bytes / 1e6:>8.0f}"
+            f"{one.servers_us:>11,.0f}{one.busiest_us:>9,.0f}"
+            f"{one.clients_us:>11,.0f}{rss_bytes / 1e6:>8.0f}"
         )
 
 
@@ -211,6 +224,7 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=seconds, default=3.0, metavar="S", help="for each measurement (3)")
     add("--compiled", type=interpreter, metavar="PYTHON", help="also measure its kvtwist")
     add("--tls", action="store_true", help="also measure kvtwist with mutual TLS")
+    add("--leaders", metavar="PLACE", help="the cluster setting, such as node:node-1")
     flag = "for each node, such as --node-option=--partitions=1"
     add("--node-option", action="append", default=[], metavar="FLAG", help=flag)
     options = parser.parse_args()

@@ -76,6 +76,10 @@ class Limits:
         "The reserve of free disk space. Under it, writes that store a value are refused. "
         "0: a quarter of the disk, at most 1 GiB.",
     )
+    cache_bytes: int = _setting(
+        64 << 20,
+        "Memory for RocksDB's block cache. A get or put that misses it waits for a thread.",
+    )
 
     def __post_init__(self) -> None:
         if self.value_bytes_max > VALUE_BYTES_MAX_MAX:

@@ -57,6 +57,7 @@ def assemble(
         if rolled_back:
             directory.save_rolled_back(RolledBack(rolled_back, _another_identity(environment)))
         cluster, rules = _cluster(environment, directory)
+        directory.engine.resize_cache(limits.cache_bytes)
         store.keep_reserve(limits.free_bytes_min)
     except KvtwistError:
         directory.close()

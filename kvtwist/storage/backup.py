@@ -46,7 +46,6 @@ class BackupHeader:
     """The description of a backup.
 
     :ivar cluster_id: the cluster that was backed up.
-    :ivar partitions: a restored cluster must have the same number.
     :ivar replicas: a restored cluster may have another number, and another ``tokens_per_member``.
     :ivar created_ms: when the backup began, by the wall clock, in ms since 1970.
     :ivar software: the kvtwist version that wrote it.

@@ -133,6 +133,9 @@ class Engine(EngineView, Protocol):
     def free_bytes(self) -> int:
         """Return how much space the disk has for this process."""
 
+    def resize_cache(self, size_bytes: int) -> None:
+        """Let the cache of what was read from the disk have this size."""
+
     def capacity_bytes(self) -> int:
         """Return the size of the disk; 0 if it is unknown."""
 

@@ -163,6 +163,7 @@ class RocksEngine:
 
     def __init__(self, directory: Path, *, read_only: bool = False) -> None:
         self._directory = directory
+        self._cache = rocksdict.Cache(BLOCK_CACHE_BYTES)
         self._no_wait = rocksdict.WriteOptions()
         self._no_wait.no_slowdown = True
         self._views: WeakSet[RocksView] = WeakSet()
@@ -320,6 +321,9 @@ class RocksEngine:
                 f"{(logs_bytes + RECOVERY_BYTES) >> 20:,} MiB to go on"
             )
 
+    def resize_cache(self, size_bytes: int) -> None:
+        self._cache.set_capacity(size_bytes)
+
     def free_bytes(self) -> int:
         with _translated(self._directory):
             disk = os.statvfs(self._directory)
@@ -381,7 +385,7 @@ class RocksEngine:
         types = rocksdict.AccessType
         access = types.read_only() if read_only else types.read_write()
         check_framing(self._directory)
-        options = _options()
+        options = _options(self._cache)
         _fit_into_reserve(options, self.capacity_bytes() or sys.maxsize)
         # Without options for the family, an existing database has no cache and no filters.
         families = {_FAMILY: options}
@@ -429,9 +433,9 @@ def _read_options(end: bytes | None) -> Any:
     return options
 
 
-def _options() -> Any:
+def _options(cache: Any) -> Any:
     blocks = rocksdict.BlockBasedOptions()
-    blocks.set_block_cache(rocksdict.Cache(BLOCK_CACHE_BYTES))
+    blocks.set_block_cache(cache)
     blocks.set_bloom_filter(_BLOOM_BITS_PER_KEY, False)
     options = rocksdict.Options(raw_mode=True)
     options.create_if_missing(True)

@@ -69,6 +69,9 @@ class MemoryEngine:
         """There is no disk."""
         return 0
 
+    def resize_cache(self, size_bytes: int) -> None:
+        """There is no cache."""
+
     def capacity_bytes(self) -> int:
         """There is no disk."""
         return 0

@@ -69,6 +69,9 @@ class RestartTests(Directories):
         engine = self.opened(directory)
         capacity = engine._database.property_int_value("rocksdb.block-cache-capacity")
         self.assertEqual(capacity, BLOCK_CACHE_BYTES)
+        engine.resize_cache(3 << 20)
+        capacity = engine._database.property_int_value("rocksdb.block-cache-capacity")
+        self.assertEqual(capacity, 3 << 20)
         batch = Batch()
         for number in range(0, 2000, 2):
             batch.put(b"%04d" % number, b"v")
@@ -220,8 +223,8 @@ class StallTests(Directories):
         self.patch(rocks, "WRITE_BUFFER_BYTES", 64 << 10)
         ordinary = rocks._options
 
-        def slow() -> Any:
-            options = ordinary()
+        def slow(cache) -> Any:
+            options = ordinary(cache)
             options.set_ratelimiter(SLOW_BYTES_PER_SECOND, 100_000, 10)
             return options
 
