@@ -58,7 +58,7 @@ class RestoredFrom:
     """The backup from which a directory was restored.
 
     :ivar digest: identifies the backup; hexadecimal.
-    :ivar partitions: the number of partitions in the backup. All of them are in the directory.
+    :ivar partitions: how many were made of the backup. All of them are in the directory.
     """
 
     digest: str

@@ -223,9 +223,6 @@ class SimulatedEngine(MemoryEngine):
             super().commit(batch, sync=sync)
         self._disk.commit(sync)
 
-    def resize_cache(self, size_bytes: int) -> None:
-        """There is no cache."""
-
     def capacity_bytes(self) -> int:
         return self._disk.capacity_bytes
 

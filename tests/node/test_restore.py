@@ -88,6 +88,8 @@ class OtherNumberTests(RestoreCase):
     def test_values_versions_and_ttls(self) -> None:
         """The partitions' clocks differ. Versions grow even without a floor."""
         self.clock_us, expiring = None, [f"ttl-{number}" for number in range(24)]
+        token = max(self.result(self.client.put("released", "")) for _ in range(60))
+        self.result(self.client.delete("released"))
         for key in expiring:
             self.result(self.client.put(key, "", ttl_seconds=20))
             self.cluster.run(0.3)
@@ -105,8 +107,7 @@ class OtherNumberTests(RestoreCase):
             passed = [before[key].ttl_seconds - after[key].ttl_seconds for key in expiring]
             self.assertLess(max(passed) - min(passed), 0.2)
             self.assertTrue(-0.1 < min(passed) < 3, passed)
-            newest = max(self.values, key=lambda key: self.values[key].version)
-            self.assertGreater(result(client.put(newest, "")), self.values[newest].version)
+            self.assertGreater(result(client.put("released", "")), token)
             cluster.run(21)
             self.assertEqual(result(client.count("ttl-")), 0)
 

@@ -67,10 +67,10 @@ def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str
     reasons: dict[str, list[int]] = {}
     for each in verdicts:
         if each.partition is not None and each.leader not in there:
-            why = "no replica" if there.isdisjoint(each.members) else "no healthy replica yet"
+            why = "has no replica of" if there.isdisjoint(each.members) else "does not yet lead"
             reasons.setdefault(why, []).append(each.partition)
-    lacks = [f"{why} of {partitions(numbers)}" for why, numbers in reasons.items()]
-    return f"leaders prefer {place}" + (f", which has {joined(lacks)}" if lacks else "")
+    lacks = [f"{why} {partitions(numbers)}" for why, numbers in reasons.items()]
+    return f"leaders prefer {place}" + (f", which {joined(lacks)}" if lacks else "")
 
 
 def salvage_notes(

@@ -125,7 +125,7 @@ class ReplicaRecovery:
         assert me is not None
         restored = replace(restored, applied=state.machine.applied_index)
         raft = Raft(me, SETTINGS, restored, self._random, self._start_number(group.id))
-        if group.owner == self._name and me in raft.configuration.voters:
+        if self._topology.candidates(group)[0] == self._name and me in raft.configuration.voters:
             raft.campaign()  # this does no harm: replicas that have a leader refuse to vote
         return raft, state
 

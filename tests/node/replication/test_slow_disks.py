@@ -91,6 +91,14 @@ class ClusterTests(DurableCase):
         self.result(Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses)))
         return status_object(survey)
 
+    def test_a_preferred_member_with_a_slow_disk(self):
+        self.cluster.run(2.0)
+        self.result(self.client.change_map("set", "leaders", "node:node-2"))
+        self.cluster.run(4.0)
+        self.assertGreaterEqual(self.leads()[2], self.partitions)
+        self.slow_down(0.4, 2)
+        self.assertEqual((self.write(8), self.leads()[2]), ([], 0))
+
     def test_one_slow_disk(self):
         before = self.leads()
         slow = max(before, key=before.get)
