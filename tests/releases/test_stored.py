@@ -168,12 +168,19 @@ class Directories:
 
 
 class Backup:
-    def start_restored(self):
+    def start_restored(self, partitions=None):
         file, data_dir = self.folder / "backup", self.folder / "restored"
         file.write_bytes(self.stored.file("backup"))
         with file.open("rb") as stream:
-            restore(stream, data_dir, "new", "1" * 32, RocksEngine)
-        self.start(NodeConfig("new", parse_address(":8001"), partitions=2, data_dir=data_dir))
+            restore(stream, data_dir, "new", "1" * 32, RocksEngine, None, partitions)
+        self.start(
+            NodeConfig("new", parse_address(":8001"), partitions=partitions or 2, data_dir=data_dir)
+        )
+
+    def test_restore_into_one_partition(self):
+        self.start_restored(1)
+        self.assert_whole("backup")
+        self.assert_goes_on("backup")
 
     def test_restore(self):
         self.start_restored()
