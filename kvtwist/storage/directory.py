@@ -219,7 +219,7 @@ class DataDirectory:
         restored = self.record.restored
         if restored is not None and restored.partitions != partitions:
             raise ConfigurationError(
-                f"{self._path} was restored with {restored.partitions} partitions, "
+                f"{self._path} was restored with --partitions={restored.partitions}, "
                 f"not {partitions}: start every initial member with "
                 f"--partitions={restored.partitions}, or restore with --partitions={partitions}"
             )

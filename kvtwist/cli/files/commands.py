@@ -94,7 +94,8 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
     "--partitions",
     type=int,
     metavar="N",
-    help="Of the new cluster: a power of two, the same for all members.  [default: as in FILE]",
+    help="Of the new cluster: a power of two up to 4096, the same for all members.  "
+    "[default: as in FILE]",
 )
 @json_too
 @click.pass_obj

@@ -227,7 +227,7 @@ def prefer_leaders(topology: Topology, place: str) -> Topology:
     if place not in (SPREAD, topology.leaders):
         if not any(each.is_at(place) for each in topology.members):
             raise Refused(
-                f"no member is at {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "
+                f"leaders cannot be {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "
                 "name from kvcli member list"
             )
         if topology.cluster_version < LEADERS_SINCE:  # an older leader would hand them back

@@ -67,7 +67,7 @@ def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str
     reasons: dict[str, list[int]] = {}
     for each in verdicts:
         if each.partition is not None and each.leader not in there:
-            why = "has no replica of" if there.isdisjoint(each.members) else "does not yet lead"
+            why = "has no replica of" if there.isdisjoint(each.members) else "does not lead"
             reasons.setdefault(why, []).append(each.partition)
     lacks = [f"{why} {partitions(numbers)}" for why, numbers in reasons.items()]
     return f"leaders prefer {place}" + (f", which {joined(lacks)}" if lacks else "")

@@ -53,5 +53,5 @@ class PreferredLeaderTests(DurableCase):
         known = self.result(self.client.topology())
         verdicts = [Verdict(0, ("node-1",)), Verdict(1, ("node-3",), leader="node-1")]
         [note] = notes(known, (), verdicts)
-        self.assertRegex(note, "node:node-3.* no replica of partition 0 .* yet lead partition 1")
+        self.assertRegex(note, "node:node-3.* no replica of partition 0 .* not lead partition 1")
         self.assertIn("no member", next(notes(replace(known, preferred="node:gone"), ())))
