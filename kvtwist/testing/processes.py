@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import kvtwist
@@ -116,6 +117,50 @@ class Program:
             self._process.kill()
             self._process.wait()
 
+    def signal_all(self, number: int) -> list[int]:
+        """Send SIGSTOP, SIGCONT or SIGKILL, on Linux also to descendants. Returns who got it."""
+        if self.status is not None:
+            return []
+        family = _frozen_family(self.pid) if sys.platform == "linux" else [self.pid]
+        for pid in reversed(family):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+        return family
+
+    def kill_all(self) -> None:
+        """Kill the process and, on Linux, its descendants. Wait until all have ended."""
+        if sys.platform == "linux":
+            for pid in self.signal_all(signal.SIGKILL):
+                _wait_for_state(pid, "ZX")
+        self.kill()
+
+
+def _frozen_family(pid: int) -> list[int]:
+    """Freeze a process and its descendants, parents first, so that they start no others."""
+    if sys.platform == "linux":
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP)
+    _wait_for_state(pid, "TtDZX")
+    children = " ".join(_of_threads(pid, "children")).split()
+    return [pid, *(each for child in children for each in _frozen_family(int(child)))]
+
+
+def _wait_for_state(pid: int, states: str) -> None:
+    end = time.monotonic() + SECONDS_MAX
+    while any(text.rpartition(") ")[2][:1] not in states for text in _of_threads(pid, "stat")):
+        if time.monotonic() > end:
+            raise AssertionError(f"process {pid} reaches none of the states {states}")
+        time.sleep(0.001)
+
+
+def _of_threads(pid: int, name: str) -> Iterator[str]:
+    """This file in ``/proc`` of each thread that still exists."""
+    has_ended = contextlib.suppress(FileNotFoundError, ProcessLookupError)
+    with has_ended:
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with has_ended:
+                yield (thread / name).read_text(errors="replace")
+
 
 class Processes:
     """A directory, and nodes that are started in it as in the documents."""
@@ -169,7 +214,7 @@ class Processes:
     def close(self) -> None:
         """End all processes, and remove the directory."""
         for program in self._programs:
-            program.kill()
+            program.kill_all()
         self._temporary.cleanup()
 
 
@@ -191,7 +236,7 @@ def environment() -> dict[str, str]:
     outside = {
         name: os.environ[name]
         for name in os.environ
-        if not name.startswith(("KVTWIST", "KVNODE_", "KVREDIS_"))
+        if not name.startswith(("KVTWIST", "KVNODE_", "KVREDIS_", "KVHTTP_"))
     }
     where = str(Path(kvtwist.__file__).resolve().parents[1])
     return outside | {"PYTHONPATH": where, "PYTHONUNBUFFERED": "1"}

@@ -9,7 +9,6 @@ import shutil
 import signal
 import subprocess
 import time
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -54,13 +53,6 @@ def _new_database() -> Path:
 def _name(program: str, port: int) -> str:
     """A new one each time, so that no output is overwritten."""
     return f"{program}-{port}-{time.monotonic_ns()}"
-
-
-def _has_ended(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
-        return True
 
 
 def url_of(*ports: int, user: str = "kv") -> str:
@@ -135,23 +127,9 @@ class PostgresqlServer:
     def promote(self) -> None:
         assert self.sql("SELECT pg_promote()") == "t"
 
-    def signal_all(self, number: signal.Signals) -> list[int]:
-        """Send a signal to the server and all its processes, and return those."""
-        pid = self.server.pid
-        self.server.signal(signal.SIGSTOP)  # so it starts no more
-        children = [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
-        for child in children:
-            with suppress(ProcessLookupError):
-                os.kill(child, number)
-        self.server.signal(number)
-        return children
-
     def kill(self) -> None:
         """``kill -9`` of all its processes, if it runs. They may be frozen."""
-        if self.server.status is None:
-            children = self.signal_all(signal.SIGKILL)
-            self.server.wait()
-            until(lambda: all(map(_has_ended, children)))
+        self.server.kill_all()
 
     def stop(self, number: signal.Signals = signal.SIGQUIT) -> None:
         """By default as in a crash."""

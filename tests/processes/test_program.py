@@ -41,3 +41,24 @@ class FreezeTests(SynchronousTestCase):
         for _ in ("ending", "ended"):
             self.program.signal(signal.SIGSTOP)
             self.assertEqual(self.program.wait(), -signal.SIGKILL)
+
+
+FAMILY = """
+import os, time
+for _ in range(2):
+    if not os.fork():
+        os.setsid()  # as those of PostgreSQL do
+os.write(1, b"%d " % os.getpid())
+time.sleep(20)
+"""
+
+
+class CloseTests(SynchronousTestCase):
+    skip = FreezeTests.skip
+
+    def test_no_descendant_is_left_to_write_into_the_directory(self):
+        processes = Processes(nodes=0)
+        self.addCleanup(processes.close)
+        pids = processes.run((sys.executable, "-c", FAMILY), "family").wait_for(r"(\d+ ){4}")
+        processes.close()
+        self.assertEqual([pid for pid in pids.split() if Path(f"/proc/{pid}/cwd").exists()], [])

@@ -52,7 +52,7 @@ class Servers:
         self._thread.shutdown()
 
     def _kill_all(self) -> None:
-        """Kill what `Processes.close` would miss."""
+        """Kill the servers with their children, which would outlive the thread."""
 
     def _pause(self, seconds: float) -> None:
         if self._is_closed.wait(seconds):
@@ -150,10 +150,10 @@ class Postgresql(Servers):
         self._wait_for_standby()
 
     def _freeze_primary(self, seconds: float) -> None:
-        self._freeze(self._primary.signal_all, seconds)
+        self._freeze(self._primary.server.signal_all, seconds)
 
     def _freeze_standby(self, seconds: float) -> None:
-        self._freeze(self._standby.signal_all, seconds)
+        self._freeze(self._standby.server.signal_all, seconds)
 
     def _pause_replay(self, seconds: float) -> None:
         self._standby.sql("SELECT pg_wal_replay_pause()")
