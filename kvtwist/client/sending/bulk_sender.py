@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
 from kvtwist.client.sending.bulk_request import BulkRequest
+from kvtwist.client.sending.calls import Place
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.request import Request
 from kvtwist.client.sending.route import Route
@@ -28,7 +29,7 @@ from kvtwist.client.sending.runner import (
     kvtwist_error,
 )
 from kvtwist.client.sending.sessions import WriteAttempts
-from kvtwist.client.sending.window import Place, Window, weight_of
+from kvtwist.client.sending.window import Window, weight_of
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.client.sending.route import Route
+from kvtwist.client.sending.window import Window
 from kvtwist.errors import KvtwistError, NoAnswer, Overloaded
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Unpark
@@ -20,6 +23,16 @@ _PASSING_LIMITS: Final = ("requests_in_flight_max", "request_bytes_in_flight_max
 def is_crowded(error: KvtwistError) -> bool:
     """Whether a connection had too many requests in flight. That ends with the next answers."""
     return isinstance(error, Overloaded) and error.setting in _PASSING_LIMITS
+
+
+class Place(Deferred[None]):
+    """A `kvtwist.client.sending.window.Waiter` that fires when it has its place."""
+
+    def admitted(self, window: Window) -> None:
+        self.callback(None)
+
+    def end(self, error: BaseException) -> None:
+        self.errback(error)
 
 
 class QueuedCall(Call):

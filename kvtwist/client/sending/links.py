@@ -77,7 +77,8 @@ class Links:
         self.cluster_id = ""
         self._random = random
         self.timeouts = timeouts
-        self._write_batch = WriteBatch()
+        call_soon = reactor.loop.call_soon if isinstance(reactor, LoopReactor) else None
+        self._write_batch = WriteBatch(call_soon)
         self.is_stopped = False
         self.why_stopped = "the client is closed"
         self.is_inherited = False

@@ -15,11 +15,12 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvtwist.client.sending.bulk_sender import for_each
+from kvtwist.client.sending.calls import Place
 from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import CONGESTION_ERRORS, RequestRunner, attempt_timeout_ms
-from kvtwist.client.sending.window import Place, Window
+from kvtwist.client.sending.window import Window
 from kvtwist.errors import (
     KeyLocked,
     KvtwistError,

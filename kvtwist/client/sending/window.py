@@ -26,8 +26,6 @@ from heapq import heappop, heappush
 from itertools import chain
 from typing import Any, Final, Protocol
 
-from twisted.internet.defer import Deferred
-
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
@@ -84,16 +82,6 @@ class Waiter(Protocol):
         """It gets no place."""
 
 
-class Place(Deferred[None]):
-    """A `Waiter` that is a Deferred. It fires when it has its place."""
-
-    def admitted(self, window: Window) -> None:
-        self.callback(None)
-
-    def end(self, error: BaseException) -> None:
-        self.errback(error)
-
-
 class Window:
     """Limits the requests of one kind. Each has a *weight* (`weight_of`).
 
@@ -132,7 +120,7 @@ class Window:
         self._windows = windows
         self._start = start
         self._limit_max = limit_max
-        self.limit: float = start
+        self.limit = float(start)
         self.in_flight = 0
         self.retrying = 0
         self.latency_seconds = self.disk_seconds = 0.0

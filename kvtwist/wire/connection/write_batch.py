@@ -25,12 +25,15 @@ class Flushable(Protocol):
 class WriteBatch:
     """The batch is open while one connection handles what it has read.
 
+    :param call_soon: of an asyncio event loop, for `open_for_iteration`.
+
     :ivar is_open: whether boxes have to wait for the end of the batch.
     """
 
-    __slots__ = ("_flushables", "is_open")
+    __slots__ = ("_call_soon", "_flushables", "is_open")
 
-    def __init__(self) -> None:
+    def __init__(self, call_soon: Callable[[Callable[[], None]], object] | None = None) -> None:
+        self._call_soon = call_soon
         self.is_open = False
         self._flushables: list[Flushable] = []
 
@@ -40,6 +43,17 @@ class WriteBatch:
             return False
         self.is_open = True
         return True
+
+    def open_for_iteration(self) -> bool:
+        """On an asyncio loop, open the batch until the next iteration. Returns whether it did.
+
+        A transport would join the same boxes. But it would register its socket for that, which
+        costs more there than the rest of a request.
+        """
+        if self._call_soon is not None:
+            self._call_soon(self.close)
+            self.is_open = True
+        return self.is_open
 
     def run(self, act: Callable[[], None]) -> None:
         """Call *act* with an open batch."""

@@ -84,7 +84,7 @@ class ConnectionWriter:
 
     def write(self, data: bytes | Parts) -> None:
         """Send a box now, or at the end of the open batch."""
-        if not self._write_batch.is_open:
+        if not (self._write_batch.is_open or self._write_batch.open_for_iteration()):
             self._send(data)
             return
         if not self._batched:

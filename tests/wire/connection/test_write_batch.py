@@ -26,6 +26,16 @@ class WriteBatchTests(SynchronousTestCase):
         self.batch.close()
         self.assertEqual(self.sent, ["a", "b"])
 
+    def test_one_iteration_of_an_event_loop(self) -> None:
+        self.assertFalse(self.batch.open_for_iteration())
+        soon = []
+        self.batch = WriteBatch(soon.append)
+        self.assertTrue(self.batch.open_for_iteration())
+        self.batch.run(lambda: self.batch.add(self.recorder("a")))
+        self.assertEqual(self.sent, [])
+        soon.pop()()
+        self.assertEqual((self.sent, self.batch.is_open, soon), (["a"], False, []))
+
     def test_flushes_once(self) -> None:
         """The next batch does not flush them again."""
         for _ in range(2):
