@@ -2,7 +2,8 @@
 
 This module does what only a program may do, and not a library:
 
-* It sets the reactor's clock (T1).
+* It sets the reactor's clock (T1), tunes the garbage collector, and drops the contexts of
+  Twisted's legacy log.
 * It ends the process after an error, with one line on standard error.
 * It lets a second SIGTERM end the process at once (T11).
 * It handles SIGHUP and SIGUSR1.
@@ -24,6 +25,7 @@ from typing import Any, cast
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, Logger
+from twisted.python import log
 
 from kvtwist.daemon.exits import EXIT_FAILED, complain, exit_with
 from kvtwist.daemon.log import LogWriter
@@ -31,6 +33,10 @@ from kvtwist.daemon.options import ProgramOptions
 from kvtwist.daemon.process import allow_more_files
 from kvtwist.errors import ConfigurationError, KvtwistError
 from kvtwist.wire.clock import make_monotonic
+
+YOUNG_OBJECTS_MAX = 10_000
+"""Python's threshold is lower than the objects of the requests in flight, so its collector would
+look at each of them several times."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -42,13 +48,29 @@ def prepared_reactor(options: ProgramOptions) -> Any:
     options.check_files()
     make_monotonic(reactor)
     assert reactor.seconds is time.monotonic
-    reactor.callWhenRunning(gc.freeze)  # full collections need not visit all modules again
+    reactor.callWhenRunning(_tune_interpreter)
     if options.is_daemon:
         later = cast(Any, reactor).callFromThread  # a signal may interrupt a write to the log
         _handle_hangup(lambda: later(_log.info, "SIGHUP is ignored"))
     else:
         reactor.callWhenRunning(_handle_hangup, lambda: signal.raise_signal(signal.SIGTERM))
     return reactor
+
+
+def _tune_interpreter() -> None:
+    gc.freeze()  # full collections need not visit all modules again
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
+    log.callWithLogger = _call_without_context
+
+
+def _call_without_context(logger: object, func: Callable[..., Any], *args: Any, **kw: Any) -> Any:
+    """The reactor calls this for each event. Twisted's own builds a context for its legacy log,
+    which costs a node about a twentieth of its time."""
+    try:
+        return func(*args, **kw)
+    except Exception:
+        _log.failure("a bug: an event of a connection has failed")
+        return None
 
 
 def _handle_hangup(handle: Callable[[], object]) -> None:

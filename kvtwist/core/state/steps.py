@@ -62,8 +62,7 @@ class Part:
         return key_uses(self.conditions, self.operations)
 
     def unique_keys(self) -> list[bytes]:
-        keys = [each.key for each in self.conditions] + [each.key for each in self.operations]
-        return [*dict.fromkeys(keys)]
+        return list(self.uses())
 
 
 NO_PART: Final = Part((), (), ())

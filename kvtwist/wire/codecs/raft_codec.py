@@ -214,7 +214,6 @@ def _register_simple(number: int, message: type[Any], fields: str) -> None:
 
 _register_simple(1, Heartbeat, "QQ?")
 _register_simple(2, HeartbeatResponse, "Q")
-_register_simple(4, AppendResponse, "Q?QQ")
 _register_simple(5, PreVoteRequest, "QQ")
 _register_simple(6, PreVoteResponse, "?")
 _register_simple(7, VoteRequest, "QQ?")
@@ -229,6 +228,9 @@ _APPEND: Final = Struct(">BBQQQQQQQI")
 _APPEND_BYTES: Final = _APPEND.size
 _ENTRY: Final = Struct(">QBI")
 _ENTRY_BYTES: Final = _ENTRY.size
+_APPENDED_NUMBER: Final = 4
+_APPENDED: Final = Struct(">BBQQQQQBQQ")
+_APPENDED_BYTES: Final = _APPENDED.size
 _INSTALL_NUMBER: Final = 9
 _INSTALL: Final = Struct(">BBQQQQQQII")
 _INSTALL_BYTES: Final = _INSTALL.size
@@ -267,9 +269,9 @@ def _write_append(group: int, message: AppendRequest) -> bytes:
 
 
 def _read_append(data: bytes, at: int) -> tuple[int, Message, int]:
-    head = _APPEND.unpack_from(data, at)
+    head: tuple[int, int, int, int, int, int, int, int, int, int] = _APPEND.unpack_from(data, at)
     _, _, group, sender, to, term, prev_index, prev_term, commit, count = head
-    if max(head) > NATURAL_MAX:
+    if (group | sender | to | term | prev_index | prev_term | commit) >> 63:
         raise ValueError(_TOO_LARGE)
     at += _APPEND_BYTES
     if not count:
@@ -294,6 +296,30 @@ def _read_append(data: bytes, at: int) -> tuple[int, Message, int]:
     if at > len(data):
         raise ValueError("entries are cut off")
     return group, AppendRequest(sender, to, term, prev_index, prev_term, tuple(entries), commit), at
+
+
+def _write_appended(group: int, message: AppendResponse) -> bytes:
+    return _APPENDED.pack(
+        _APPENDED_NUMBER,
+        _VERSION,
+        group,
+        message.sender,
+        message.to,
+        message.term,
+        message.index,
+        message.rejected,
+        message.hint_index,
+        message.hint_term,
+    )
+
+
+def _read_appended(data: bytes, at: int) -> tuple[int, Message, int]:
+    head: tuple[int, int, int, int, int, int, int, int, int, int] = _APPENDED.unpack_from(data, at)
+    _, _, group, sender, to, term, index, rejected, hint_index, hint_term = head
+    if rejected > 1 or (group | sender | to | term | index | hint_index | hint_term) >> 63:
+        raise ValueError(_TOO_LARGE)
+    message = AppendResponse(sender, to, term, index, rejected == 1, hint_index, hint_term)
+    return group, message, at + _APPENDED_BYTES
 
 
 def _write_install(group: int, message: InstallSnapshot) -> bytes:
@@ -330,4 +356,5 @@ def _read_install(data: bytes, at: int) -> tuple[int, Message, int]:
 
 
 _register(_APPEND_NUMBER, AppendRequest, _write_append, _read_append)
+_register(_APPENDED_NUMBER, AppendResponse, _write_appended, _read_appended)
 _register(_INSTALL_NUMBER, InstallSnapshot, _write_install, _read_install)
