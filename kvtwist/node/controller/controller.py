@@ -68,7 +68,9 @@ class Controller:
         self._is_running = False
         self._follower = MapFollower(cluster, peers, storage, host, on_fatal_error)
         follow = self._follower.follow
-        self._reconfiguration = Reconfiguration(liveness, events)
+        self._reconfiguration = Reconfiguration(
+            liveness, events, lambda group: cluster.founded().candidates(group)
+        )
         self._gossip = MapGossip(cluster, peers, follow, liveness.receive)
         self._meta_group = MetaGroup(
             cluster, lambda: self._replicas.all().get(META), follow, on_fatal_error, self._seen

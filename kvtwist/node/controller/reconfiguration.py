@@ -14,7 +14,7 @@ leader changes votes only after `TRUST_TICKS`, and keeps the group awake until i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -51,12 +51,20 @@ class _Work:
 class Reconfiguration:
     """The groups of one node that differ from their rows.
 
+    :param candidates: who should lead a group, the best first.
+
     :ivar reached: pairs of a group and a generation. The group has committed a configuration that
         equals its row of this generation, and the controller does not know that yet.
     :ivar voters: pairs of a group whose replicas change, and the id of a voter that it has now.
     """
 
-    def __init__(self, liveness: Liveness, events: NodeEvents) -> None:
+    def __init__(
+        self,
+        liveness: Liveness,
+        events: NodeEvents,
+        candidates: Callable[[Group], Sequence[str]] = lambda group: (group.owner,),
+    ) -> None:
+        self._candidates = candidates
         self._liveness = liveness
         self._events = events
         self._tick = 0
@@ -140,13 +148,13 @@ class Reconfiguration:
         }
 
     def _hand_over(self, work: _Work, step: HandOverFirst) -> None:
-        """Hand over to the owner if possible. Any other leader would soon hand over to it, and each
+        """Hand over to the best candidate. Any other leader would soon hand over to it, and each
         time the group accepts no writes for a moment."""
         if self._tick < work.hand_over_tick:
             return
         group, replica = work.group, work.replica
-        owner = group.replica_of(group.owner)
-        for follower in sorted(replica.closest_followers(), key=lambda each: each != owner):
+        best = filter(None, map(group.replica_of, self._candidates(group)))
+        for follower in (*best, *replica.closest_followers()):
             name = group.member_of(follower) or ""
             if follower in step.to and self._liveness.alive_ticks(name):
                 work.hand_over_tick = self._tick + HAND_OVER_TICKS

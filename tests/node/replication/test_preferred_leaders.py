@@ -1,12 +1,16 @@
 """``kvcli cluster set leaders``."""
 
 from dataclasses import replace
+from unittest.mock import Mock
+
+from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster import meta
 from kvtwist.core.controller.members import prefer_leaders
 from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.notes import notes
 from kvtwist.errors import Refused
+from kvtwist.node.controller.reconfiguration import Reconfiguration
 from tests.durable import DurableCase
 
 
@@ -55,3 +59,16 @@ class PreferredLeaderTests(DurableCase):
         [note] = notes(known, (), verdicts)
         self.assertRegex(note, "node:node-3.* no replica of partition 0 .* not lead partition 1")
         self.assertIn("no member", next(notes(replace(known, preferred="node:gone"), ())))
+
+
+class LeavingLeaderTests(SynchronousTestCase):
+    def test_it_hands_over_to_the_preferred_member(self):
+        """Through the owner, the group would pause twice."""
+        names = {1: "leaving", 2: "owner", 3: "preferred"}
+        ids = {name: id for id, name in names.items()}
+        group = Mock(owner="owner", member_of=names.get, replica_of=ids.get)
+        work = Mock(group=group, hand_over_tick=0)
+        work.replica.closest_followers.return_value = [2, 3]
+        changing = Reconfiguration(Mock(), Mock(), lambda _: ("preferred", "owner"))
+        changing._hand_over(work, Mock(to=(2, 3)))
+        work.replica.hand_over.assert_called_once_with(3)
