@@ -26,25 +26,27 @@ BUILDS = {"bdist_wheel", "build", "build_ext", "install"}
 COMPILER = ["mypy>=1.18"]
 COMPILED = {
     "core": "ring",
-    "core/cluster": "groups partition_map",
+    "core/cluster": "groups lineage partition_map",
     "core/raft": "candidate configuration elections follower leader log message_check messages "
     "progress quorum raft reads replication settings state",
     "core/state": "answers changes commands execution fields logtime machine operations outcomes "
     "partition_state plan records sessions snapshot sorted_map steps transactions two_phase",
-    "storage": "engine frames layout logs record_cache records states store",
+    "storage": "engine frames layout logs prefetch record_cache records states store",
     "wire": "rate_limited_log request_id",
     "wire/codecs": "fast_codec raft_codec",
     "wire/amp": "boxes codec",
-    "wire/connection": "calls limits reader request_tally requests run_queue send_queue "
-    "timeouts write_batch writer",
+    "wire/connection": "calls direct_write idle_check limits reader request_tally requests "
+    "run_queue send_queue timeouts write_batch writer",
     "node/partitions": "callbacks expiry memory_bulk",
+    "node/membership": "liveness witness",
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
-    "node/replication": "batches compaction host lagging_followers leader_balancer lock_queue "
-    "multiraft persistence proposals raft_partitions reads replica snapshot_install transport",
+    "node/replication": "backlog batches compaction host lagging_followers leader_balancer "
+    "lock_queue lock_waits multiraft persistence proposals raft_partitions reads replica room "
+    "snapshot_install transport",
     "node/observing": "partitions request",
     "client": "results",
-    "client/sending": "bulk_sender sessions",
+    "client/sending": "bulk_sender leaders runner sessions window",
 }
 """By folder. Compiled classes cannot extend Twisted's classes, and Python classes cannot extend
 compiled ones. So classes that touch Twisted are not compiled."""

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.core.state.snapshot import restore
+from kvtwist.node.replication import compaction, multiraft
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.service import Node
 from kvtwist.storage.backup import BackupReader
@@ -42,6 +43,12 @@ class SteadyDisk(Disk):
 
     def crash(self, kept: int | None = 0) -> None:
         super().crash(kept)
+
+
+def shorten_logs(case, entries_max):
+    """A log is cut when the state is saved, so that must happen sooner, too."""
+    case.patch(compaction, "LOG_ENTRIES_MAX", entries_max)
+    case.patch(multiraft, "SAVE_TICKS", 4)
 
 
 def forget(records: StoredRecords) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from kvtwist.core import deprecated
 from kvtwist.errors import ConfigurationError
+from kvtwist.storage.engine import BLOCK_CACHE_BYTES
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import VALUE_BYTES_MAX_MAX, ConnectionLimits
 
@@ -77,7 +78,7 @@ class Limits:
         "0: a quarter of the disk, at most 1 GiB.",
     )
     cache_bytes: int = _setting(
-        64 << 20,
+        BLOCK_CACHE_BYTES,
         "Memory for RocksDB's block cache. A get or put that misses it waits for a thread.",
     )
 

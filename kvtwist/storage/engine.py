@@ -11,7 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
 from enum import Enum
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
+
+BLOCK_CACHE_BYTES: Final = 64 << 20
+"""Before `Engine.resize_cache`."""
 
 
 class Kind(Enum):
@@ -60,6 +63,17 @@ class Batch:
         self.operations += other.operations
         self.size_bytes += other.size_bytes
         self.deletes_range = self.deletes_range or other.deletes_range
+
+    def copy_to(self, other: Any) -> None:
+        """Repeat the operations on an engine's own batch, which has the same three methods."""
+        put = other.put  # the most frequent one
+        for kind, key, value in self.operations:
+            if kind is _PUT:
+                put(key, value)
+            elif kind is Kind.DELETE:
+                other.delete(key)
+            else:
+                other.delete_range(key, value)
 
     def __bool__(self) -> bool:
         return bool(self.operations)

@@ -14,7 +14,7 @@ half moves to the newer one. This needs no list of all records in the order of t
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.storage.engine import NOT_CACHED, NotCached
@@ -26,9 +26,8 @@ GROUP_BYTES_MAX = 4 << 20
 """For one group, however few a node has. Half of the cache is freed in one go, and this must not
 take much longer than 1 ms."""
 
-RECORD_BYTES_MAX: Final = 4096
-"""Larger records are not cached. A hit saves the same time for each record, and a large one would
-displace ten small ones."""
+RECORD_BYTES_MAX = 4096
+"""Of larger records only an `Outline` is cached. One of them would displace ten small ones."""
 
 OVERHEAD_BYTES: Final = 320
 """The memory that a record needs besides key and value: Python objects, and an entry in a
@@ -38,6 +37,21 @@ dictionary."""
 def cache_bytes_of_group(groups: int) -> int:
     """Return the cache size of each group, if a node has this many groups."""
     return min(GROUP_BYTES_MAX, NODE_BYTES_MAX // max(groups, 1))
+
+
+class Outline(NotCached):
+    """What a put must know of the record that it replaces. For a read, the record is not cached."""
+
+    def __init__(self, record: RecordTuple) -> None:
+        value, self._version, self._expires_at_ms = record
+        self._value_bytes = len(value)
+
+    def stand_in(self) -> RecordTuple:
+        """The record with zeros for its value."""
+        return bytes(self._value_bytes), self._version, self._expires_at_ms
+
+
+_Cached: TypeAlias = RecordTuple | NotCached | None
 
 
 class RecordCache:
@@ -52,29 +66,32 @@ class RecordCache:
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self._newer: dict[bytes, RecordTuple | None] = {}
+        self._newer: dict[bytes, _Cached] = {}
         self._newer_bytes = 0
-        self._older: dict[bytes, RecordTuple | None] = {}
+        self._older: dict[bytes, _Cached] = {}
 
-    def find(self, key: bytes) -> RecordTuple | NotCached | None:
-        """Return the record, ``None`` if the database has none, or `NOT_CACHED`."""
-        if key in self._newer:
-            return self._newer[key]
-        if key not in self._older:
-            return NOT_CACHED
-        found = self._older[key]
-        self.put(key, found)
+    def find(self, key: bytes) -> _Cached:
+        """Return the record, ``None`` if the database has none, an `Outline`, or `NOT_CACHED`."""
+        found = self._newer.get(key, NOT_CACHED)
+        if found is NOT_CACHED:
+            found = self._older.get(key, NOT_CACHED)
+            if found is not NOT_CACHED:
+                self.put(key, found)
         return found
 
-    def put(self, key: bytes, stored: RecordTuple | None) -> None:
+    def put(self, key: bytes, stored: _Cached) -> None:
         """Remember that the database has this record; ``None`` if it has none."""
-        newer, key_bytes = self._newer, OVERHEAD_BYTES + len(key)
+        newer, size_bytes = self._newer, OVERHEAD_BYTES + len(key)
         if key in newer:
             before = newer.pop(key)
-            self._newer_bytes -= key_bytes if before is None else key_bytes + len(before[0])
+            self._newer_bytes -= size_bytes + (len(before[0]) if isinstance(before, tuple) else 0)
         elif key in self._older:
             del self._older[key]
-        size_bytes = key_bytes if stored is None else key_bytes + len(stored[0])
+        if isinstance(stored, tuple):
+            if size_bytes + len(stored[0]) > RECORD_BYTES_MAX:
+                stored = Outline(stored)
+            else:
+                size_bytes += len(stored[0])
         if size_bytes > RECORD_BYTES_MAX or 2 * size_bytes > self.bytes_max:
             return
         if 2 * (self._newer_bytes + size_bytes) > self.bytes_max:

@@ -30,10 +30,10 @@ from kvtwist.core.state.records import RecordTuple, decode_record, encode_record
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.core.state.sorted_map import SortedMap
 from kvtwist.errors import StoreDamaged
-from kvtwist.storage.engine import Batch, Engine, EngineView, NotCached
+from kvtwist.storage.engine import NOT_CACHED, Batch, Engine, EngineView, NotCached
 from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DUE, RECORD, data_prefix
-from kvtwist.storage.record_cache import RecordCache
+from kvtwist.storage.record_cache import Outline, RecordCache
 
 Cached = Callable[[bytes], bytes | NotCached | None]
 """The type of `kvtwist.storage.engine.Engine.get_cached`."""
@@ -90,6 +90,7 @@ class StoredRecords:
         self._uncommitted: dict[bytes, _Changes] = {}  # for each key, its latest batch
         self._fetched: dict[bytes, RecordTuple | None] = {}
         self._cache = RecordCache(cache_bytes_max)
+        self._prefetching: set[bytes] = set()  # the database has not changed them since
         self._changes: _Changes = {}
         self._closed_batches: deque[tuple[int, _Changes]] = deque()
 
@@ -112,8 +113,15 @@ class StoredRecords:
             raise AssertionError(f"{key!r} was not fetched") from None
 
     def put(self, key: bytes, value: RecordTuple) -> RecordTuple | None:
-        """Store a record, and return the previous one."""
-        before = self.get(key)
+        """Store a record, and return the previous one, or the stand-in of its `Outline`."""
+        if key in self._uncommitted:
+            before = self._uncommitted[key][key]
+        elif key in self._fetched:
+            before = self._fetched[key]
+        else:
+            outline = self._cache.find(key)
+            assert isinstance(outline, Outline), f"{key!r} was not fetched"
+            before = outline.stand_in()
         self._changes[key] = value
         self._uncommitted[key] = self._changes
         if before is None:
@@ -184,12 +192,17 @@ class StoredRecords:
         """
         return [key for key in keys if self.is_missing(key)]
 
-    def is_missing(self, key: bytes) -> bool:
-        """`missing` for one key."""
+    def is_missing(self, key: bytes, is_for_put: bool = False) -> bool:
+        """`missing` for one key.
+
+        :param is_for_put: whether only `put` follows, and at once. An `Outline` is enough for that.
+        """
         if key in self._uncommitted or key in self._fetched:
             return False
         stored = self._cache.find(key)
         if isinstance(stored, NotCached):
+            if is_for_put and isinstance(stored, Outline):
+                return False
             frame = self._get_cached(self._prefix + key)
             if isinstance(frame, NotCached):
                 return True
@@ -214,6 +227,21 @@ class StoredRecords:
             if key not in self._uncommitted:
                 self._fetched[key] = stored
 
+    def begin_prefetch(self, key: bytes) -> bytes | None:
+        """Return the key in the database if a put would have to read it. Then `end_prefetch` must
+        follow before the next call for *key*."""
+        if key in self._uncommitted or self._cache.find(key) is not NOT_CACHED:
+            return None
+        self._prefetching.add(key)
+        return self._prefix + key
+
+    def end_prefetch(self, key: bytes, found: RecordTuple | NotCached | None) -> None:
+        """Cache what was read since `begin_prefetch`, unless the record has changed meanwhile."""
+        if key in self._prefetching:
+            self._prefetching.remove(key)
+            if found is not NOT_CACHED and key not in self._uncommitted:
+                self._cache.put(key, found)
+
     def forget_fetched(self) -> None:
         self._fetched.clear()
 
@@ -237,6 +265,8 @@ class StoredRecords:
         uncommitted, fetched, cache = self._uncommitted, self._fetched, self._cache
         while self._closed_batches and self._closed_batches[0][0] <= number:
             _, changes = self._closed_batches.popleft()
+            if self._prefetching:
+                self._prefetching.difference_update(changes)
             for key, record in changes.items():
                 if uncommitted[key] is changes:
                     del uncommitted[key]

@@ -40,14 +40,13 @@ import resource
 
 import rocksdict
 
-from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, Kind, NotCached
+from kvtwist.storage.engine import BLOCK_CACHE_BYTES, NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.framing import check_framing
 from kvtwist.storage.lock import DirectoryLock
 from kvtwist.storage.space import RESERVE_BYTES_MAX, compaction_bytes_max, default_reserve_bytes
 from kvtwist.storage.sync import flush_drive
 
 WRITE_BUFFER_BYTES = 32 << 20
-BLOCK_CACHE_BYTES = 64 << 20
 WAL_BYTES_MAX = 128 << 20
 RECOVERY_BYTES = 8 << 20
 """A full database is reopened only if this much space is free, besides the size of its log."""
@@ -412,14 +411,7 @@ def _linked(directory: Path) -> Iterator[Path]:
 def _writes(batch: Batch) -> Any:
     """Convert *batch* for RocksDB. RocksDB uses up the result."""
     writes = rocksdict.WriteBatch(raw_mode=True)
-    put, is_put = writes.put, Kind.PUT  # the most frequent operation
-    for kind, key, value in batch.operations:
-        if kind is is_put:
-            put(key, value)
-        elif kind is Kind.DELETE:
-            writes.delete(key)
-        else:
-            writes.delete_range(key, value)
+    batch.copy_to(writes)
     return writes
 
 

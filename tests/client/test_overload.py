@@ -11,8 +11,9 @@ from twisted.python.failure import Failure
 from kvtwist.client.sending import window
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.errors import ManyFailed, OutcomeUnknown, Overloaded, Unavailable
 from kvtwist.storage.store import Store
+from kvtwist.wire.commands import Put
 from tests.cluster import CLIENT_IP, ip_of
 from tests.durable import DurableCase
 from tests.inside import router_of
@@ -207,6 +208,24 @@ class OverloadTests(LoadCase):
                 self.outcomes.add(clients[number % len(clients)].put(next(self.keys), VALUE))
             self.cluster.run(0.1)
         self.assert_copes(began, 7.0)
+
+    def test_clients_without_windows(self):
+        """The nodes shed their load: each write is sent once, as stock AMP clients do."""
+        clients, began = self.clients(20), self.clock.now
+        known = self.result(self.client.topology())
+        for _ in range(70):
+            for number in range(int(self.peak)):
+                key = next(self.keys).encode()
+                leader = known.leaders[known.partition_of(key)].address
+                put = {"key": key, "value": VALUE, "timeout_ms": 4900}
+                asked = clients[number % 20].ask(leader, Put, put, TIMEOUT_SECONDS)
+                self.outcomes.add(asked.addCallback(lambda answer: answer["version"]))
+            self.cluster.run(0.1)
+        self.cluster.run(TIMEOUT_SECONDS)
+        counts = self.outcomes.counts
+        self.assertGreater(counts["done"] / (self.outcomes.last_done - began), 0.8 * self.peak)
+        self.assertGreater(self.outcomes.last_done - began, 7.0)
+        self.assertEqual({type(each) for each in self.outcomes.errors}, {Overloaded})
 
     def test_retry_joins_late_write(self):
         """A write that is slower than its first attempts has one log entry."""

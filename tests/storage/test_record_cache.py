@@ -16,6 +16,7 @@ from kvtwist.storage.record_cache import (
     NODE_BYTES_MAX,
     OVERHEAD_BYTES,
     RECORD_BYTES_MAX,
+    Outline,
     RecordCache,
     cache_bytes_of_group,
 )
@@ -48,13 +49,14 @@ class RecordCacheTests(SynchronousTestCase):
         for version, (key, what) in enumerate(steps, start=1):
             if what == "find":
                 found = recent.find(key)
+                found = found.stand_in() if isinstance(found, Outline) else found
                 self.assertTrue(found is NOT_CACHED or found == now[key])
             else:
                 assert what is None or isinstance(what, int)
                 now[key] = None if what is None else record(version, what)
                 recent.put(key, now[key])
             sizes = [
-                OVERHEAD_BYTES + len(key) + len(stored[0] if stored else b"")
+                OVERHEAD_BYTES + len(key) + len(stored[0] if isinstance(stored, tuple) else b"")
                 for key, stored in kept(recent).items()
             ]
             self.assertLessEqual(sum(sizes), bytes_max)
@@ -89,7 +91,7 @@ class RecordCacheTests(SynchronousTestCase):
                 recent.put(b"%d" % number, record(number + 2))
             self.assertIs(b"k" in recent._older, others == 4)
             recent.put(b"k", record(9, RECORD_BYTES_MAX))
-            self.assertIs(recent.find(b"k"), NOT_CACHED)
+            self.assertEqual(recent.find(b"k").stand_in(), record(9, RECORD_BYTES_MAX))
 
     def test_all_groups_of_a_node(self) -> None:
         """The caches of all partitions of a node together have a limited size."""

@@ -29,7 +29,7 @@ class Records(Protocol):
         """The record of *key*, or ``None``."""
 
     def put(self, key: bytes, value: RecordTuple) -> RecordTuple | None:
-        """Store a record. Returns the old one, or ``None``."""
+        """Store a record. Returns the old one, or ``None``. Of its value, use only the length."""
 
     def remove(self, key: bytes) -> RecordTuple:
         """Remove a record and return it. Raises `KeyError` when there is none."""

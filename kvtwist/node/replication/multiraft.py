@@ -74,6 +74,7 @@ from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
+from kvtwist.storage.prefetch import Prefetcher
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.storage.watermarks import Watermark
 from kvtwist.wire.connection.write_batch import WriteBatch
@@ -81,7 +82,7 @@ from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 WATERMARK_TICKS: Final = 20
 COMMIT_WAIT_TICKS: Final = 2
-SAVE_TICKS: Final = 4
+SAVE_TICKS = 8
 """A group saves the changes of its applied entries so often, each group at another tick."""
 UNSAVED_BYTES_MAX: Final = 1 << 15
 """It saves them at the next tick if these entries have more bytes: bursts would delay syncs."""
@@ -162,6 +163,7 @@ class MultiRaft:
         self._changed: dict[int, Replica] = {}
         self._unsaved: dict[int, Replica] = {}
         self._fetching: set[Replica] = set()
+        self._prefetcher = Prefetcher(store)
         self._turn_is_due = False
         self._is_save_due = False
         self._is_committing = False
@@ -191,7 +193,8 @@ class MultiRaft:
     def add(self, groups: Iterable[int]) -> None:
         """Start the replicas of these groups. The store has their first records."""
         for group in groups:
-            self._replicas[group] = self._make_replica(group, self._schedule_turn)
+            replica = self._replicas[group] = self._make_replica(group, self._schedule_turn)
+            replica.prefetcher = self._prefetcher
 
     def end(self, groups: Iterable[int]) -> None:
         """The map has no replicas of these groups for this node any more. The caller deletes their
@@ -256,6 +259,7 @@ class MultiRaft:
 
     def _tick(self) -> None:
         self._ticks += 1
+        self._prefetcher.tick()
         self._write_batch.run(self._transport.tick)
         is_open = self._store.condition is StoreCondition.OPEN
         for replica in list(self._replicas.values()):
@@ -425,6 +429,8 @@ class MultiRaft:
         finally:
             if is_opener:
                 self._write_batch.close()
+        if not self._fetching:  # requests wait for those, on the same thread
+            self._prefetcher.start()
 
     def _apply_delayed(self) -> None:
         delayed, self._delayed = self._delayed, {}
@@ -444,6 +450,7 @@ class MultiRaft:
             self._unsaved[group] = replica
         if missing is not None:
             self._fetching.add(replica)
+            self._prefetcher.activate()
             fetched = self._store.read(lambda engine: replica.fetch(engine, missing))
             fetched.addCallbacks(
                 self._fetched, self._not_fetched, callbackArgs=(replica,), errbackArgs=(replica,)

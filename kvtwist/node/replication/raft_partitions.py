@@ -17,9 +17,10 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.commands import Command, SinglePut, Write, uses_of
+from kvtwist.core.state.operations import Touch
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.core.state.steps import Commit
-from kvtwist.errors import DiskFull, NotLeader, Unavailable
+from kvtwist.errors import DiskFull, NotLeader, Overloaded, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.parked_reads import WaitingRead
@@ -90,6 +91,11 @@ class RaftPartitions:
             entry = request.entry(replica.stamp_ms(), replica.generation)
             if replica.lock_queue.held:
                 _check_turn(replica, entry)
+            if replica.is_overloaded and _may_shed(replica, entry):
+                raise Overloaded(
+                    f"partition {number} is behind with its writes, because of load, slow disks or "
+                    "a lost majority: try again later"
+                )
             error = replica.submit_write(entry, request)
         if error is not None:
             raise error
@@ -178,6 +184,15 @@ class RaftPartitions:
         if error is not None:
             raise error
         return read
+
+
+def _may_shed(replica: Replica, entry: Command | SinglePut) -> bool:
+    """Not a touch, which renews a lock, nor a retry that only fetches its stored answer."""
+    if not isinstance(entry, (SinglePut, Write, Commit)):
+        return False
+    if isinstance(entry, Write) and all(isinstance(each, Touch) for each in entry.operations):
+        return False
+    return not replica.stored_answer(entry.generation, entry.session, entry.seq)
 
 
 def _check_turn(replica: Replica, entry: Command | SinglePut) -> None:

@@ -53,7 +53,7 @@ from kvtwist.core.state.commands import (
     encode,
 )
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.records import FoundRecord, RecordTuple
+from kvtwist.core.state.records import KEEP_TTL, FoundRecord, RecordTuple
 from kvtwist.core.state.steps import Decide, Resolve
 from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
@@ -61,6 +61,7 @@ from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
 from kvtwist.node.partitions.deferreds import Barrier, DeferredReader, DeferredWriter
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.parked_reads import ParkedReads
+from kvtwist.node.replication.backlog import Backlog
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
@@ -71,6 +72,7 @@ from kvtwist.node.replication.proposals import LogTimestamps, Proposals
 from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.snapshot_install import SnapshotInstall
 from kvtwist.storage.engine import Batch, Engine
+from kvtwist.storage.prefetch import Prefetcher
 from kvtwist.storage.snapshots import SnapshotWriter
 from kvtwist.storage.states import StoredState, load_state
 from kvtwist.storage.watermarks import Watermark
@@ -137,11 +139,12 @@ class Replica:
             group, raft, self._compaction, last_written, state.machine.applied_index
         )
         self._proposals = Proposals(group, raft)
+        self._backlog = Backlog()
         self.lock_queue = LockQueue()
         self.lock_waits = LockWaits()
         self._reads = Reads(group, raft, lambda: on_change(self), self, self.lock_waits)
         self._timestamps = LogTimestamps(raft, seconds)
-        self._uncommitted: dict[int, _DecodedEntry] = {}  # by index: entries from a leader
+        self._uncommitted: dict[int, _DecodedEntry] = {}  # by index
         self._to_apply: deque[_DecodedEntry] = deque()
         self._generation_entry = _latest_generation(
             raft.log.entries(raft.applied_index + 1, last_written)
@@ -151,6 +154,7 @@ class Replica:
         self._expiry = Expiry(self)
         self._may_write = True
         self.parked_reads = ParkedReads()
+        self.prefetcher: Prefetcher | None = None
         self.on_transactions: Callable[[Replica], None] = lambda _: None
 
     # -- writes and reads -----------------------------------------------------------------------
@@ -299,6 +303,11 @@ class Replica:
         return self._snapshot_install.is_switching or self.raft.role is _LEADER
 
     @property
+    def is_overloaded(self) -> bool:
+        """Whether too many writes wait in its log."""
+        return len(self._proposals.waiting) >= self._backlog.writes_max
+
+    @property
     def has_unsaved_entries(self) -> bool:
         """Whether the log has entries that were neither sent nor saved yet."""
         return self._log.has_unwritten
@@ -365,6 +374,7 @@ class Replica:
         self._compaction.tick()
         self._report_ready()
         self._proposals.tick()
+        self._backlog.tick(self.applied_index, self._log.last_index)
         self._timestamps.tick(self.applied_ms)
         self._may_write = self._reads.expired.may_write = may_write
         if self.parked_reads.by_key and not self.leads:
@@ -565,6 +575,8 @@ class Replica:
         if ready.snapshot is None and ready.must_sync:
             # A Ready with a new commit index only is not saved: the state will have that index.
             self._persistence.add_entries(ready, batch)
+            if self.prefetcher is not None and self.prefetcher.ticks_left:
+                self._prefetch(self.prefetcher, ready.entries)
         for entry in ready.committed:
             decoded = self._uncommitted.pop(entry.index, None)
             if decoded is None or decoded[0] is not entry:  # proposed here, or replaced since
@@ -574,6 +586,14 @@ class Replica:
             self._reads.confirm(read)
         for context in ready.reads_lost:
             self._reads.fail(context)
+
+    def _prefetch(self, prefetcher: Prefetcher, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            decoded = self._uncommitted.get(entry.index)
+            if decoded is None:
+                decoded = self._uncommitted[entry.index] = entry, _decode(entry)
+            if isinstance(command := decoded[1], SinglePut):
+                prefetcher.want(self._state.records, command.key)
 
     def _discard_state(self, last_written: int) -> None:
         """A snapshot replaces log and state: discard everything that belongs to the old ones."""
@@ -611,7 +631,7 @@ class Replica:
         while to_apply:
             entry, command = to_apply[0]
             if isinstance(command, SinglePut):
-                if records.is_missing(command.key):
+                if records.is_missing(command.key, self._is_blind(command)):
                     break
             elif command is not None and records.missing(machine.needed_keys(command)):
                 break
@@ -623,6 +643,10 @@ class Replica:
             return missing
         return MissingRecords((*self._missing_keys(), *(missing.keys if missing else ())))
 
+    def _is_blind(self, put: SinglePut) -> bool:
+        """Whether nothing reads the record that *put* replaces."""
+        return put.ttl_ms != KEEP_TTL and put.key not in self.parked_reads.by_key
+
     def _missing_keys(self) -> tuple[bytes, ...]:
         """The records that the next commands need.
 
@@ -632,7 +656,10 @@ class Replica:
         machine, records = self._state.machine, self._state.records
         found: dict[bytes, None] = {}
         for _, command in islice(self._to_apply, COMMANDS_PER_FETCH):
-            if command is not None:
+            if isinstance(command, SinglePut):
+                if records.is_missing(command.key, self._is_blind(command)):
+                    found[command.key] = None
+            elif command is not None:
                 found.update(dict.fromkeys(records.missing(machine.needed_keys(command))))
             if len(found) >= COMMANDS_PER_FETCH:
                 break

@@ -19,7 +19,7 @@ from kvtwist.node.snapshots import sender
 from tests.cli.cluster.test_replicated_status import ReplicatedTestCase
 from tests.cli.test_commands import PEERS, CommandTestCase
 from tests.cluster import CLIENT_IP, PORT, ip_of
-from tests.durable import SteadyDisk
+from tests.durable import SteadyDisk, shorten_logs
 from tests.inside import partitions_of
 from tests.node.controller.test_cluster_version import RISE_SECONDS
 
@@ -379,7 +379,7 @@ class EndlessCopyTests(MembersTestCase):
         """The status names a partition that changes faster than it is copied. With a higher rate
         the copy ends, and the line is gone."""
         self.cluster.run(RISE_SECONDS)  # a new map would undo `set_rate`
-        self.patch(compaction, "LOG_ENTRIES_MAX", 4)
+        shorten_logs(self, 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 2)
         client = self.cluster.client()
         key = self.cluster.key_of(1)  # its leader stays the same

@@ -9,9 +9,9 @@ from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import NO_SESSION, Write, encode
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import OutcomeUnknown
-from kvtwist.node.replication import compaction
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.states import remove_group
+from tests.durable import shorten_logs
 from tests.node.replication.groups import GENERATION, Group, stored_keys
 
 
@@ -27,7 +27,7 @@ class OrderTests(SynchronousTestCase):
     def test_no_write_follows_the_deletion(self) -> None:
         """After a compaction, the new start of the log waits for the next commit. If the replica
         ends in this moment, its data stays deleted (M3)."""
-        self.patch(compaction, "LOG_ENTRIES_MAX", 4)
+        shorten_logs(self, 4)
         node, replica = self.group.nodes[3], self.group.replica(3)
         self.group.put(*[(b"k", b"v")] * 8)
         self.group.run_until(lambda: replica.raft.log.compacted_index > 0)

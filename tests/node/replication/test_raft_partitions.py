@@ -237,7 +237,7 @@ class SavingTests(DurableCase):
         return len(indexes)
 
     def test_small_changes_share_a_save(self) -> None:
-        self.assertLessEqual(self.saves("v"), 20 // 4 + 2)
+        self.assertLessEqual(self.saves("v"), 20 // 8 + 2)
 
     def test_large_changes_do_not_wait(self) -> None:
         """They would reach the disk in bursts, and delay the syncs of the log."""

@@ -11,11 +11,10 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import Overloaded, Refused
 from kvtwist.node.limits import Limits
-from kvtwist.node.replication import compaction
 from kvtwist.node.requests import watches
 from kvtwist.wire.commands import Watch
 from tests.cluster import PORT, MemoryCluster, ip_of
-from tests.durable import DurableCase
+from tests.durable import DurableCase, shorten_logs
 from tests.inside import partitions_of
 from tests.wire.loopback import Outcome
 
@@ -223,7 +222,7 @@ class LeaderTests(WatchCase):
     def test_snapshot(self) -> None:
         """When a snapshot replaces the data of a replica, the replica forgets all earlier changes.
         It has no others to put between them and the next one."""
-        self.patch(compaction, "LOG_ENTRIES_MAX", 20)
+        shorten_logs(self, 20)
         version, leader = self.put("a", "1"), self.leader()
         follower = leader % 3 + 1
         with self.alone(follower):

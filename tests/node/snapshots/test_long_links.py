@@ -2,7 +2,7 @@
 
 from kvtwist.node.replication import compaction
 from kvtwist.node.snapshots import receiver, sender
-from tests.durable import DurableCase
+from tests.durable import DurableCase, shorten_logs
 from tests.inside import partitions_of
 
 VALUE_BYTES = 1 << 16
@@ -13,7 +13,7 @@ class LinkCase(DurableCase):
 
     def leave_behind(self, count):
         """Returns the node that leads, and one that lacks so many values."""
-        self.patch(compaction, "LOG_ENTRIES_MAX", 4)
+        shorten_logs(self, 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 1)
         self.cluster.run(3.0)
         hosts = {n: partitions_of(each)._host for n, each in self.cluster.nodes.items()}

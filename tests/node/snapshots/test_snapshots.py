@@ -39,7 +39,7 @@ from kvtwist.storage.snapshots import read_snapshot as snapshot_of
 from kvtwist.storage.store import StoreCondition
 from kvtwist.wire import commands
 from kvtwist.wire.commands import OfferSnapshot
-from tests.durable import forget
+from tests.durable import forget, shorten_logs
 from tests.node.replication.groups import GENERATION, FakeConnection, Group, generations
 
 ENTRIES_MAX = 20
@@ -59,7 +59,7 @@ class SnapshotCase(SynchronousTestCase):
     groups = 1
 
     def setUp(self) -> None:
-        self.patch(compaction, "LOG_ENTRIES_MAX", ENTRIES_MAX)
+        shorten_logs(self, ENTRIES_MAX)
         self.patch(receiver, "BATCH_BYTES", 600)
         self.patch(reader, "_CHUNK_BYTES", 200)
         self.start_group()

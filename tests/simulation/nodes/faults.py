@@ -92,6 +92,8 @@ class Nemesis:
     def begin(self) -> None:
         """Start to cause faults."""
         self.operator.begin()
+        if self._plan.prefers_leaders:
+            self._in(2.0, self.operator.prefer_leaders)
         if self._plan.faults or self._plan.changes:
             self._later()
         for fault in AT_LEAST_ONCE:

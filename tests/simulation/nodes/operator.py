@@ -92,6 +92,13 @@ class Operator:
         if leaving:
             self._begin("decommission", *leaving)
 
+    def prefer_leaders(self) -> None:
+        """Move the leaders to a node or a zone, and soon to another one."""
+        config = self._random.choice([each.config for each in self._machines if not each.is_spare])
+        place = f"zone:{config.zone}" if config.zone else f"node:{config.name}"
+        self._begin("set", "leaders", place)
+        self._later(1 + 5 * self._random.random(), self.prefer_leaders)
+
     def join_or_leave(self) -> None:
         """Let replicas move."""
         if self._spares():
@@ -241,7 +248,7 @@ class Operator:
     async def _ask(self, change: str, *names: str) -> str:
         """Ask any member until there is an answer. Returns the reason if the cluster refuses, and
         nothing if it agrees."""
-        subjects = [*names] if change == "recommission" else [*map(self._full_name, names)]
+        subjects = [*names] if change in ("recommission", "set") else [*map(self._full_name, names)]
         while True:
             machine = self._random.choice([each for each in self._machines if not each.is_spare])
             asked = {"change": change, "subjects": subjects, "timeout_ms": ANSWER_MS}

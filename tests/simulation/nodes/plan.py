@@ -86,6 +86,10 @@ class Plan:
     :ivar counters: the number of counters.
     :ivar value_bytes: the size of the largest values.
     :ivar recent_bytes: the size of the record cache of a group.
+    :ivar cached_record_bytes: that cache has only outlines of larger records.
+    :ivar save_ticks: how often a group saves its state, and can cut its log.
+    :ivar backlog_writes: a leader that is behind sheds the writes beyond so many.
+    :ivar prefers_leaders: whether the operator keeps changing where leaders should be.
     :ivar locks: whether there are programs that take locks.
     :ivar backups: whether a program makes backups, in `tests.simulation.transactions`.
     :ivar zones: how many zones the machines are in; 0: each is in its own.
@@ -129,6 +133,10 @@ class Plan:
     actions: tuple[str, ...] = ()
     slow_reads: bool = False
     has_names: bool = False
+    cached_record_bytes: int = 4096
+    save_ticks: int = 4
+    backlog_writes: int = 64
+    prefers_leaders: bool = False
 
 
 def draw(seed: int) -> Plan:
@@ -186,4 +194,8 @@ def draw(seed: int) -> Plan:
         if random.random() < 0.35
         else (),
         has_names=random.random() < 0.4,
+        cached_record_bytes=random.choice((340, 4096)),
+        save_ticks=random.choice((4, 4, 8)),
+        backlog_writes=random.choice((2, 64, 64)),
+        prefers_leaders=random.random() < 0.3,
     )

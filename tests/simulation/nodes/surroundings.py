@@ -18,7 +18,7 @@ from kvtwist.core.state import changes
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
 from kvtwist.node.partitions import reader
-from kvtwist.node.replication import compaction, recovery
+from kvtwist.node.replication import backlog, compaction, multiraft, recovery
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
 from kvtwist.recipes import locks
@@ -68,6 +68,9 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(sessions, "IDLE_MS", instead(plan.session_idle_ms))
         patch.replace(locks, "unique_name", instead(partial(_name, count())))
         patch.replace(record_cache, "GROUP_BYTES_MAX", instead(plan.recent_bytes))
+        patch.replace(record_cache, "RECORD_BYTES_MAX", instead(plan.cached_record_bytes))
+        patch.replace(multiraft, "SAVE_TICKS", instead(plan.save_ticks))
+        patch.replace(backlog, "WRITES_MIN", instead(plan.backlog_writes))
         patch.replace(Names, "_by_loop", instead(WeakKeyDictionary()))  # lookups refer to hosts
         settings = replace(recovery.SETTINGS, quiesce_after_ticks=plan.quiesce_ticks)
         patch.replace(recovery, "SETTINGS", instead(settings))

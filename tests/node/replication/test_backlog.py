@@ -1,0 +1,36 @@
+"""A leader that is behind refuses writes. `tests.client.test_overload` has the rates."""
+
+from kvtwist.errors import Overloaded
+from kvtwist.node.replication.backlog import WRITES_MIN
+from kvtwist.wire.commands import Put, Touch
+from tests.durable import DurableCase
+
+
+class SheddingTests(DurableCase):
+    partitions = 1
+
+    def send(self, command, key, **arguments):
+        asked = self.client.ask(self.address, command, {"key": key, **arguments}, 5.0)
+        self.cluster.run(0.001)
+        return asked
+
+    def fall_behind(self, count):
+        self.put("lock", "held")
+        self.address = self.result(self.client.topology()).members[0].address
+        self.cluster.disks[1].stalled_until = self.cluster.network.clock.now + 1.0
+        waiting = [self.send(Put, b"early", value=b"") for _ in range(count)]
+        self.cluster.run(0.4)
+        return waiting
+
+    def test_only_later_writes_are_refused(self):
+        waiting = self.fall_behind(2 * WRITES_MIN)
+        self.assertRaises(Overloaded, self.result, self.send(Put, b"late", value=b""))
+        waiting += [self.send(Touch, b"lock", ttl_ms=9000), self.client.put("retried", "v")]
+        for each in waiting:
+            self.result(each)
+        self.assertEqual((self.get("late"), self.get("retried")), (None, b"v"))
+
+    def test_a_short_queue_is_no_overload(self):
+        self.fall_behind(WRITES_MIN - 1)
+        self.result(self.send(Put, b"late", value=b"v"))
+        self.assertEqual(self.get("late"), b"v")
