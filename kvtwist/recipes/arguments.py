@@ -6,7 +6,12 @@ import re
 from math import inf
 from typing import Final
 
-from kvtwist.api.operations import Duration, checked_bytes, checked_seconds, checked_ttl
+from kvtwist.api.operations import (
+    TTL_SECONDS_MAX,
+    Duration,
+    checked_bytes,
+    checked_seconds,
+)
 from kvtwist.core.ring import tag
 from kvtwist.core.text import quoted
 
@@ -20,7 +25,8 @@ HELPER_KEY: Final = re.compile(rb":kvtwist-(waiter\Z|(semaphore|queue)\{)")
 def checked_lease(ttl_seconds: Duration | None, what: str) -> float:
     if ttl_seconds is None or checked_seconds("ttl_seconds", ttl_seconds) < TTL_SECONDS_MIN:
         raise ValueError(f"a {what} has a time to live of {TTL_SECONDS_MIN:g} second or more")
-    checked_ttl(ttl_seconds)
+    if checked_seconds("ttl_seconds", ttl_seconds) > TTL_SECONDS_MAX:
+        raise ValueError(f"a {what} has a time to live of at most {TTL_SECONDS_MAX:,} seconds")
     return checked_seconds("ttl_seconds", ttl_seconds)
 
 

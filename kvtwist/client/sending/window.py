@@ -232,7 +232,8 @@ class Window:
         if trouble is None:
             return Unavailable(
                 "overloaded: the request was not sent, because earlier ones of this client used up "
-                "its time. Send fewer at once, or raise timeout_seconds"
+                "its time. Send fewer at once, raise timeout_seconds, or check kvcli status for an "
+                "outage"
             )
         return Unavailable(
             f"the request was not sent, because earlier ones fail: {trouble}",

@@ -224,7 +224,7 @@ def change_setting(topology: Topology, name: str, value: int) -> Topology:
 
 def prefer_leaders(topology: Topology, place: str) -> Topology:
     """Let the members at *place* lead the partitions of which they have replicas."""
-    if place not in (SPREAD, topology.leaders):
+    if place != SPREAD:
         if not any(each.is_at(place) for each in topology.members):
             raise Refused(
                 f"leaders cannot be {place[:80]!r}: use {SPREAD}, or node:NAME or zone:NAME with a "

@@ -48,6 +48,7 @@ class PreferredLeaderTests(DurableCase):
         after = meta.decode(meta.encode(prefer_leaders(zoned, "zone:b")), 9)
         self.assertEqual({after.owner(number).name for number in range(4)}, {"node-2", "node-3"})
         self.assertRaises(Refused, prefer_leaders, replace(zoned, cluster_version=3), "zone:b")
+        self.assertRaises(Refused, prefer_leaders, replace(zoned, leaders="zone:c"), "zone:c")
         for place in ("", "zone:", "zone:b", "node-1", "node:node-9"):
             self.assertRaises(Refused, self.prefer, place)
 
