@@ -46,7 +46,7 @@ COMPILED = {
     "snapshot_install transport",
     "node/observing": "partitions request",
     "client": "results",
-    "client/sending": "bulk_sender leaders runner sessions window",
+    "client/sending": "bulk_sender runner sessions window",
 }
 """By folder. Compiled classes cannot extend Twisted's classes, and Python classes cannot extend
 compiled ones. So classes that touch Twisted are not compiled."""

@@ -40,6 +40,7 @@ class Prefetcher:
 
     def tick(self) -> None:
         self.ticks_left = max(0, self.ticks_left - 1)
+        self._wanted.clear()  # their puts have overtaken them
 
     def want(self, records: StoredRecords, key: bytes) -> None:
         if len(self._wanted) < WANTED_MAX:

@@ -213,9 +213,11 @@ class Processes:
 
     def close(self) -> None:
         """End all processes, and remove the directory."""
-        for program in self._programs:
-            program.kill_all()
-        self._temporary.cleanup()
+        with contextlib.ExitStack() as ends:  # all of them, even if one fails
+            ends.callback(self._temporary.cleanup)
+            for program in reversed(self._programs):
+                ends.callback(program.kill)
+                ends.callback(program.kill_all)
 
 
 if sys.platform == "linux":

@@ -212,6 +212,7 @@ class RestartTests(ExactlyOnceCase):
         rng = random.Random(4)
         known = unknown = 0
         for _ in range(12):
+            self.cluster.run(1.0)  # the state is saved, so a restart does not replay the whole log
             writes = [self.client.increment("key-6") for _ in "123"]
             self.cluster.run(rng.random() * 0.006)
             self.cluster.crash(1)

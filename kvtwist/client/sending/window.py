@@ -34,7 +34,7 @@ WRITES, READS, STALE_READS, RENEWALS = range(4)
 """These have separate windows: their latencies differ, and each can work while another does not.
 A renewal, which is a `Touch` of one version, must not wait behind the client's other writes."""
 
-START_TOTAL: Final = 128
+START_TOTAL = 128
 """The initial windows of all partitions together. Many clients may start a burst at once."""
 START_MIN: Final = 2
 """No window is smaller. With one place, a put would wait for all round trips of a transaction."""

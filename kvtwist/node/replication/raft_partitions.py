@@ -17,7 +17,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.commands import Command, SinglePut, Write, uses_of
-from kvtwist.core.state.operations import Touch
+from kvtwist.core.state.operations import Delete, Touch
 from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import DiskFull, NotLeader, Overloaded, Unavailable
@@ -187,11 +187,13 @@ class RaftPartitions:
 
 
 def _may_shed(replica: Replica, entry: Command | SinglePut) -> bool:
-    """Not a touch, which renews a lock, nor a retry that only fetches its stored answer."""
+    """Not what renews or releases a lock, nor a retry that only fetches its stored answer."""
     if not isinstance(entry, (SinglePut, Write, Commit)):
         return False
-    if isinstance(entry, Write) and all(isinstance(each, Touch) for each in entry.operations):
-        return False
+    if not isinstance(entry, SinglePut):
+        part = entry.part if isinstance(entry, Commit) else entry
+        if all(isinstance(each, (Touch, Delete)) for each in part.operations):
+            return False
     return not replica.stored_answer(entry.generation, entry.session, entry.seq)
 
 

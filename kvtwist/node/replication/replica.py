@@ -590,7 +590,7 @@ class Replica:
     def _prefetch(self, prefetcher: Prefetcher, entries: Sequence[Entry]) -> None:
         for entry in entries:
             decoded = self._uncommitted.get(entry.index)
-            if decoded is None:
+            if decoded is None or decoded[0] is not entry:
                 decoded = self._uncommitted[entry.index] = entry, _decode(entry)
             if isinstance(command := decoded[1], SinglePut):
                 prefetcher.want(self._state.records, command.key)

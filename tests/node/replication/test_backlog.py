@@ -2,7 +2,7 @@
 
 from kvtwist.errors import Overloaded
 from kvtwist.node.replication.backlog import WRITES_MIN
-from kvtwist.wire.commands import Put, Touch
+from kvtwist.wire.commands import Delete, Put, Touch
 from tests.durable import DurableCase
 
 
@@ -26,6 +26,7 @@ class SheddingTests(DurableCase):
         waiting = self.fall_behind(2 * WRITES_MIN)
         self.assertRaises(Overloaded, self.result, self.send(Put, b"late", value=b""))
         waiting += [self.send(Touch, b"lock", ttl_ms=9000), self.client.put("retried", "v")]
+        waiting.append(self.send(Delete, b"lock"))
         for each in waiting:
             self.result(each)
         self.assertEqual((self.get("late"), self.get("retried")), (None, b"v"))
