@@ -104,6 +104,8 @@ class SalvageTests(SalvageCase):
     def test_damage(self) -> None:
         """S3: damage in the middle of a partition is reported, and the next best replica is used.
         Then a write may be missing, unless a majority is still left."""
+        self.cluster.run(1.0)  # the records are saved, and the next write syncs them
+        self.write(next(iter(self.values)), "last")
         self.stop()
         for number, is_complete in ((1, True), (2, False)):
             self.damage(number)

@@ -74,8 +74,9 @@ class SupervisedMachine(Machine):
 
     def move(self, address: Address) -> None:
         """Let the node have another address from its next start on. The machine is down."""
+        join = tuple(self.address if each == address else each for each in self.config.join)
         self.address, self.ip = address, self.network.ip_of(address.host)
-        self.config = replace(self.config, listen=address, advertise=None)
+        self.config = replace(self.config, listen=address, advertise=None, join=join)
 
     def advertise(self, address: Address | None) -> None:
         """Restart the node with this ``--advertise``, or without the option."""

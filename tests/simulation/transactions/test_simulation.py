@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
+from kvtwist.testing.garbage import collect_quietly
 from tests.simulation.nodes.simulation import run_alone
 from tests.simulation.nodes.test_simulation import RunCase
 from tests.simulation.results import Failure
@@ -95,6 +96,8 @@ class SimulationTests(RunCase):
                 is_found = any(broken_by(name, seed).startswith(invariant) for seed in seeds)
             self.flushLoggedErrors()
             self.assertTrue(is_found, name)
+        collect_quietly()  # the runs that mutants have broken off, which log more as they end
+        self.flushLoggedErrors()
 
 
 def broken_by(mutant: str, seed: int) -> str:
