@@ -4,6 +4,7 @@ is asked."""
 from __future__ import annotations
 
 import ast
+import inspect
 import pkgutil
 from collections.abc import Iterator
 from importlib import import_module
@@ -64,6 +65,14 @@ class ListTests(SynchronousTestCase):
                 continue
             for made in classes(import_module(found.name)):
                 self.assertEqual(wrong_with(made, compiled), [])
+
+    def test_no_await_in_a_handler(self) -> None:
+        """Compiled code that is cancelled there leaves its exception in `sys.exc_info`."""
+        for name in listed():
+            for node in ast.walk(ast.parse(inspect.getsource(import_module(name)))):
+                if isinstance(node, ast.ExceptHandler):
+                    lines = [each.lineno for each in ast.walk(node) if isinstance(each, ast.Await)]
+                    self.assertEqual(lines, [], name)
 
     def test_what_is_wrong(self) -> None:
         """The rule finds what breaks it."""

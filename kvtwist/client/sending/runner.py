@@ -391,10 +391,14 @@ class RequestRunner:
                 seconds = max(GRACE_SECONDS, self.attempt_seconds(deadline))
                 return await self._leaders.fetch_map(seconds)
             except NotDone as error:
-                await self.pause(attempt, deadline)
-                if self._seconds() >= deadline or self._links.is_stopped:
-                    note = self.timeout_note(timeout_seconds)
-                    raise self.timeout_error(error, timeout_seconds, note) from error
+                last = error
+            # Not in the handler: compiled code that is cancelled there leaves its exception behind.
+            await self.pause(attempt, deadline)
+            if self._seconds() >= deadline or self._links.is_stopped:
+                note = self.timeout_note(timeout_seconds)
+                final = self.timeout_error(last, timeout_seconds, note)
+                final.__cause__ = last  # compiled code ignores `from`
+                raise final
         raise AssertionError("unreachable: counting never ends")
 
     def reconsider_leader(self, key: bytes, link: Route, error: KvtwistError) -> None:

@@ -84,7 +84,9 @@ class ConnectionWriter:
 
     def write(self, data: bytes | Parts) -> None:
         """Send a box now, or at the end of the open batch."""
-        if not (self._write_batch.is_open or self._write_batch.open_for_iteration()):
+        batch = self._write_batch
+        # In the queue of a paused connection, a request can still be withdrawn.
+        if not batch.is_open and (self.send_queue.is_paused or not batch.open_for_iteration()):
             self._send(data)
             return
         if not self._batched:
