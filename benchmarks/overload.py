@@ -95,7 +95,7 @@ def row(case: Case, clients: Sequence[Generator], options: argparse.Namespace) -
     offered = got.done + got.not_done + got.unknown
     return (
         f"{TITLES.get(shape, shape):<18}{len(clients):>8}{size:>7,}{case.times:>6}{peak:>8,.0f}"
-        f"{offered:>9,}{got.done:>8,}{got.not_done:>9,}{got.unknown / offered:>9.2%}"
+        f"{offered:>10,}{got.done:>8,}{got.not_done:>9,}{got.unknown / offered:>9.2%}"
         f"{got.ended - got.began:>9.1f}{rate(got, with_start=True) / peak:>12.2f}"
         f"{rate(got) / peak:>9.2f}"
     )
@@ -107,7 +107,7 @@ def lines(nodes: Nodes, options: argparse.Namespace) -> Iterator[str]:
     clients = [nodes.generator("overload_client", *words) for _ in range(options.clients)]
     together(clients, "burst", SMALL_BYTES, len(clients), 0.0)  # until all have started
     yield (
-        f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>9}{'done':>8}"
+        f"{'':<18}{'clients':>8}{'bytes':>7}{'load':>6}{'peak/s':>8}{'offered':>10}{'done':>8}"
         f"{'NotDone':>9}{'unknown':>9}{'seconds':>9}{'with start':>12}{'of peak':>9}"
     )
     for name in options.only:
