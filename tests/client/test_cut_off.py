@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
 from kvtwist.client import Client
-from kvtwist.errors import ManyFailed, Unavailable
-from kvtwist.wire.commands import Get, GetMany
+from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.wire.commands import Get, GetMany, Put
 from tests.cluster import ip_of
 from tests.durable import DurableCase
 
@@ -35,6 +35,13 @@ class CutOffTests(DurableCase):
     def test_by_a_client_without_a_session(self) -> None:
         """A new client can also open a session."""
         self.assert_served(self.cluster.client(1, 2, 3))
+
+    def test_ask_calls_no_unconfirmed_write_not_done(self) -> None:
+        network, address = self.cluster.network, self.cluster.addresses[0]
+        network.run(3.0)
+        with network.cut(ip_of(1), ip_of(2)), network.cut(ip_of(1), ip_of(3)):
+            asking = self.client.ask(address, Put, {"key": self.key.encode(), "value": b"x"}, 0.1)
+            self.assertRaises(OutcomeUnknown, self.result, asking)
 
     def assert_served(self, client: Client) -> None:
         """Requests succeed some time after the owner was cut off."""

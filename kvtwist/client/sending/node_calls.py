@@ -163,6 +163,8 @@ class NodeCalls:
         call.send_on(link, arguments)
         if command is commands.ScanReverse:
             call.addErrback(_cannot_reverse, link.address)
+        if command in commands.WRITES or command is commands.ChangeMap:
+            return call
         return call.addErrback(_nothing_changed, link.address)
 
     async def ask(
