@@ -92,6 +92,28 @@ class ReadTests(AtomicReadCase):
         self.let_all_pass()
         self.assertEqual(self.result(reading), (None, None))
 
+    def test_a_redirect_waits_for_no_other_node(self):
+        self.client._leaders.set_leader(self.a, "node-3", False)
+        self.stopped = {}
+        reading = self.read(self.a, self.b)
+        self.let_pass(self.a)
+        self.assertEqual([*self.stopped], [self.b, self.a])
+        self.let_pass(self.a)
+        self.assertEqual([*self.stopped], [self.b])  # but the next round does
+        self.let_all_pass()
+        self.assertEqual(self.result(reading), (None, None))
+
+    def test_cancel_ends_retries(self):
+        self.cluster.crash(2)
+        self.cluster.crash(3)
+        reading = self.read(self.a, self.b, self.c)
+        self.cluster.run(1.0)
+        reading.cancel()
+        self.failureResultOf(reading, CancelledError)
+        self.sent.clear()
+        self.cluster.run(3.0)
+        self.assertEqual(self.sent, [])
+
     def test_burst(self):
         """More than a connection may have in flight."""
         self.result(gatherResults([self.read(self.a) for _ in range(1100)]))

@@ -1,23 +1,21 @@
 """One round of an atomic read: an `ObserveKeys` to each node that leads some of the keys.
 
-Keys that fail are sent again, and only their partitions get other guesses. A node forwards only
-those whose leader the client has not reached. A first attempt passes a window of its node,
-unless writers wait for it.
+Keys that fail are sent again, without waiting for other nodes, and only their partitions get other
+guesses. A node forwards only those whose leader the client has not reached. A first attempt passes
+a window of its node, unless writers wait for it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from functools import partial
-from itertools import count
-from typing import Final
+from collections.abc import Container, Coroutine, Sequence
+from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
-from kvtwist.client.sending.bulk_sender import for_each
 from kvtwist.client.sending.calls import Place
 from kvtwist.client.sending.leaders import LeaderGuesses
-from kvtwist.client.sending.links import Links
+from kvtwist.client.sending.links import Links, log_if_bug
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import CONGESTION_ERRORS, RequestRunner, attempt_timeout_ms
 from kvtwist.client.sending.window import Window
@@ -66,6 +64,9 @@ class Round:
         self._deadline = deadline
         self._options = options
         self._seconds = runner.windows.seconds
+        self._running: dict[Deferred[None], None] = {}
+        self._task_count = 0
+        self._ended: Deferred[None] = Deferred()
         self.found: dict[bytes, Observation] = {}
         self.errors: dict[bytes, KvtwistError] = {}
         self.is_atomic = False
@@ -80,20 +81,13 @@ class Round:
                 limit=KEYS_MAX,
                 actual=len(keys),
             )
-        for attempt in count():
-            try:
-                boxes = await self._boxes(keys)
-            except KvtwistError as error:
-                self._fail(keys, error)
-            else:
-                await for_each(boxes, partial(self._begin, attempt))
-            if not self.errors:
-                return
-            keys = [key for key in keys if key in self.errors]
-            if attempt or not all(isinstance(each, NotLeader) for each in self.errors.values()):
-                await self._runner.pause(attempt, self._deadline)
-            if self._seconds() >= self._deadline or self._links.is_stopped:
-                return
+        self._begin(self._ask(0, keys))
+        try:
+            await self._ended
+        except CancelledError:
+            for task in [*self._running]:
+                task.cancel()
+            raise
 
     def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
         """`errors`, for the caller."""
@@ -127,8 +121,42 @@ class Round:
             boxes.setdefault((link, apart), []).append(key)
         return [(link, some) for (link, _), some in boxes.items()]
 
-    def _begin(self, attempt: int, box: tuple[Route, list[bytes]]) -> Deferred[None]:
-        return Deferred.fromCoroutine(self._pass_window(attempt, *box))
+    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
+        """The round ends with its last task, or with the first that fails."""
+        self._task_count += 1  # it can begin and end others before it is in `_running`
+        task = Deferred.fromCoroutine(work)
+        self._running[task] = None
+        task.addBoth(self._end, task)
+
+    def _end(self, result: Failure | None, task: Deferred[None]) -> None:
+        del self._running[task]
+        self._task_count -= 1
+        if self._ended.called:
+            if result is not None:
+                log_if_bug(result)
+        elif result is not None:
+            self._ended.errback(result)
+        elif not self._task_count:
+            self._ended.callback(None)
+
+    async def _ask(self, attempt: int, keys: Sequence[bytes]) -> None:
+        while not attempt or await self._wait_to_retry(attempt, keys):
+            try:
+                boxes = await self._boxes(keys)
+            except KvtwistError as error:
+                self._fail(keys, error)
+                attempt += 1
+            else:
+                for link, some in boxes:
+                    self._begin(self._pass_window(attempt, link, some))
+                return
+
+    async def _wait_to_retry(self, attempt: int, keys: Sequence[bytes]) -> bool:
+        """Returns whether that is still of use."""
+        if attempt > 1 or not all(isinstance(self.errors[key], NotLeader) for key in keys):
+            await self._runner.pause(attempt - 1, self._deadline)
+        is_over = self._ended.called or self._links.is_stopped
+        return not is_over and self._seconds() < self._deadline
 
     async def _pass_window(self, attempt: int, link: Route, keys: list[bytes]) -> None:
         window = self._runner.windows.for_boxes((link.address, ObserveKeys))
@@ -151,6 +179,8 @@ class Round:
                 self._guess_again(key, link, result)
                 if attempt or isinstance(result, NoAnswer):
                     self._unreached.add(key)
+        if self.errors and (failed := [key for key in keys if key in self.errors]):
+            self._begin(self._ask(attempt + 1, failed))
 
     async def _send(
         self, attempt: int, link: Route, keys: list[bytes], window: Window, weight: int
