@@ -361,6 +361,8 @@ class NoAnswer(OutcomeUnknown):
     """The request timed out, or the connection was lost. Never crosses the wire."""
 
     code = ""
+    is_overtaken = False
+    """Whether the node has answered a later request, so it was not frozen."""
 
 
 class NodeFault(OutcomeUnknown):

@@ -8,8 +8,10 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.protocols import amp
 
+from kvtwist.client.sending import runner
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
+from kvtwist.errors import Unavailable
 from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Get, Put
@@ -172,6 +174,22 @@ class LearningTests(LeaderCase):
         for key in found.values():
             self.put(key, "w")
         self.assertLess(self.cluster.network.clock.now - started, 2.0)
+
+    def test_one_late_answer_is_no_sign_of_a_frozen_node(self) -> None:
+        """From a distant node, even the error for a slow request comes too late."""
+        keys = (self.cluster.key_of(1, f"{at}") for at in range(50))
+        groups = {group_of(partition_of(key.encode(), self.partitions)): key for key in keys}
+        other = next(key for group, key in groups.items() if group != self.group)
+        self.get(other)
+        self.patch(self.replicas(1).replica(self.group), "submit_read", lambda _: None)
+        self.patch(runner, "GRACE_SECONDS", -0.2)
+        slow = self.client.get(self.key)
+        self.get(other)
+        self.cluster.run(0.6)
+        self.forwarded.clear()
+        self.get(other)
+        self.assertEqual(self.forwarded, [])
+        self.assertRaises(Unavailable, self.result, slow)
 
     def test_back_at_the_owner(self) -> None:
         """When the owner leads again, the client goes back to it."""

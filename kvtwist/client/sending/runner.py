@@ -407,7 +407,7 @@ class RequestRunner:
         Either the node did not answer, or it could not reach a leader. It may be cut off from the
         other nodes, and not from this client (R9).
         """
-        if isinstance(error, NoAnswer):
+        if isinstance(error, NoAnswer) and not error.is_overtaken:
             self._leaders.avoid(link)
         elif isinstance(error, (OutcomeUnknown, Unavailable)) and not isinstance(error, KeyLocked):
             self._leaders.guess_next(key, link)

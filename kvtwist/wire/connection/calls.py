@@ -46,6 +46,7 @@ class CallsInFlight:
         self._bytes = 0
         self._earliest = inf  # no call in flight has an earlier deadline
         self._last_tag = 0
+        self._answered_tag = b"0"
         self._waiting: deque[Call] = deque()
         self._is_giving_room = False
         self._is_closed = False
@@ -98,6 +99,7 @@ class CallsInFlight:
         call = self._end(tag)
         if call is None:
             return
+        self._answered_tag = tag
         try:
             if isinstance(box, OversizedBox):
                 raise ValueError(f"it is over the limit {box.setting}={box.limit}")
@@ -124,6 +126,7 @@ class CallsInFlight:
             if end - at > box_bytes_max or call is None or call.codec.name not in ANSWERED:
                 break
             self._end(tag)
+            self._answered_tag = tag
             call.answered(values)
             at = end
         return at
@@ -157,7 +160,9 @@ class CallsInFlight:
                 if tag in unsent:
                     call.failed(NotSent(f"the connection had no room for it {within}"))
                 else:
-                    call.failed(NoAnswer(f"no answer {within}"))
+                    error = NoAnswer(f"no answer {within}")
+                    error.is_overtaken = int(self._answered_tag, 16) > int(tag, 16)
+                    call.failed(error)
         self._earliest = min([call.deadline for call in self._calls.values()], default=inf)
 
     def _expire_waiting(self, now: float) -> None:
