@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.errors import StorageError
-from kvtwist.storage.engine import NOT_CACHED, Engine
-from kvtwist.storage.records import StoredRecords, read_record
+from kvtwist.storage.engine import NOT_CACHED
+from kvtwist.storage.records import StoredRecords, read_records
 from kvtwist.storage.store import Store
 
 KEYS_PER_FETCH: Final = 64
@@ -58,7 +58,7 @@ class Prefetcher:
                     db_keys.append(db_key)
             if begun:
                 self._is_reading = True
-                self._store.read(partial(_read, db_keys)).addBoth(self._end, begun)
+                self._store.read(partial(read_records, db_keys)).addBoth(self._end, begun)
 
     def _end(
         self, found: list[RecordTuple | None] | Failure, begun: list[_Wanted]
@@ -73,9 +73,3 @@ class Prefetcher:
         if any(found):
             self.activate()
         return None
-
-
-def _read(db_keys: list[bytes], engine: Engine) -> list[RecordTuple | None]:
-    frames = engine.get_many(db_keys)
-    frames.reverse()  # `pop` frees each frame when it is decoded
-    return [None if (frame := frames.pop()) is None else read_record(key, frame) for key in db_keys]

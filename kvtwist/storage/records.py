@@ -216,10 +216,8 @@ class StoredRecords:
 
         :raises StoreDamaged: a record is damaged.
         """
-        frames = engine.get_many([self._prefix + key for key in keys])
-        frames.reverse()
-        # `pop` frees each frame when it is decoded: frames may be large.
-        return {key: self._read(key, frames.pop()) for key in keys}
+        found = read_records([self._prefix + key for key in keys], engine)
+        return dict(zip(keys, found, strict=True))
 
     def add_fetched(self, found: Mapping[bytes, RecordTuple | None]) -> None:
         """Keep these records until `forget_fetched`."""
@@ -292,6 +290,13 @@ def read_record(db_key: bytes, frame: bytes) -> RecordTuple:
         return decode_record(payload)
     except (MalformedBytes, UnknownKind) as error:
         raise StoreDamaged(f"the record {db_key[:60].hex()}: {error}") from error
+
+
+def read_records(db_keys: list[bytes], engine: Engine) -> list[RecordTuple | None]:
+    """Waits for the disk."""
+    frames = engine.get_many(db_keys)
+    frames.reverse()  # `pop` frees each frame when it is decoded: frames may be large
+    return [None if (frame := frames.pop()) is None else read_record(key, frame) for key in db_keys]
 
 
 def scan_records(

@@ -62,7 +62,7 @@ class Reconfiguration:
         self,
         liveness: Liveness,
         events: NodeEvents,
-        candidates: Callable[[Group], Sequence[str]] = lambda group: (group.owner,),
+        candidates: Callable[[Group], Sequence[str]],
     ) -> None:
         self._candidates = candidates
         self._liveness = liveness

@@ -191,7 +191,9 @@ class MoveTests(MoveCase):
         leader = self.replica(row.owner)
         node = self.cluster.nodes[int(row.owner[-1])]
         partitions: Any = partitions_of(node)
-        work = Reconfiguration(partitions._host._liveness, partitions._host._events)
+        work = Reconfiguration(
+            partitions._host._liveness, partitions._host._events, lambda group: (group.owner,)
+        )
         for generation in (2, 4):
             work.look([(replace(row, generation=generation), leader)])
             work.tick()

@@ -30,7 +30,7 @@ class EverybodyAlive:
 def reconfiguration_of(group: Group) -> Reconfiguration:
     events = NodeEvents(group.network.clock, "node-1", lambda: group.network.clock.now)
     events.groups = {ROW.id: ROW}
-    return Reconfiguration(EverybodyAlive(), events)
+    return Reconfiguration(EverybodyAlive(), events, lambda group: (group.owner,))
 
 
 class GenerationTests(SynchronousTestCase):

@@ -6,8 +6,10 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.groups import group_of
+from kvtwist.errors import StoreFailed
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication.replica import Replica
+from kvtwist.storage import prefetch
 from kvtwist.storage.engine import NOT_CACHED
 from kvtwist.storage.states import new_state
 from kvtwist.testing.memory_engine import MemoryEngine
@@ -48,6 +50,13 @@ class ColdDiskTests(DurableCase):
         self.assertIsNone(self.get("k"))
 
     def test_records_are_read_during_the_sync(self):
+        self.assertEqual(self.fetches_for_eight_puts(), 1)
+
+    def test_a_failed_prefetch_is_no_missing_record(self):
+        self.started(mock.patch.object(prefetch, "read_records", side_effect=StoreFailed("no")))
+        self.assertEqual(self.fetches_for_eight_puts(), 8)
+
+    def fetches_for_eight_puts(self):
         keys = "abcdefgh"
         self.result(self.client.put_many(dict.fromkeys(keys, "old")))
         self.cluster.run(2.0)
@@ -58,8 +67,8 @@ class ColdDiskTests(DurableCase):
         for key in keys:
             self.put(key, "longer")
             self.cluster.run(0.3)
-        self.assertEqual(fetch.call_count, 1)
         self.assertEqual(self.replicas().replica(group_of(0)).data_bytes, 8 * 7 + len("synced"))
+        return fetch.call_count
 
     def test_the_size_of_the_block_cache(self):
         resize = self.started(mock.patch.object(MemoryEngine, "resize_cache"))
