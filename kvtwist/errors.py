@@ -362,7 +362,7 @@ class NoAnswer(OutcomeUnknown):
 
     code = ""
     is_overtaken = False
-    """Whether the node has answered a later request, so it was not frozen."""
+    """Whether the node has answered another request in the second half of the wait."""
 
 
 class NodeFault(OutcomeUnknown):

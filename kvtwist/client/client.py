@@ -769,7 +769,7 @@ class Client(Recipes):
         arguments: Values,
         timeout_seconds: Duration | None = None,
     ) -> Deferred[Values]:
-        """Send a command that changes nothing to the node at *address*, once.
+        """Send a command to the node at *address*, once. Only a write can be `OutcomeUnknown`.
 
         :param timeout_seconds: by default the client's.
         """

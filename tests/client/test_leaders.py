@@ -177,6 +177,13 @@ class LearningTests(LeaderCase):
 
     def test_one_late_answer_is_no_sign_of_a_frozen_node(self) -> None:
         """From a distant node, even the error for a slow request comes too late."""
+        self.assertFalse(self.is_avoided(last_answer_seconds=0.2))
+
+    def test_an_early_answer_is_no_sign_of_life(self) -> None:
+        self.assertTrue(self.is_avoided(last_answer_seconds=0.0))
+
+    def is_avoided(self, last_answer_seconds: float) -> bool:
+        """After an attempt of 0.3 s without an answer, for another partition."""
         keys = (self.cluster.key_of(1, f"{at}") for at in range(50))
         groups = {group_of(partition_of(key.encode(), self.partitions)): key for key in keys}
         other = next(key for group, key in groups.items() if group != self.group)
@@ -184,12 +191,14 @@ class LearningTests(LeaderCase):
         self.patch(self.replicas(1).replica(self.group), "submit_read", lambda _: None)
         self.patch(runner, "GRACE_SECONDS", -0.2)
         slow = self.client.get(self.key)
+        self.cluster.run(last_answer_seconds)
         self.get(other)
-        self.cluster.run(0.6)
+        self.cluster.run(0.6 - last_answer_seconds)
         self.forwarded.clear()
         self.get(other)
-        self.assertEqual(self.forwarded, [])
+        was_forwarded = bool(self.forwarded)
         self.assertRaises(Unavailable, self.result, slow)
+        return was_forwarded
 
     def test_back_at_the_owner(self) -> None:
         """When the owner leads again, the client goes back to it."""

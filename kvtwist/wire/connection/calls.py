@@ -46,7 +46,8 @@ class CallsInFlight:
         self._bytes = 0
         self._earliest = inf  # no call in flight has an earlier deadline
         self._last_tag = 0
-        self._answered_tag = b"0"
+        self._has_new_answer = False  # since the last `expire`: a clock for each would cost more
+        self._answered_at = -inf
         self._waiting: deque[Call] = deque()
         self._is_giving_room = False
         self._is_closed = False
@@ -68,6 +69,7 @@ class CallsInFlight:
         data = codec.request(tag, arguments) if fast is None else fast
         size_bytes, calls = len(data), self._calls
         if not calls:
+            self._has_new_answer = False
             self._timeouts.watch(self)
         elif (
             len(calls) >= self._calls_max or self._bytes + size_bytes > self._bytes_max
@@ -99,7 +101,7 @@ class CallsInFlight:
         call = self._end(tag)
         if call is None:
             return
-        self._answered_tag = tag
+        self._has_new_answer = True
         try:
             if isinstance(box, OversizedBox):
                 raise ValueError(f"it is over the limit {box.setting}={box.limit}")
@@ -126,7 +128,7 @@ class CallsInFlight:
             if end - at > box_bytes_max or call is None or call.codec.name not in ANSWERED:
                 break
             self._end(tag)
-            self._answered_tag = tag
+            self._has_new_answer = True
             call.answered(values)
             at = end
         return at
@@ -134,11 +136,14 @@ class CallsInFlight:
     def failed(self, tag: bytes, box: Box) -> None:
         call = self._end(tag)
         if call is not None:
+            self._has_new_answer = True
             code, description = box.get(ERROR_CODE, b""), box.get(ERROR_DESCRIPTION, b"")
             call.failed(read_error(code, description))
 
     def expire(self, now: float) -> bool:
         """Fail the requests whose time is up. Returns whether others are in flight (`Timeouts`)."""
+        if self._has_new_answer:
+            self._has_new_answer, self._answered_at = False, now
         if self._earliest <= now:  # thousands of parked calls would make each look slow
             self._expire_in_flight(now)
         if self._waiting:
@@ -161,7 +166,7 @@ class CallsInFlight:
                     call.failed(NotSent(f"the connection had no room for it {within}"))
                 else:
                     error = NoAnswer(f"no answer {within}")
-                    error.is_overtaken = int(self._answered_tag, 16) > int(tag, 16)
+                    error.is_overtaken = now - self._answered_at < call.timeout_seconds / 2
                     call.failed(error)
         self._earliest = min([call.deadline for call in self._calls.values()], default=inf)
 
