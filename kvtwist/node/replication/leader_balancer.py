@@ -9,6 +9,9 @@ gets no leaderships, and hands each of its own to the next member of the row.
 The map can prefer other members to the owner. Leaderships only move up that order, so never in a
 circle.
 
+A *distant* member gets none while this node has a majority nearby. Each of its majorities would
+include one of those members, so not even a client beside it would gain.
+
 Only a few groups are handed over at a time. If that fails, or the leadership comes back, the next
 attempt waits longer each time. So a node that restarts again and again does not interrupt its
 partitions each time.
@@ -22,6 +25,7 @@ from typing import Final, Protocol
 
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.groups import Group
+from kvtwist.core.raft.quorum import majority
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.replica import Replica
 
@@ -31,6 +35,9 @@ STABLE_TICKS: Final = 40
 HANDOVERS_MAX: Final = 8
 """Groups handed over in one round."""
 DELAY_ROUNDS_MAX: Final = 128
+DISTANT_SECONDS: Final = 0.05
+DISTANT_FACTOR: Final = 10
+"""A distant member has a longer round trip than that, and so many times that of a majority."""
 
 
 class Liveness(Protocol):
@@ -48,9 +55,17 @@ class LeaderBalancer:
     """Decides which leaderships this node hands over.
 
     :param name: of this node.
+    :param round_trip_seconds: to a member; ``None`` if it is unknown.
     """
 
-    def __init__(self, name: str, liveness: Liveness, events: NodeEvents) -> None:
+    def __init__(
+        self,
+        name: str,
+        liveness: Liveness,
+        events: NodeEvents,
+        round_trip_seconds: Callable[[str], float | None],
+    ) -> None:
+        self._round_trip_seconds = round_trip_seconds
         self._name = name
         self._events = events
         self._liveness = liveness
@@ -82,6 +97,8 @@ class LeaderBalancer:
             for name in dict.fromkeys((*candidates(group), *group.members) if is_slow else better):
                 if name in slow or self._liveness.alive_ticks(name) < STABLE_TICKS:
                     continue
+                if not is_slow and self._is_distant(name, group, slow):
+                    continue
                 to = group.replica_of(name)
                 if to is not None and replica.hand_over(to):
                     self._events.leadership_handed_over(
@@ -93,6 +110,12 @@ class LeaderBalancer:
                     self._next_round[group.id] = self._rounds + delay
                     self._attempts[group.id] = attempt + 1
                     break
+
+    def _is_distant(self, name: str, group: Group, slow: Container[str]) -> bool:
+        seconds = self._round_trip_seconds(name) or 0.0
+        others = [self._round_trip_seconds(each) for each in group.members if each not in slow]
+        near = [each for each in others if each is not None and DISTANT_FACTOR * each < seconds]
+        return seconds > DISTANT_SECONDS and len(near) + 1 >= majority(len(group.members))
 
     def hand_over_all(self, led: Iterable[tuple[Group, Replica]], cause: str) -> None:
         """Hand all groups over to the replicas with the most complete logs.

@@ -184,6 +184,10 @@ class RaftTransport:
         peer = self._peers.get(name)
         return peer is not None and leads_to(peer.control, name)
 
+    def round_trip_seconds(self, name: str) -> float | None:
+        """Of the last ping to another member, if it is connected."""
+        return self._peers[name].control.round_trip_seconds if self.has_link_to(name) else None
+
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
         del self._peers[peer.member.name]

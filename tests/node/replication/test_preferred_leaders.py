@@ -11,6 +11,7 @@ from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.notes import notes
 from kvtwist.errors import Refused
 from kvtwist.node.controller.reconfiguration import Reconfiguration
+from tests.cluster import ip_of
 from tests.durable import DurableCase
 
 
@@ -40,6 +41,26 @@ class PreferredLeaderTests(DurableCase):
         self.assertEqual({*self.leaders()}, {"node-3"})
         self.prefer("spread")
         self.assertEqual(self.leaders(), spread)
+
+    def delay(self, is_far):
+        network = self.cluster.network
+        self.patch(network, "delay_seconds", lambda *ends: 0.04 if is_far(ends) else 0.0005)
+        self.cluster.run(2)
+
+    def test_a_member_far_from_a_majority_gets_no_leadership(self):
+        self.prefer("node:node-1")
+        self.assertEqual({*self.leaders()}, {"node-1"})
+        self.delay(lambda ends: ip_of(3) in ends)
+        for place in ("node:node-3", "spread"):
+            self.prefer(place)
+            self.assertNotIn("node-3", self.leaders())
+        self.delay(lambda _: False)
+        self.assertIn("node-3", self.leaders())
+
+    def test_members_at_equal_distances(self):
+        self.delay(lambda _: True)
+        self.prefer("node:node-3")
+        self.assertEqual({*self.leaders()}, {"node-3"})
 
     def test_a_zone_shares_the_leaders(self):
         topology = self.cluster.nodes[1].cluster.founded()
