@@ -17,6 +17,8 @@ value here takes one pair, so it has up to `kvtwist.wire.amp.boxes.VALUE_BYTES_M
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
+from struct import Struct
 from typing import Any, Final, TypeAlias
 
 from kvtwist.wire.amp.boxes import ANSWER, ASK, COMMAND, VALUE_BYTES_MAX
@@ -67,6 +69,7 @@ _PUT: Final = _name(COMMAND) + _name(PUT) + _name(b"key")
 _VALUE: Final = _name(b"value")
 _REQUEST_ID: Final = _name(b"request_id") + bytes((0, REQUEST_ID_BYTES))
 _END: Final = b"\0\0"
+_size: Final = Struct(">H").pack
 _STALE_AND_END: Final = _name(b"consistency") + _name(b"%d" % STALE) + _END
 _RAFT: Final = _name(COMMAND) + _name(RAFT) + _name(b"cluster") + bytes((0, CLUSTER_ID_BYTES))
 _MESSAGES: Final = _name(b"messages")
@@ -107,7 +110,7 @@ def write_request(name: bytes, tag: bytes, arguments: Mapping[str, Any]) -> byte
     key, timeout_ms = arguments["key"], arguments.get("timeout_ms")
     if not timeout_ms or arguments.get("forwarded") or len(key) > VALUE_BYTES_MAX:
         return None
-    pieces = [ASK_HEADS[len(tag)], tag, _GET, len(key).to_bytes(2, "big"), key]
+    pieces = [ASK_HEADS[len(tag)], tag, _GET, _size(len(key)), key]
     ttl_ms = None
     consistency = None
     if name == GET:
@@ -120,18 +123,23 @@ def write_request(name: bytes, tag: bytes, arguments: Mapping[str, Any]) -> byte
         if len(value) > VALUE_BYTES_MAX:
             return None
         pieces[2] = _PUT
-        pieces += (_VALUE, len(value).to_bytes(2, "big"), value)
+        pieces += (_VALUE, _size(len(value)), value)
         if request_id is not None:
             if len(request_id) != REQUEST_ID_BYTES:
                 return None
             pieces += (_REQUEST_ID, request_id)
-    digits = b"%d" % timeout_ms
-    pieces += (_TIMEOUT_HEADS[len(digits)], digits, _END)
+    pieces += (_timeout_pair(timeout_ms), _END)
     if ttl_ms is not None:
         pieces[-1] = _ttl_and_end(ttl_ms)
     elif consistency is not None:
         pieces[-1] = _STALE_AND_END
     return b"".join(pieces)
+
+
+@lru_cache(16)  # first attempts have the same timeout
+def _timeout_pair(timeout_ms: int) -> bytes:
+    digits = b"%d" % timeout_ms
+    return _TIMEOUT_HEADS[len(digits)] + digits
 
 
 def read_answer(stream: bytes, at: int) -> Answer | None:
@@ -289,7 +297,7 @@ def put_answer(version: int) -> bytes:
 
 def get_answer(version: int, value: bytes) -> bytes:
     """The answer to a `Get` with a value, without its beginning up to the tag."""
-    digits, size = b"%d" % version, len(value).to_bytes(2, "big")
+    digits, size = b"%d" % version, _size(len(value))
     return b"".join((_VERSION_HEADS[len(digits)], digits, _VALUE, size, value, _END))
 
 
