@@ -59,7 +59,7 @@ def status(
     A partition is available while a majority of its replicas take part. It is "short of a replica"
     if one is down or behind. Then no data is lost, but fewer other nodes may fail. A partition
     that another member than its owner leads works as well. The owner leads again soon after it
-    returns.
+    returns, unless it is far from a majority.
 
     kvcli asks all nodes at the same time, and waits for one second. --json prints all details, for
     monitoring. With --wait it asks again and again. So you can restart one node after another

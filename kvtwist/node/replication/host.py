@@ -99,7 +99,7 @@ class ReplicaHost:
         self._liveness = liveness
         self._witness = witness
         self._versions = versions
-        self._leader_balancer = LeaderBalancer(name, liveness, events, transport.round_trip_seconds)
+        self._leader_balancer = LeaderBalancer(name, liveness, events, transport.round_trips)
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
         self._snapshot_receiver.check_size = self._check_snapshot_size

@@ -55,7 +55,7 @@ class LeaderBalancer:
     """Decides which leaderships this node hands over.
 
     :param name: of this node.
-    :param round_trip_seconds: to a member; ``None`` if it is unknown.
+    :param round_trips: the seconds of the last pings to a member.
     """
 
     def __init__(
@@ -63,9 +63,9 @@ class LeaderBalancer:
         name: str,
         liveness: Liveness,
         events: NodeEvents,
-        round_trip_seconds: Callable[[str], float | None],
+        round_trips: Callable[[str], list[float]],
     ) -> None:
-        self._round_trip_seconds = round_trip_seconds
+        self._round_trips = round_trips
         self._name = name
         self._events = events
         self._liveness = liveness
@@ -97,7 +97,7 @@ class LeaderBalancer:
             for name in dict.fromkeys((*candidates(group), *group.members) if is_slow else better):
                 if name in slow or self._liveness.alive_ticks(name) < STABLE_TICKS:
                     continue
-                if not is_slow and self._is_distant(name, group, slow):
+                if not is_slow and self._is_distant(name, group):
                     continue
                 to = group.replica_of(name)
                 if to is not None and replica.hand_over(to):
@@ -111,10 +111,12 @@ class LeaderBalancer:
                     self._attempts[group.id] = attempt + 1
                     break
 
-    def _is_distant(self, name: str, group: Group, slow: Container[str]) -> bool:
-        seconds = self._round_trip_seconds(name) or 0.0
-        others = [self._round_trip_seconds(each) for each in group.members if each not in slow]
-        near = [each for each in others if each is not None and DISTANT_FACTOR * each < seconds]
+    def _is_distant(self, name: str, group: Group) -> bool:
+        """Its last ping counts, and the best of each other member: a mistake must only delay a
+        handover, because none is taken back."""
+        seconds = (self._round_trips(name) or [0.0])[-1]
+        others = [self._round_trips(each) for each in group.members if each != name]
+        near = [each for each in others if each and DISTANT_FACTOR * min(each) < seconds]
         return seconds > DISTANT_SECONDS and len(near) + 1 >= majority(len(group.members))
 
     def hand_over_all(self, led: Iterable[tuple[Group, Replica]], cause: str) -> None:

@@ -184,9 +184,10 @@ class RaftTransport:
         peer = self._peers.get(name)
         return peer is not None and leads_to(peer.control, name)
 
-    def round_trip_seconds(self, name: str) -> float | None:
-        """Of the last ping to another member, if it is connected."""
-        return self._peers[name].control.round_trip_seconds if self.has_link_to(name) else None
+    def round_trips(self, name: str) -> list[float]:
+        """The seconds that the last pings to another member took."""
+        peer = self._peers.get(name)
+        return [] if peer is None else [*peer.control.round_trips]
 
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""

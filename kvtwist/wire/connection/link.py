@@ -12,6 +12,7 @@ attempt.
 from __future__ import annotations
 
 import errno
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -98,6 +99,7 @@ class Link:
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
     :ivar refused: the refusal, if the last handshake ended with one.
     :ivar round_trip_seconds: how long the last ping took; ``None`` if there is no connection.
+    :ivar round_trips: the same for the last few pings, also of earlier connections.
     :ivar is_first_attempt: whether the first attempt has not ended yet.
     :ivar is_resolving: whether no attempt has got past the lookup of the name yet.
     :ivar was_connected: whether it has ever had a connection, with or without a handshake.
@@ -133,6 +135,7 @@ class Link:
         self.was_connected = self.was_accepted = self.is_turned_away = self.is_mute = False
         self.is_quiet = False
         self._on_ping = on_ping
+        self.round_trips: deque[float] = deque(maxlen=8)
         self._reactor = reactor
         self._tls = tls
         self._seconds = timeouts.seconds
@@ -355,6 +358,7 @@ class Link:
 
     def _pinged(self, _: Arguments, began: float) -> None:
         self.round_trip_seconds = self._seconds() - began
+        self.round_trips.append(self.round_trip_seconds)
 
     def _lost(self, connection: Connection, reason: Failure | None) -> None:
         if self.connection is connection:

@@ -53,7 +53,7 @@ class LeaderBalancerTests(SynchronousTestCase):
         self.heard = FakeLiveness()
         self.group = first_group(2, ("node-1", "node-2", "node-3"))
         self.events = NodeEvents(Clock(), "node-2", lambda: 0.0)
-        self.balancer = LeaderBalancer("node-2", self.heard, self.events, lambda _: None)
+        self.balancer = LeaderBalancer("node-2", self.heard, self.events, lambda _: [])
 
     def looks(self, count: int, replica: FakeReplica, group: Group | None = None) -> None:
         for _ in range(count):

@@ -54,8 +54,24 @@ class PreferredLeaderTests(DurableCase):
         for place in ("node:node-3", "spread"):
             self.prefer(place)
             self.assertNotIn("node-3", self.leaders())
+        self.prefer("node:node-1")
+        self.leaders()
+        self.prefer("node:node-3")
+        self.delay(lambda _: True)  # for two pings
+        self.delay(lambda ends: ip_of(3) in ends)
+        self.assertNotIn("node-3", self.leaders())
         self.delay(lambda _: False)
         self.assertIn("node-3", self.leaders())
+
+    def test_nor_while_the_near_follower_restarts(self):
+        self.prefer("node:node-1")
+        self.leaders()
+        self.delay(lambda ends: ip_of(3) in ends)
+        self.cluster.crash(2)
+        self.prefer("node:node-3")
+        self.cluster.run(3)
+        self.restart(2)
+        self.assertNotIn("node-3", self.leaders())
 
     def test_members_at_equal_distances(self):
         self.delay(lambda _: True)
