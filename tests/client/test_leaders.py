@@ -200,6 +200,17 @@ class LearningTests(LeaderCase):
         self.assertRaises(Unavailable, self.result, slow)
         return was_forwarded
 
+    def test_no_attempt_ends_for_a_retry_that_would_be_too_late(self) -> None:
+        self.client = self.cluster.client(1, timeout_seconds=1.0)
+        self.put(self.key, "v")
+        for seconds in (0.225, 0.225, 0.36):
+            self.patch(
+                self.cluster.network,
+                "delay_seconds",
+                lambda *ends, far=seconds: far if CLIENT_IP in ends else 0.0005,
+            )
+            self.assertEqual(self.get(self.key), b"v")
+
     def test_back_at_the_owner(self) -> None:
         """When the owner leads again, the client goes back to it."""
         self.put(self.key, "v")
