@@ -211,6 +211,22 @@ class LearningTests(LeaderCase):
             )
             self.assertEqual(self.get(self.key), b"v")
 
+    def test_one_stall_does_not_cost_the_retry_at_a_frozen_leader(self) -> None:
+        self.client = self.cluster.client(1, timeout_seconds=2.0)
+        self.put(self.key, "v")
+        hosts = [self.cluster.network.host(ip_of(number)) for number in (1, 2, 3)]
+        for host in hosts:
+            host.freeze()
+        stalled = gatherResults([self.client.put(self.key, "x") for _ in range(3)])
+        self.cluster.run(1.0)
+        for host in hosts:
+            host.thaw()
+        self.result(stalled)
+        self.assertTrue(self.led_by(1))
+        hosts[0].freeze()
+        self.put(self.key, "w")
+        self.assertEqual(self.get(self.key), b"w")
+
     def test_back_at_the_owner(self) -> None:
         """When the owner leads again, the client goes back to it."""
         self.put(self.key, "v")

@@ -149,7 +149,7 @@ class BulkSender(Generic[_Key, _Result]):
             attempt_timeout_ms(size_bytes, 0) / 1000 if self._is_write else 2 * ATTEMPT_SECONDS
         )
         sent_at = self._seconds()
-        seconds = max(seconds, min(window.answer_seconds(), (self._deadline - sent_at) / 2))
+        seconds = window.attempt_seconds(seconds, self._deadline - sent_at)
         try:
             answer = await self._runner.call_once(
                 link, request.command, arguments, self._deadline, seconds

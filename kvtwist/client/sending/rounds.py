@@ -194,10 +194,8 @@ class Round:
         if self._before:
             arguments["versions"] = [self._before[key].version for key in keys]
         sent_at = self._seconds()
-        seconds = max(
-            (attempt_timeout_ms(sum(map(len, keys)), attempt) + len(keys)) / 1000,
-            min(window.answer_seconds(), (self._deadline - sent_at) / 2),
-        )
+        least_ms = attempt_timeout_ms(sum(map(len, keys)), attempt) + len(keys)
+        seconds = window.attempt_seconds(least_ms / 1000, self._deadline - sent_at)
         try:
             answer = await self._runner.call_once(
                 link, ObserveKeys, arguments, self._deadline, seconds

@@ -12,8 +12,7 @@ requests had timed out.
 
 The client sends a write without a session only once, so this attempt may take all the time that the
 request has. All other attempts have a shorter timeout: a node that hangs costs only one attempt.
-That timeout grows with the latency, because retries would make a busy cluster even busier. If
-less than that latency would be left for a retry, the attempt is the last one.
+That timeout grows with the latency, because retries would make a busy cluster even busier.
 """
 
 from __future__ import annotations
@@ -342,11 +341,7 @@ class RequestRunner:
             timeout_ms = attempt_timeout_ms(request.size_bytes, request.attempts)
         window = request.window
         if window is not None and window.latency_seconds > _SLOW_SECONDS:
-            answer_seconds = window.answer_seconds()
-            timeout_ms = max(timeout_ms, whole_ms(min(answer_seconds, left_seconds / 2)))
-            retry_seconds = left_seconds - timeout_ms / 1000 - GRACE_SECONDS
-            if retry_seconds < answer_seconds / LATENCIES_TO_ANSWER:
-                timeout_ms = whole_ms(left_seconds)
+            timeout_ms = whole_ms(window.attempt_seconds(timeout_ms / 1000, left_seconds))
         is_only_attempt = write_attempts is not None and request_id is None
         if is_only_attempt or timeout_ms > left_seconds * 1000:
             timeout_ms = whole_ms(left_seconds)

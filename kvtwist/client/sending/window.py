@@ -56,6 +56,8 @@ DISK_TIMEOUT_PART: Final = 0.5
 """The time that is allowed for slow disks is at most this part of the client's timeout."""
 LATENCIES_TO_ANSWER: Final = 3
 """An answer is expected within so many times the recent latency."""
+RETRY_SECONDS: Final = 0.2
+"""From the timeout of an attempt to the next one: the wait for the node's error, and a pause."""
 IDLE_SECONDS: Final = 1.0
 """After this time without an answer, what a window has learned about the load is out of date."""
 SHED_PER_TURN: Final = 500
@@ -105,7 +107,10 @@ class Window:
         "_is_congested",
         "_is_draining",
         "_limit_max",
+        "_sample_seconds",
+        "_sampled_at",
         "_start",
+        "_usual_seconds",
         "_waiting",
         "_windows",
         "disk_seconds",
@@ -127,7 +132,9 @@ class Window:
         self.trouble: KvtwistError | None = None
         self._base_seconds = windows.base_seconds_max
         self._calm_seconds = 0.0  # a faster answer changes nothing
-        self._answered_at = 0.0
+        self._answered_at = self._sampled_at = 0.0
+        # The lower latency of two requests that did not overlap, so one stall does not raise it.
+        self._usual_seconds = self._sample_seconds = 0.0
         # Each with its deadline, its number, the middle of its time, and its weight.
         self._waiting: list[tuple[float, int, float, int, Waiter]] = []
         self._arrivals = 0
@@ -188,6 +195,9 @@ class Window:
         self.trouble = None
         if seconds > PAUSE_SECONDS_MIN and windows.timeouts.was_paused_since(sent_at):
             return  # it says nothing about the cluster
+        if sent_at >= self._sampled_at:
+            self._usual_seconds = min(seconds, self._sample_seconds)
+            self._sample_seconds, self._sampled_at = seconds, now
         if seconds > self.latency_seconds:
             self.latency_seconds = seconds
         else:
@@ -225,6 +235,12 @@ class Window:
         if self._is_out_of_date():
             return self.disk_seconds
         return max(self.disk_seconds, LATENCIES_TO_ANSWER * self.latency_seconds)
+
+    def attempt_seconds(self, least_seconds: float, left_seconds: float) -> float:
+        """The timeout of an attempt: all that is left, if a retry could not finish."""
+        seconds = max(least_seconds, min(self.answer_seconds(), left_seconds / 2))
+        is_last = seconds + RETRY_SECONDS + self._usual_seconds > left_seconds
+        return left_seconds if is_last and not self._is_out_of_date() else seconds
 
     def shed_error(self) -> Unavailable:
         """The error of a request that gets no place."""
