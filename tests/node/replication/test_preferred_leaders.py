@@ -26,8 +26,8 @@ class PreferredLeaderTests(DurableCase):
     def prefer(self, place):
         self.result(self.client.change_map("set", "leaders", place))
 
-    def leaders(self):
-        self.cluster.run(8)
+    def leaders(self, after_seconds=8):
+        self.cluster.run(after_seconds)
         return [each.name for each in self.result(self.client.topology()).leaders]
 
     def test_a_node_leads_while_it_is_healthy(self):
@@ -72,6 +72,13 @@ class PreferredLeaderTests(DurableCase):
         self.cluster.run(3)
         self.restart(2)
         self.assertNotIn("node-3", self.leaders())
+
+    def test_a_leader_that_has_become_distant_hands_over_soon(self):
+        self.prefer("node:node-3")
+        self.leaders()
+        self.delay(lambda ends: ip_of(3) in ends)
+        self.prefer("node:node-1")
+        self.assertEqual({*self.leaders(3)}, {"node-1"})
 
     def test_members_at_equal_distances(self):
         self.delay(lambda _: True)
