@@ -14,7 +14,7 @@ from tests.simulation.transactions.plan import draw
 from tests.simulation.transactions.simulation import TransactionSimulation, run
 from tests.simulation.transactions.simulator import MINIMUM_PER_RUN, SIMULATOR
 
-SEEDS = range(20)
+SEEDS = range(40)
 HUNTED_SEEDS = range(100)
 """A hunt ends at its first finding, mostly within ten."""
 FIRST_SEEDS = {
