@@ -453,6 +453,7 @@ class Status(amp.Command):
       (`kvtwist.core.status.histogram.BOUNDS_SECONDS`).
     * ``cluster_version``, ``cluster_version_supported`` and ``cluster_version_max``: that of its
       map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).
+    * ``not_ready``: why this member cannot serve, if it hears no majority or cannot write.
 
     A node with a disk adds:
 
@@ -504,6 +505,7 @@ class Status(amp.Command):
         (b"free_bytes", Natural(optional=True)),
         (b"free_bytes_min", Natural(optional=True)),
         (b"syncs", Numbers(optional=True)),
+        (b"not_ready", amp.Unicode(optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS
 

@@ -56,8 +56,7 @@ async def status(
 
 
 async def _wait_until_complete(client: Client, peers: str, wait: Wait) -> Survey:
-    """Wait until each group has all its replicas, and no replica is behind. Return the answers that
-    say so."""
+    """Wait until nothing is `_missing`. Return the answers that say so."""
     while True:
         survey = survey_of(client)
         try:
@@ -89,6 +88,10 @@ def _missing(survey: ClusterStatus) -> str:
     copies = useful_voters(known.settings.replicas, staying)
     if known.settings.durable and known.replicas_in_force < copies:
         return f"each partition gets {copies} replicas when the new members are active"
+    joining = {each.name for each in known.members if each.state == JOINING}
+    for name, answer in survey.by_name().items():
+        if name in joining and answer["not_ready"]:
+            return str(answer["not_ready"])
     return ""
 
 

@@ -148,8 +148,8 @@ class Reconfiguration:
         }
 
     def _hand_over(self, work: _Work, step: HandOverFirst) -> None:
-        """Hand over to the best candidate. Any other leader would soon hand over to it, and each
-        time the group accepts no writes for a moment."""
+        """Hand over to the best candidate. Unless it is distant, any other leader would soon hand
+        over to it, and each time the group accepts no writes for a moment."""
         if self._tick < work.hand_over_tick:
             return
         group, replica = work.group, work.replica

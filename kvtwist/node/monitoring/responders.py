@@ -110,6 +110,7 @@ class StatusResponders:
             "cluster_version_supported": support.version,
             "cluster_version_max": support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
+            "not_ready": (self._reports.trouble() or None) if topology else None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._router.request_counts(),
             **self._reports.status(),

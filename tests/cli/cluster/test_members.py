@@ -314,6 +314,20 @@ class NotesTests(MembersTestCase):
         self.assertIn("Each write still has 3 replicas.", self.headline[1])
 
 
+class JoinerTests(MembersTestCase):
+    def test_status_waits_until_it_is_ready(self) -> None:
+        """It has no replica yet, so none is missing."""
+        network = self.cluster.network
+        self.cluster.run(RISE_SECONDS)
+        self.join(4)
+        with network.cut(ip_of(4), ip_of(2)), network.cut(ip_of(4), ip_of(3)):
+            network.run(2.0)
+            with self.assertRaisesRegex(Unavailable, "node-4 hears 1 of the 3"):
+                self.run_command(status, PEERS, False, self.wait(1.0))
+        self.lines_of(status, PEERS, False, self.wait(5.0))
+        self.assertEqual(self.cluster.nodes[4].trouble(), "")
+
+
 class FiveMembersTests(MembersTestCase):
     size = 5
 
