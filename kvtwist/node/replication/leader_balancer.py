@@ -113,15 +113,15 @@ class LeaderBalancer:
 
     def _is_distant(self, name: str, group: Group) -> bool:
         """Its last ping counts, and the best of each other member: a mistake must only delay a
-        handover, because none is taken back. If their last three are slow too, this node has moved.
+        handover, because none is taken back. If its own pings have risen too, this node may have
+        moved, and the others must also be near by their last three.
         """
-        seconds = (self._round_trips(name) or [0.0])[-1]
+        pings = self._round_trips(name) or [0.0]
+        seconds = pings[-1]
         others = [self._round_trips(each) for each in group.members if each != name]
-        near = [
-            each
-            for each in others
-            if each and max(DISTANT_FACTOR * min(each), 2 * min(each[-3:])) < seconds
-        ]
+        near = [each for each in others if each and DISTANT_FACTOR * min(each) < seconds]
+        if 2 * min(pings) < min(pings[-3:]):
+            near = [each for each in near if 2 * min(each[-3:]) < seconds]
         return seconds > DISTANT_SECONDS and len(near) + 1 >= majority(len(group.members))
 
     def hand_over_all(self, led: Iterable[tuple[Group, Replica]], cause: str) -> None:

@@ -73,6 +73,15 @@ class PreferredLeaderTests(DurableCase):
         self.restart(2)
         self.assertNotIn("node-3", self.leaders())
 
+    def test_nor_while_the_near_follower_is_slow(self):
+        self.prefer("node:node-1")
+        self.leaders()
+        self.delay(lambda ends: ip_of(3) in ends)
+        self.prefer("node:node-3")
+        self.leaders()
+        self.delay(lambda _: True)
+        self.assertNotIn("node-3", self.leaders(3))
+
     def test_a_leader_that_has_become_distant_hands_over_soon(self):
         self.prefer("node:node-3")
         self.leaders()
