@@ -89,12 +89,16 @@ def backup_of(state: StateView) -> StateView:
     return state
 
 
-def read_snapshot(view: EngineView, group: int, *, for_backup: bool = False) -> Snapshot | None:
+def read_snapshot(
+    view: EngineView, group: int, *, for_backup: bool = False, now_ms: int = 0
+) -> Snapshot | None:
     """Return the group's state in *view* as a snapshot. ``None`` if there is none.
 
     Any thread may read its chunks, one after the other, while the view is open.
 
     :param for_backup: whether to apply `backup_of`.
+    :param now_ms: for a backup, the leader's log time just before the view. The stored one stands
+        still between entries, which would lengthen the TTLs.
     :raises StoreDamaged: some of the data is damaged. Reading a chunk can raise this too. The
         receiver refuses a stream that ends early.
     """
@@ -106,7 +110,7 @@ def read_snapshot(view: EngineView, group: int, *, for_backup: bool = False) -> 
         header.generation,
         header.revision,
         header.applied_index,
-        header.log_time_ms,
+        max(header.log_time_ms, now_ms),
         sessions,
         _StoredRecords(view, group, header),
         load_transactions(view, group, header).items(),

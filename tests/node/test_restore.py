@@ -93,7 +93,8 @@ class OtherNumberTests(RestoreCase):
         for key in expiring:
             self.result(self.client.put(key, "", ttl_seconds=20))
             self.cluster.run(0.3)
-        self.result(self.client.put_many({f"{{{key}}}": "stamps the log" for key in expiring}))
+        self.result(self.client.put_many({f"{{{key}}}": "stamps the log" for key in expiring[:2]}))
+        self.cluster.run(3)  # no entry records this time
         before = self.result(self.client.get_many(expiring))
         self.result(self.begin_backup())
         for partitions in (1, 4, 32):

@@ -36,15 +36,18 @@ def duration_seconds_max(size_bytes: int) -> float:
 class PartitionReader:
     """Reads one partition. `open_partition` creates it.
 
-    :param for_backup: as for `read_snapshot`.
+    *for_backup* and *now_ms* are as for `read_snapshot`.
 
     :ivar header: of the state that is read.
     """
 
-    def __init__(self, store: Store, engine: Engine, group: int, for_backup: bool) -> None:
+    def __init__(
+        self, store: Store, engine: Engine, group: int, for_backup: bool, now_ms: int = 0
+    ) -> None:
         """Runs on the store's thread."""
         self._store = store
         self._for_backup = for_backup
+        self._now_ms = now_ms
         self._views = ExitStack()
         view = self._views.enter_context(engine.view(*snapshot_ends(group)))
         header = load_header(group, view)
@@ -64,7 +67,7 @@ class PartitionReader:
         return load_transactions(self._view, self._group, self.header).latest
 
     def _read(self, view: EngineView, group: int) -> Generator[tuple[bytes, bool], None, None]:
-        snapshot = read_snapshot(view, group, for_backup=self._for_backup)
+        snapshot = read_snapshot(view, group, for_backup=self._for_backup, now_ms=self._now_ms)
         assert snapshot is not None, "its header was there"
         chunks, gathered = snapshot.chunks(_CHUNK_BYTES), []
         for chunk in chunks:
@@ -104,7 +107,7 @@ class PartitionReader:
 
 
 def open_partition(
-    store: Store, group: int, *, for_backup: bool = False
+    store: Store, group: int, *, for_backup: bool = False, now_ms: int = 0
 ) -> Deferred[PartitionReader]:
     """A reader of *group* as it is now."""
-    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup))
+    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup, now_ms))

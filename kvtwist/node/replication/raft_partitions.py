@@ -142,9 +142,10 @@ class RaftPartitions:
     def _open_reader(self, replica: Replica, is_confirmed: bool) -> Deferred[PartitionReader]:
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
+        now_ms = replica.stamp_ms() if replica.leads else 0
         saved = replica.when_saved() if is_confirmed else replica.applied_is_saved()
         return saved.addCallback(
-            lambda _: open_partition(self._store, replica.group, for_backup=True)
+            lambda _: open_partition(self._store, replica.group, for_backup=True, now_ms=now_ms)
         )
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
