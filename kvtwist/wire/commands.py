@@ -462,6 +462,7 @@ class Status(amp.Command):
     * ``trouble``: a text that explains the condition.
     * ``sync_ms``: how long its latest syncs took; 0 below 50 ms.
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
+    * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
     * ``syncs``: how many syncs took how long, like ``durations``; only ``with_syncs``.
     * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
@@ -506,6 +507,7 @@ class Status(amp.Command):
         (b"free_bytes_min", Natural(optional=True)),
         (b"syncs", Numbers(optional=True)),
         (b"not_ready", amp.Unicode(optional=True)),
+        (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS
 

@@ -48,7 +48,7 @@ class LeaderCase(DurableCase):
         """Make another node lead the partition of this key."""
         for node in self.cluster.nodes.values():
             partitions: Any = partitions_of(node)
-            self.patch(partitions._host._leader_balancer, "balance", lambda *_: None)
+            self.patch(partitions._host.leader_balancer, "balance", lambda *_: None)
         replica = self.replicas(1).replica(self.group)
         partitions = partitions_of(self.cluster.nodes[1])
         heir = partitions._host.groups[self.group].replica_of(f"node-{number}")

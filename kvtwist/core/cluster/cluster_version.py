@@ -27,6 +27,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.core.state import commands, operations, steps
 from kvtwist.core.words import joined
+from kvtwist.errors import KvtwistError, Refused, Unavailable
 
 FIRST_VERSION: Final = 1
 CLUSTER_VERSION: Final = 4
@@ -101,6 +102,14 @@ def common_version(members: Mapping[str, Support | None]) -> int:
     :param members: ``None`` for one that has not said it.
     """
     return min(FIRST_VERSION if each is None else each.allowed for each in members.values())
+
+
+def too_low(needed: int, version: int, supports: Mapping[str, Support | None]) -> KvtwistError:
+    """The error of a request that needs more than *version*. Clients retry if nobody blocks it."""
+    what = f"this request needs cluster version {needed}, and the cluster has version {version}"
+    if why := blockers(needed, supports):
+        return Refused(f"{what}: {why}")
+    return Unavailable(f"{what}: it rises in a moment")
 
 
 def blockers(version: int, members: Mapping[str, Support | None]) -> str:

@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvtwist.core.address import parse_address
-from kvtwist.core.cluster.cluster_version import LEADERS_SINCE, Support, too_old
+from kvtwist.core.cluster.cluster_version import LEADERS_SINCE, Support, too_low, too_old
 from kvtwist.core.cluster.groups import LEAVING, Group, WantedReplica, group_of, partition_of_group
 from kvtwist.core.cluster.topology import (
     ACTIVE,
@@ -79,7 +79,7 @@ def change(
         case "remove", (node,):
             return remove(topology, node, seen)
         case "set", ("leaders", place):
-            return prefer_leaders(topology, place)
+            return prefer_leaders(topology, place, seen)
         case "set", (setting, value):
             return change_setting(topology, setting, _number(value))
         case "revoke", (_, *_):
@@ -222,7 +222,7 @@ def change_setting(topology: Topology, name: str, value: int) -> Topology:
     return _with(after, replicas_in_force=min(after.replicas_in_force, after.replicas_wanted))
 
 
-def prefer_leaders(topology: Topology, place: str) -> Topology:
+def prefer_leaders(topology: Topology, place: str, seen: Seen) -> Topology:
     """Let the members at *place* lead the partitions of which they have replicas."""
     if place != SPREAD:
         if not any(each.is_at(place) for each in topology.members):
@@ -231,7 +231,8 @@ def prefer_leaders(topology: Topology, place: str) -> Topology:
                 "name from kvcli member list"
             )
         if topology.cluster_version < LEADERS_SINCE:  # an older leader would hand them back
-            raise Refused(f"this needs cluster version {LEADERS_SINCE}: see kvcli status")
+            # Not `Unavailable`, which is reported as a missing majority.
+            raise Refused(str(too_low(LEADERS_SINCE, topology.cluster_version, seen.supports)))
     return _with(topology, leaders=place)
 
 

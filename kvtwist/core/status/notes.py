@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any
 
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ACTIVE, Member
@@ -71,6 +72,19 @@ def _of_leaders(partition_map: PartitionMap, verdicts: Sequence[Verdict]) -> str
             reasons.setdefault(why, []).append(each.partition)
     lacks = [f"{why} {partitions(numbers)}" for why, numbers in reasons.items()]
     return f"leaders prefer {place}" + (f", which {joined(lacks)}" if lacks else "")
+
+
+def distance_notes(answers: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    """:param answers: the status of each member."""
+    leaders: dict[str, list[str]] = {}
+    for leader, answer in answers.items():
+        for name in answer.get("distant") or ():
+            leaders.setdefault(name, []).append(leader)
+    for name, others in sorted(leaders.items()):
+        yield (
+            f"{name} is too far from a majority to get leaderships from {names(others)}: see the "
+            "metric kvtwist_round_trip_seconds"
+        )
 
 
 def salvage_notes(

@@ -33,7 +33,7 @@ from kvtwist.core.status.low_disks import (
     refuses_growth,
     with_low_disks,
 )
-from kvtwist.core.status.notes import notes
+from kvtwist.core.status.notes import distance_notes, notes
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.rollbacks import divergence, rollback_notes
 from kvtwist.core.status.slow_members import slow_member_notes, slow_members, with_slow_members
@@ -331,6 +331,7 @@ class ClusterStatus:
             *notes(
                 self.partition_map, self.silent().keys() - self.out_of_reach, groups, old_copies
             ),
+            *distance_notes(self.by_name()),
         ]
 
     def cluster_version(self) -> int:

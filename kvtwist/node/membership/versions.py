@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, blockers, needed_by
+from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, needed_by, too_low
 from kvtwist.core.state.commands import Command, SinglePut
-from kvtwist.errors import KvtwistError, Refused, Unavailable
+from kvtwist.errors import KvtwistError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
 
@@ -51,9 +51,4 @@ class MemberVersions:
         saved = self._cluster.saved
         assert saved is not None
         version = saved.cluster_version
-        if needed <= version:
-            return None
-        what = f"this request needs cluster version {needed}, and the cluster has version {version}"
-        if why := blockers(needed, self.supports()):
-            return Refused(f"{what}: {why}")
-        return Unavailable(f"{what}: it rises in a moment")
+        return None if needed <= version else too_low(needed, version, self.supports())

@@ -65,6 +65,7 @@ class DurableReports:
             **self._host.node_status()._asdict(),
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
+            "distant": sorted(self._host.leader_balancer.distant) or None,
         }
 
     def syncs(self) -> list[int]:

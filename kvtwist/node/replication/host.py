@@ -99,7 +99,7 @@ class ReplicaHost:
         self._liveness = liveness
         self._witness = witness
         self._versions = versions
-        self._leader_balancer = LeaderBalancer(name, liveness, events, transport.round_trips)
+        self.leader_balancer = LeaderBalancer(name, liveness, events, transport.round_trips)
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
         self._snapshot_receiver.check_size = self._check_snapshot_size
@@ -271,7 +271,7 @@ class ReplicaHost:
         if self._transport.is_willing:
             slow, led = self.disk_speeds.slow_members, self.led_groups()
             if self._name in slow:
-                self._leader_balancer.balance(led, topology.candidates, slow)
+                self.leader_balancer.balance(led, topology.candidates, slow)
             else:
                 sync_ms = self.disk_speeds.commit_sync_ms
                 settled = (
@@ -279,9 +279,9 @@ class ReplicaHost:
                     for group, replica in led
                     if group.id not in changing and sync_ms.get(group.id, 0) < BALANCED_SYNC_MS_MAX
                 )
-                self._leader_balancer.balance(settled, topology.candidates, slow)
+                self.leader_balancer.balance(settled, topology.candidates, slow)
         elif self._store.condition is StoreCondition.FULL or self._space.is_exhausted:
-            self._leader_balancer.hand_over_all(self.led_groups(), "disk")
+            self.leader_balancer.hand_over_all(self.led_groups(), "disk")
 
     def compare_disks(self, topology: Topology, reported: Mapping[str, DiskSpeed]) -> None:
         """:param reported: by the other members."""
@@ -329,7 +329,7 @@ class ReplicaHost:
         """This node cannot write, or is stopping: have other nodes lead (S2)."""
         self._transport.is_willing = False
         self._transport.send_pulses()
-        self._leader_balancer.hand_over_all(self.led_groups(), cause)
+        self.leader_balancer.hand_over_all(self.led_groups(), cause)
 
     def _store_full(self) -> None:
         self._events.add("disk", condition="full", reason=self._store.trouble)

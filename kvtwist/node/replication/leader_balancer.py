@@ -20,6 +20,7 @@ partitions each time.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Final, Protocol
 
@@ -56,6 +57,8 @@ class LeaderBalancer:
 
     :param name: of this node.
     :param round_trips: the seconds of the last pings to a member.
+
+    :ivar distant: the members that got no leadership in the last round because of their distance.
     """
 
     def __init__(
@@ -69,6 +72,7 @@ class LeaderBalancer:
         self._name = name
         self._events = events
         self._liveness = liveness
+        self.distant: set[str] = set()
         self._rounds = 0
         self._next_round: dict[int, int] = {}
         self._attempts: dict[int, int] = {}
@@ -85,6 +89,7 @@ class LeaderBalancer:
         :param slow: the members with slow disks, which may include this one.
         """
         self._rounds += 1
+        self.distant.clear()
         handovers_left = HANDOVERS_MAX
         is_slow = self._name in slow
         for group, replica in led:
@@ -98,6 +103,7 @@ class LeaderBalancer:
                 if name in slow or self._liveness.alive_ticks(name) < STABLE_TICKS:
                     continue
                 if not is_slow and self._is_distant(name, group):
+                    self.distant.add(name)
                     continue
                 to = group.replica_of(name)
                 if to is not None and replica.hand_over(to):
@@ -125,17 +131,14 @@ class LeaderBalancer:
         return seconds > DISTANT_SECONDS and len(near) + 1 >= majority(len(group.members))
 
     def hand_over_all(self, led: Iterable[tuple[Group, Replica]], cause: str) -> None:
-        """Hand all groups over to the replicas with the most complete logs.
+        """Hand all groups over to the replicas with the most complete logs, distant ones last.
 
         :param cause: "stopping" if this node is stopping (T11), "disk" if it cannot write (S2).
         """
+        self.distant.clear()
         for group, replica in led:
-            followers = [
-                each
-                for each in replica.closest_followers()
-                if self._liveness.alive_ticks(group.member_of(each) or "")
-            ]
-            for follower in followers:
-                if replica.hand_over(follower):
-                    self._events.leadership_handed_over(group.id, group.member_of(follower), cause)
+            followers = {group.member_of(each) or "": each for each in replica.closest_followers()}
+            for name in sorted(followers, key=partial(self._is_distant, group=group)):
+                if self._liveness.alive_ticks(name) and replica.hand_over(followers[name]):
+                    self._events.leadership_handed_over(group.id, name, cause)
                     break

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster import meta
+from kvtwist.core.cluster.cluster_version import Support
 from kvtwist.core.controller.members import prefer_leaders
 from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.notes import notes
@@ -73,6 +74,26 @@ class PreferredLeaderTests(DurableCase):
         self.restart(2)
         self.assertNotIn("node-3", self.leaders())
 
+    def test_nor_from_a_leader_that_stops(self):
+        self.prefer("node:node-1")
+        self.leaders()
+        self.delay(lambda ends: ip_of(2) in ends)
+        self.result(self.cluster.nodes[1].stopService())
+        self.assertEqual({*self.leaders()}, {"node-3"})
+
+    def test_status_names_the_distance(self):
+        def said():
+            self.leaders()
+            return "".join(self.result(self.cluster.nodes[2].status())["notes"])
+
+        self.prefer("node:node-1")
+        self.leaders()
+        self.delay(lambda ends: ip_of(3) in ends)
+        self.prefer("node:node-3")
+        self.assertIn("node-3 is too far from a majority to get leaderships from node-1", said())
+        self.delay(lambda _: False)
+        self.assertNotIn("too far", said())
+
     def test_nor_while_the_near_follower_is_slow(self):
         self.prefer("node:node-1")
         self.leaders()
@@ -98,10 +119,12 @@ class PreferredLeaderTests(DurableCase):
         topology = self.cluster.nodes[1].cluster.founded()
         zones = zip(topology.members, "abb", strict=True)
         zoned = replace(topology, members=tuple(replace(each, zone=zone) for each, zone in zones))
-        after = meta.decode(meta.encode(prefer_leaders(zoned, "zone:b")), 9)
+        seen = Mock(supports={"node-2": Support(3)})
+        after = meta.decode(meta.encode(prefer_leaders(zoned, "zone:b", seen)), 9)
         self.assertEqual({after.owner(number).name for number in range(4)}, {"node-2", "node-3"})
-        self.assertRaises(Refused, prefer_leaders, replace(zoned, cluster_version=3), "zone:b")
-        self.assertRaises(Refused, prefer_leaders, replace(zoned, leaders="zone:c"), "zone:c")
+        with self.assertRaisesRegex(Refused, "version 4.*node-2"):
+            prefer_leaders(replace(zoned, cluster_version=3), "zone:b", seen)
+        self.assertRaises(Refused, prefer_leaders, replace(zoned, leaders="zone:c"), "zone:c", seen)
         for place in ("", "zone:", "zone:b", "node-1", "node:node-9"):
             self.assertRaises(Refused, self.prefer, place)
 
