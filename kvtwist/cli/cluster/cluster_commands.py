@@ -38,7 +38,10 @@ def where(invocation: Invocation, key: bytes) -> None:
 @cli.command()
 @click.option("--partitions", "with_partitions", is_flag=True, help="List every partition.")
 @click.option(
-    "--wait", "is_waiting", is_flag=True, help="Return when no replica is missing or behind."
+    "--wait",
+    "is_waiting",
+    is_flag=True,
+    help="Return when no replica is missing or behind, and joining nodes that answer are ready.",
 )
 @timeout_option
 @json_too

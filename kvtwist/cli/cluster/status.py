@@ -90,7 +90,7 @@ def _missing(survey: ClusterStatus) -> str:
         return f"each partition gets {copies} replicas when the new members are active"
     joining = {each.name for each in known.members if each.state == JOINING}
     for name, answer in survey.by_name().items():
-        if name in joining and answer["not_ready"]:
+        if name in joining and answer.get("not_ready"):
             return str(answer["not_ready"])
     return ""
 

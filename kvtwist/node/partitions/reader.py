@@ -36,24 +36,23 @@ def duration_seconds_max(size_bytes: int) -> float:
 class PartitionReader:
     """Reads one partition. `open_partition` creates it.
 
-    *for_backup* and *now_ms* are as for `read_snapshot`.
+    :param for_backup: as for `read_snapshot`.
 
     :ivar header: of the state that is read.
+    :ivar now_ms: as for `read_snapshot`. Set it before the first piece.
     """
 
-    def __init__(
-        self, store: Store, engine: Engine, group: int, for_backup: bool, now_ms: int = 0
-    ) -> None:
+    def __init__(self, store: Store, engine: Engine, group: int, for_backup: bool) -> None:
         """Runs on the store's thread."""
         self._store = store
         self._for_backup = for_backup
-        self._now_ms = now_ms
         self._views = ExitStack()
         view = self._views.enter_context(engine.view(*snapshot_ends(group)))
         header = load_header(group, view)
         if header is None:
             raise Unavailable(f"group {group} has no state here")
         self.header = header
+        self.now_ms = 0
         self._group = group
         self._view: EngineView | None = view
         self._pieces: Generator[tuple[bytes, bool], None, None] | None = self._read(view, group)
@@ -67,7 +66,7 @@ class PartitionReader:
         return load_transactions(self._view, self._group, self.header).latest
 
     def _read(self, view: EngineView, group: int) -> Generator[tuple[bytes, bool], None, None]:
-        snapshot = read_snapshot(view, group, for_backup=self._for_backup, now_ms=self._now_ms)
+        snapshot = read_snapshot(view, group, for_backup=self._for_backup, now_ms=self.now_ms)
         assert snapshot is not None, "its header was there"
         chunks, gathered = snapshot.chunks(_CHUNK_BYTES), []
         for chunk in chunks:
@@ -107,7 +106,7 @@ class PartitionReader:
 
 
 def open_partition(
-    store: Store, group: int, *, for_backup: bool = False, now_ms: int = 0
+    store: Store, group: int, *, for_backup: bool = False
 ) -> Deferred[PartitionReader]:
     """A reader of *group* as it is now."""
-    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup, now_ms))
+    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup))

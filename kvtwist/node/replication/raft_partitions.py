@@ -142,11 +142,17 @@ class RaftPartitions:
     def _open_reader(self, replica: Replica, is_confirmed: bool) -> Deferred[PartitionReader]:
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
-        now_ms = replica.stamp_ms() if replica.leads else 0
         saved = replica.when_saved() if is_confirmed else replica.applied_is_saved()
-        return saved.addCallback(
-            lambda _: open_partition(self._store, replica.group, for_backup=True, now_ms=now_ms)
-        )
+
+        async def opened() -> PartitionReader:
+            await saved
+            term, now_ms = replica.raft.term, replica.stamp_ms() if replica.leads else 0
+            reader = await open_partition(self._store, replica.group, for_backup=True)
+            if replica.leads and replica.raft.term == term:  # another leader's clock can be behind
+                reader.now_ms = now_ms
+            return reader
+
+        return Deferred.fromCoroutine(opened())
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         replica = self.leading_replica(number)
