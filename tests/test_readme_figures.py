@@ -1,4 +1,4 @@
-"""The README's figures are those of ``docs/performance.md``, rounded."""
+"""The README's figures are those of ``docs/performance.md``."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def measured(section, row, pattern=r"\*\*([\d.]+)\*\*"):
 
 
 def span(figures):
-    """As in "0.2 to 0.3", or one figure if all are rounded to it."""
-    return " to ".join(dict.fromkeys(f"{each:.1f}" for each in (min(figures), max(figures))))
+    """As in "0.20 to 0.35", or one figure if all are equal."""
+    return " to ".join(dict.fromkeys(f"{each:.2f}" for each in (min(figures), max(figures))))
 
 
 class FigureTests(SynchronousTestCase):
@@ -31,12 +31,12 @@ class FigureTests(SynchronousTestCase):
     def test_puts(self):
         rows = (measured("Beside etcd", f"put-{count}") for count in (1, 64, 256))
         builds = zip(*rows, strict=True)
-        pure, compiled = (" / ".join(f"{each:.1f}" for each in build) for build in builds)
+        pure, compiled = (" / ".join(f"{each:.2f}" for each in build) for build in builds)
         self.assert_says(f"| durable put, 1 / 64 / 256 in flight | {pure} | {compiled} |")
 
     def test_gets(self):
         pure, compiled = measured("Beside etcd", "get-64")
-        self.assert_says(f"| linearizable get, 64 in flight | {pure:.1f} | {compiled:.1f} |")
+        self.assert_says(f"| linearizable get, 64 in flight | {pure:.2f} | {compiled:.2f} |")
 
     def test_transactions(self):
         across, local = (span(measured("Transactions", row)) for row in ("across", "local"))
