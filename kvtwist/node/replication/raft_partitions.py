@@ -142,11 +142,12 @@ class RaftPartitions:
     def _open_reader(self, replica: Replica, is_confirmed: bool) -> Deferred[PartitionReader]:
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
+        # Before the wait: the view can lack a renewal that is answered during it.
+        term, now_ms = replica.raft.term, replica.stamp_ms() if replica.leads else 0
         saved = replica.when_saved() if is_confirmed else replica.applied_is_saved()
 
         async def opened() -> PartitionReader:
             await saved
-            term, now_ms = replica.raft.term, replica.stamp_ms() if replica.leads else 0
             reader = await open_partition(self._store, replica.group, for_backup=True)
             if replica.leads and replica.raft.term == term:  # another leader's clock can be behind
                 reader.now_ms = now_ms
