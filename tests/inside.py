@@ -23,3 +23,7 @@ def controller_of(node):
 
 def backups_of(node):
     return node._parts.assembly.responders[OpenBackup].__self__
+
+
+def asker_of(node):
+    return node._parts.asker

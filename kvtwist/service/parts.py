@@ -78,7 +78,7 @@ class Parts:
         environment, reactor = shared.environment, shared.environment.reactor
         self.assembly = assembly
         self.cluster, self.events, self.peers = shared.cluster, shared.events, assembly.peers
-        responders = responders_by_kind(_responders(assembly), self.events)
+        responders = responders_by_kind(_responders(assembly, trouble), self.events)
         self.server = Server(
             reactor,
             responders=responders,
@@ -181,7 +181,9 @@ class Parts:
             self.peers.check()
 
 
-def _responders(assembly: Assembly) -> dict[type[amp.Command], Responder]:
+def _responders(
+    assembly: Assembly, trouble: Callable[[], str]
+) -> dict[type[amp.Command], Responder]:
     shared, router = assembly.shared, assembly.router
     greeter = Greeter(
         shared.environment.reactor,
@@ -200,6 +202,7 @@ def _responders(assembly: Assembly) -> dict[type[amp.Command], Responder]:
         router=router,
         events=shared.events,
         reports=assembly.reports,
+        trouble=trouble,
         uptime_ms=shared.uptime_ms,
         security_notice=shared.environment.security_notice,
     )

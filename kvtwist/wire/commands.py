@@ -453,7 +453,7 @@ class Status(amp.Command):
       (`kvtwist.core.status.histogram.BOUNDS_SECONDS`).
     * ``cluster_version``, ``cluster_version_supported`` and ``cluster_version_max``: that of its
       map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).
-    * ``not_ready``: why this member cannot serve, if it hears no majority or its storage fails.
+    * ``not_ready``: why this node should get no requests, as in its HTTP readiness check.
 
     A node with a disk adds:
 

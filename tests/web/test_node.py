@@ -13,9 +13,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import DiskFull
+from kvtwist.wire.commands import Status
 from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCase, DurableCluster
+from tests.inside import asker_of
 
 HTTP_PORT = 8101
 NOTICED_SECONDS = 2.0
@@ -122,7 +124,10 @@ class ReadinessTests(SynchronousTestCase):
     def test_stopping(self) -> None:
         """A node that is stopping says so, until its port is closed."""
         self.found()
-        stopping = self.cluster.nodes[1].stopService()
+        node = self.cluster.nodes[1]
+        stopping = node.stopService()
+        status = asker_of(node).ask(node.cluster.me.address, Status, {}, 1)
+        self.assertEqual(self.successResultOf(status)["not_ready"], "node-1 is stopping")
         self.assertEqual(self.ready(), (503, "node-1 is stopping\n"))
         self.cluster.network.result_of(stopping)
         self.assertNotIn(HTTP_PORT, self.cluster.network.host(ip_of(1)).ports)

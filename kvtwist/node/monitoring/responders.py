@@ -46,6 +46,7 @@ class Reports(NamedTuple):
 class StatusResponders:
     """The responder of these commands.
 
+    :param trouble: says why the node is not ready; empty if it is.
     :param security_notice: says what is insecure about this node, if anything is.
     """
 
@@ -58,6 +59,7 @@ class StatusResponders:
         router: Router,
         events: NodeEvents,
         reports: Reports,
+        trouble: Callable[[], str],
         uptime_ms: Callable[[], int],
         security_notice: Callable[[], str],
     ) -> None:
@@ -67,6 +69,7 @@ class StatusResponders:
         self._router = router
         self._events = events
         self._reports = reports
+        self._trouble = trouble
         self._uptime_ms = uptime_ms
         self._security_notice = security_notice
 
@@ -110,7 +113,7 @@ class StatusResponders:
             "cluster_version_supported": support.version,
             "cluster_version_max": support.hold or None,
             "rolled_back": self._cluster.rolled_back or None,
-            "not_ready": (self._reports.trouble() or None) if topology else None,
+            "not_ready": self._trouble() or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
             **self._router.request_counts(),
             **self._reports.status(),
