@@ -236,6 +236,8 @@ class Node(Service):
         """
         if not self.running:
             return f"{self._config.name} is stopping"
+        if not self._has_parts:
+            return f"{self._config.name} is starting"
         try:
             self.cluster.founded()
         except Unavailable as error:

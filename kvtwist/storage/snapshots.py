@@ -97,7 +97,7 @@ def read_snapshot(
     Any thread may read its chunks, one after the other, while the view is open.
 
     :param for_backup: whether to apply `backup_of`.
-    :param now_ms: for a backup, the leader's log time just before the view. The stored one stands
+    :param now_ms: for a backup, the leader's log time when it was asked for. The stored one stands
         still between entries, which would lengthen the TTLs.
     :raises StoreDamaged: some of the data is damaged. Reading a chunk can raise this too. The
         receiver refuses a stream that ends early.

@@ -24,7 +24,7 @@ from kvtwist.web.source import ClusterSource
 from kvtwist.wire.commands import OpenBackup, ReadTopology
 from tests.cluster import ip_of
 from tests.engines.gateways import Gateways
-from tests.inside import partitions_of
+from tests.inside import asker_of, partitions_of
 
 
 class LostAnswerTests(SynchronousTestCase):
@@ -71,7 +71,7 @@ class StatusTests(SynchronousTestCase):
         """What the page says above all."""
         node, network = self.gateways.nodes[1], self.gateways.network
         reactor = network.host(ip_of(1))
-        source = ClusterSource(reactor, node._parts.asker.ask, lambda: [node.cluster.me.address])
+        source = ClusterSource(reactor, asker_of(node).ask, lambda: [node.cluster.me.address])
         view: ClusterView = network.result_of(source.look())
         return view.summary
 

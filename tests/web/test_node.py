@@ -132,6 +132,14 @@ class ReadinessTests(SynchronousTestCase):
         self.cluster.network.result_of(stopping)
         self.assertNotIn(HTTP_PORT, self.cluster.network.host(ip_of(1)).ports)
 
+    def test_rolled_back(self):
+        """From the moment at which it refuses connections."""
+        self.found()
+        node = self.cluster.nodes[1]
+        node._rolled_back("node-2 knows a later run")
+        self.assertEqual(node.trouble(), "node-1 is starting")
+        self.cluster.run(NOTICED_SECONDS)
+
     def test_memory(self) -> None:
         """A node in memory does not need the others."""
         cluster = MemoryCluster(2)

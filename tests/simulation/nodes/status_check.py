@@ -20,7 +20,7 @@ from kvtwist.errors import NotSent
 from kvtwist.storage.store import StoreCondition
 from kvtwist.testing.network import Network
 from kvtwist.wire.survey import Survey
-from tests.inside import partitions_of
+from tests.inside import asker_of, partitions_of
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.supervised import SupervisedMachine
@@ -62,7 +62,7 @@ class StatusCheck:
         for machine in self._running():
             if machine.address == address:
                 node = machine.node
-                return maybeDeferred(node._parts.asker.ask, node.cluster.me.address, *request)
+                return maybeDeferred(asker_of(node).ask, node.cluster.me.address, *request)
         return fail(NotSent(f"{address} cannot be reached: no answer"))
 
     def look(self) -> None:
