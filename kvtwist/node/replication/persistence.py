@@ -5,7 +5,7 @@ In: what the Raft core must save, and how far the state in the store is. Out: wh
 next batch.
 
 * An entry is removed only when the state in the store has its changes.
-* A watermark never goes back.
+* A watermark never goes back, and is never ahead of the batch that it follows.
 """
 
 from __future__ import annotations
@@ -79,21 +79,23 @@ class ReplicaPersistence:
 
     # -- the watermark (S7) ---------------------------------------------------------------------
 
-    def new_watermark(self) -> Watermark | None:
-        """The watermark of a new term or vote; ``None`` if they are the same as before.
+    def new_watermark(self, ready: Ready) -> Watermark | None:
+        """The watermark of a new term or vote in *ready*; ``None`` if they are as before.
 
         It detects a store that was replaced by an older copy, which has forgotten the vote.
         """
-        if (self._raft.term, self._raft.vote) == (self._watermark.term, self._watermark.vote):
+        hard, mark = ready.hard_state, self._watermark
+        if hard is None or (hard.term, hard.vote) == (mark.term, mark.vote):
             return None
+        self._watermark = Watermark(mark.replica, hard.term, hard.vote, mark.committed)
         return self.raise_watermark()
 
     def raise_watermark(self) -> Watermark:
         """How far the replica is. That is saved in a file beside the store."""
+        mark = self._watermark  # the core may have a later term or vote, which no batch has yet
         # While a snapshot replaces the log, no entry of the log counts as durable.
-        committed = max(self._watermark.committed, self._committed())
-        raft = self._raft
-        self._watermark = Watermark(raft.replica, raft.term, raft.vote, committed)
+        committed = max(mark.committed, self._committed())
+        self._watermark = Watermark(mark.replica, mark.term, mark.vote, committed)
         return self._watermark
 
     @property
