@@ -42,6 +42,7 @@ from kvtwist.client.sending.runner import (
 from kvtwist.core.address import Address
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.state import changes
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
@@ -123,6 +124,7 @@ class Watch(AsyncIterator[Change]):
         self._reached: dict[int, int] = {}  # by partition, the revision after these changes
         self._working: dict[Deferred[Any], None] = {}
         self._parked: dict[Address, _Parked] = {}
+        self._sources: dict[int, Address] = {}  # by partition, a follower that has more changes
         self._results: DeferredQueue[Callable[[], None]] = DeferredQueue()
         self._returned_seconds = 0.0
         self._is_closed = False
@@ -247,7 +249,11 @@ class Watch(AsyncIterator[Change]):
         revisions, is_complete = self._position.revisions, self._position.is_complete
         by_address: defaultdict[Address, list[int]] = defaultdict(list)
         for number in tuple(self._idle):
-            if is_complete or number not in revisions:
+            if (source := self._sources.pop(number, None)) is not None:
+                del self._idle[number]
+                asking = Deferred.fromCoroutine(self._ask_follower(source, number))
+                self._work(asking, partial(self._source_answered, number))
+            elif is_complete or number not in revisions:
                 by_address[self._address(number)].append(number)
                 del self._idle[number]
         for address, numbers in by_address.items():
@@ -417,9 +423,7 @@ class Watch(AsyncIterator[Change]):
             if member.address == leader:
                 continue
             try:
-                answer = await self._ask(
-                    member.address, [number], [revision], ATTEMPT_SECONDS, consistency=STALE
-                )
+                answer = await self._ask_follower(member.address, number)
             except Unavailable:
                 may_have_them = True
                 continue
@@ -429,6 +433,22 @@ class Watch(AsyncIterator[Change]):
         if may_have_them:
             return None
         raise _compacted()
+
+    async def _ask_follower(self, address: Address, number: int) -> Values:
+        """After a full page it is asked again: going by the leader would halve the speed."""
+        revision = self._position.revisions[number]
+        answer = await self._ask(address, [number], [revision], ATTEMPT_SECONDS, consistency=STALE)
+        if [*answer["revisions"]] >= [revision + changes.EXAMINED_MAX]:
+            self._sources[number] = address
+        return answer
+
+    def _source_answered(self, number: int, answer: Values | Failure, _: float) -> None:
+        """Unless it is another full page, the next request goes to the leader."""
+        self._idle[number] = None
+        if not isinstance(answer, Failure):
+            self._take(answer, [number])
+        elif not isinstance(error := kvtwist_error(answer), Unavailable):
+            raise error
 
     def _others_answered(
         self, number: int, answer: Values | Failure | None, seconds: float

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Change, Client, Watch
 from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.state import changes
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.errors import Compacted, Overloaded, Unavailable
 from kvtwist.node.limits import Limits
@@ -319,6 +320,45 @@ class FailureTests(WatchCase):
             assert replica.history is not None
             replica.history.forget(9)
         self.failureResultOf(self.watch(after=cursor).following, Compacted)
+
+    def catch_up_from_a_follower(self, on_request):
+        """The leader has forgotten four pages and a bit. Seed 561356 of the nodes' simulation."""
+        self.patch(changes, "EXAMINED_MAX", 5)
+        _, cursor = self.scanned()
+        for number in range(22):
+            self.put("a", str(number))
+        self.cluster.run(0.5)
+        partition, ask = self.cluster.nodes[1].cluster.founded().partition_of(b"a"), Watch._ask
+        for node in self.cluster.nodes.values():
+            if (replica := replicas_of(node).all()[group_of(partition)]).leads:
+                replica.history.forget(22)
+
+        def noted(watch, address, numbers, *arguments, **stale):
+            if partition in numbers:
+                on_request(address if stale else None)
+            return ask(watch, address, numbers, *arguments, **stale)
+
+        self.patch(Watch, "_ask", noted)
+        watcher = self.watch(after=cursor)
+        self.cluster.run(5)
+        self.assertEqual(watcher.take(), [("put", b"a", b"%d" % each) for each in range(22)])
+
+    def test_one_request_for_each_page_of_a_follower(self):
+        asked = []
+        self.catch_up_from_a_follower(asked.append)
+        self.assertEqual(asked, [None, *[asked[1]] * 5, None])
+
+    def test_the_follower_crashes_between_pages(self):
+        asked = []
+        numbers = {node.cluster.me.address: n for n, node in self.cluster.nodes.items()}
+
+        def crash(follower):
+            asked.append(follower)
+            if len(asked) == 3:
+                self.cluster.crash(numbers[follower])
+
+        self.catch_up_from_a_follower(crash)
+        self.assertEqual(len({*filter(None, asked)}), 2)
 
     def test_all_nodes_restart(self) -> None:
         """The watch goes on from its cursor."""
