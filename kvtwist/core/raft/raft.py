@@ -100,6 +100,12 @@ class Raft:
         return self._state.vote
 
     @property
+    def written_vote(self) -> tuple[int, int]:
+        """Term and vote as of the last `Ready`, or as restored."""
+        hard = self._state.last_hard_state
+        return hard.term, hard.vote
+
+    @property
     def role(self) -> Role:
         return self._state.role
 

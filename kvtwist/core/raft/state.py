@@ -238,7 +238,7 @@ class State:
         self.read_number = start_count << 32
         self.snapshots_wanted: list[int] = []
         self.applied_index = self.log.applying_index
-        self._last_hard_state = HardState(self.term, self.vote, self.log.commit_index)
+        self.last_hard_state = HardState(self.term, self.vote, self.log.commit_index)
         self._next_number = 1
         self._voted_number = 0
         self._written_number = 0
@@ -316,7 +316,7 @@ class State:
         )
 
     def _has_new_hard_state(self) -> bool:
-        last = self._last_hard_state
+        last = self.last_hard_state
         return (
             last.commit != self.log.commit_index or last.term != self.term or last.vote != self.vote
         )
@@ -330,10 +330,10 @@ class State:
         if self._has_new_hard_state():
             hard, last = (
                 HardState(self.term, self.vote, self.log.commit_index),
-                self._last_hard_state,
+                self.last_hard_state,
             )
             must_sync = must_sync or hard.term != last.term or hard.vote != last.vote
-            self._last_hard_state = hard
+            self.last_hard_state = hard
         if must_sync:
             self._write_began.append((number, self.now))
         self._next_number += 1

@@ -5,7 +5,8 @@ In: what the Raft core must save, and how far the state in the store is. Out: wh
 next batch.
 
 * An entry is removed only when the state in the store has its changes.
-* A watermark never goes back, and is never ahead of the batch that it follows.
+* A watermark is never ahead of the batch that it follows, and does not go back while the replica
+  is loaded.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class ReplicaPersistence:
         self._compaction = compaction
         self._last_written = last_written
         self._log_start: SnapshotMetadata | None = None
-        self._watermark = Watermark(raft.replica, raft.term, raft.vote, 0)
+        self._watermark = Watermark(raft.replica, *raft.written_vote, 0)
         self._saved_index = saved_index
         self.waiting: deque[tuple[int, Deferred[None]]] = deque()
 
@@ -79,23 +80,21 @@ class ReplicaPersistence:
 
     # -- the watermark (S7) ---------------------------------------------------------------------
 
-    def new_watermark(self, ready: Ready) -> Watermark | None:
-        """The watermark of a new term or vote in *ready*; ``None`` if they are as before.
+    def new_watermark(self) -> Watermark | None:
+        """The watermark of a new term or vote; ``None`` if they are the same as before.
 
         It detects a store that was replaced by an older copy, which has forgotten the vote.
         """
-        hard, mark = ready.hard_state, self._watermark
-        if hard is None or (hard.term, hard.vote) == (mark.term, mark.vote):
+        if self._raft.written_vote == (self._watermark.term, self._watermark.vote):
             return None
-        self._watermark = Watermark(mark.replica, hard.term, hard.vote, mark.committed)
         return self.raise_watermark()
 
     def raise_watermark(self) -> Watermark:
         """How far the replica is. That is saved in a file beside the store."""
-        mark = self._watermark  # the core may have a later term or vote, which no batch has yet
         # While a snapshot replaces the log, no entry of the log counts as durable.
-        committed = max(mark.committed, self._committed())
-        self._watermark = Watermark(mark.replica, mark.term, mark.vote, committed)
+        committed = max(self._watermark.committed, self._committed())
+        term, vote = self._raft.written_vote  # no batch has later ones yet
+        self._watermark = Watermark(self._raft.replica, term, vote, committed)
         return self._watermark
 
     @property

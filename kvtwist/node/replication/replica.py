@@ -539,7 +539,7 @@ class Replica:
         self._persistence.add_log_start(batch)
         is_switch = last_installed is not None
         if ready is not None and (ready.must_sync or is_switch):
-            watermark, sync = self._persistence.new_watermark(ready), ready.must_sync
+            watermark, sync = self._persistence.new_watermark(), ready.must_sync
             return BatchReceipt(ready.number, None, 0, sync, watermark, is_switch)
         # No receipt for a Ready that saves nothing: its number would also confirm earlier ones,
         # which may still be on their way to the disk.

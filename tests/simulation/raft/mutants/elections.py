@@ -54,7 +54,7 @@ def vote_without_sync(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def begin_write(self: State) -> Any:
-            told = self._last_hard_state
+            told = self.last_hard_state
             number, hard, must_sync = before(self)
             if hard is not None and hard.term == told.term and hard.vote != told.vote:
                 must_sync = False
