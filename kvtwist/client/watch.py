@@ -42,8 +42,7 @@ from kvtwist.client.sending.runner import (
 from kvtwist.core.address import Address
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.partition_map import PartitionMap
-from kvtwist.core.state import changes
-from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
+from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, fills_page
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.amp.codec import Values
@@ -438,17 +437,18 @@ class Watch(AsyncIterator[Change]):
         """After a full page it is asked again: going by the leader would halve the speed."""
         revision = self._position.revisions[number]
         answer = await self._ask(address, [number], [revision], ATTEMPT_SECONDS, consistency=STALE)
-        if [*answer["revisions"]] >= [revision + changes.EXAMINED_MAX]:
+        size_bytes = sum(len(each or b"") for each in (*answer["keys"], *answer["values"]))
+        if any(fills_page(reached - revision, size_bytes) for reached in answer["revisions"]):
             self._sources[number] = address
         return answer
 
     def _source_answered(self, number: int, answer: Values | Failure, _: float) -> None:
         """Unless it is another full page, the next request goes to the leader."""
         self._idle[number] = None
-        if not isinstance(answer, Failure):
+        if isinstance(answer, Failure):
+            answer.trap(KvtwistError)
+        else:
             self._take(answer, [number])
-        elif not isinstance(error := kvtwist_error(answer), Unavailable):
-            raise error
 
     def _others_answered(
         self, number: int, answer: Values | Failure | None, seconds: float

@@ -321,12 +321,12 @@ class FailureTests(WatchCase):
             replica.history.forget(9)
         self.failureResultOf(self.watch(after=cursor).following, Compacted)
 
-    def catch_up_from_a_follower(self, on_request):
+    def catch_up_from_a_follower(self, on_request, limit=("EXAMINED_MAX", 5)):
         """The leader has forgotten four pages and a bit. Seed 561356 of the nodes' simulation."""
-        self.patch(changes, "EXAMINED_MAX", 5)
+        self.patch(changes, *limit)
         _, cursor = self.scanned()
         for number in range(22):
-            self.put("a", str(number))
+            self.put("a", f"{number:02}")
         self.cluster.run(0.5)
         partition, ask = self.cluster.nodes[1].cluster.founded().partition_of(b"a"), Watch._ask
         for node in self.cluster.nodes.values():
@@ -341,11 +341,16 @@ class FailureTests(WatchCase):
         self.patch(Watch, "_ask", noted)
         watcher = self.watch(after=cursor)
         self.cluster.run(5)
-        self.assertEqual(watcher.take(), [("put", b"a", b"%d" % each) for each in range(22)])
+        self.assertEqual(watcher.take(), [("put", b"a", b"%02d" % each) for each in range(22)])
 
     def test_one_request_for_each_page_of_a_follower(self):
         asked = []
         self.catch_up_from_a_follower(asked.append)
+        self.assertEqual(asked, [None, *[asked[1]] * 5, None])
+
+    def test_pages_that_are_full_of_bytes(self):
+        asked = []
+        self.catch_up_from_a_follower(asked.append, ("READ_BYTES_MAX", 15))
         self.assertEqual(asked, [None, *[asked[1]] * 5, None])
 
     def test_the_follower_crashes_between_pages(self):

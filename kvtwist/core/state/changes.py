@@ -140,6 +140,11 @@ class ChangeHistory:
         self.forgotten = revision
 
 
+def fills_page(examined: int, size_bytes: int) -> bool:
+    """Whether a `ChangeReader` stops after so many changes, and bytes of keys and values."""
+    return examined >= EXAMINED_MAX or size_bytes >= READ_BYTES_MAX
+
+
 class ChangeReader:
     """Collects changes of one partition after the other, up to a limit.
 
@@ -148,30 +153,29 @@ class ChangeReader:
     :ivar changes: those that it has found.
     """
 
-    __slots__ = ("_bytes_left", "_examined_left", "_prefix", "changes")
+    __slots__ = ("_bytes", "_examined", "_prefix", "changes")
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
-        self._examined_left = EXAMINED_MAX
-        self._bytes_left = READ_BYTES_MAX
+        self._examined = self._bytes = 0
         self.changes: list[Change] = []
 
     @property
     def is_full(self) -> bool:
         """Whether it has reached a limit. There may be more changes."""
-        return self._examined_left <= 0 or self._bytes_left <= 0
+        return fills_page(self._examined, self._bytes)
 
     def read(self, history: ChangeHistory, revision: int) -> int:
         """Collect the changes after *revision*. Returns the revision that it has reached."""
         if self.is_full:
             return revision
-        for change in history.after(revision, self._examined_left):
+        for change in history.after(revision, EXAMINED_MAX - self._examined):
             revision, _, key, value = change
-            self._examined_left -= 1
+            self._examined += 1
             if key.startswith(self._prefix):
                 self.changes.append(change)
-                self._bytes_left -= len(key) + len(value or b"")
-                if self._bytes_left <= 0:
+                self._bytes += len(key) + len(value or b"")
+                if self._bytes >= READ_BYTES_MAX:
                     break
         return revision
 
