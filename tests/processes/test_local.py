@@ -85,6 +85,11 @@ class LocalTests(SynchronousTestCase):
         command = ("env", "KVNODE_CONFIG=absent", *KVCLI, "local", "2", f"--port={self.port}")
         self.processes.run(command, "local").wait_for("2 nodes are ready")
 
+    def test_buffered_output(self) -> None:
+        """A script can wait for the line in a file."""
+        command = ("env", "-u", "PYTHONUNBUFFERED", *KVCLI, "local", "1", f"--port={self.port}")
+        self.processes.run(command, "local").wait_for("1 node is ready")
+
     def test_more_nodes_than_before(self) -> None:
         """New nodes join the cluster, which keeps its data."""
         local = self.local(nodes=1)

@@ -310,6 +310,8 @@ async def _run(
         for proxy, port in proxies.items():
             printer.line(proxy.announcement.format(Address(LOOPBACK, port)))
         page = _open_page(reactor, cluster, printer, page_port, acts) if page_port else None
+        with suppress(OSError):  # the cluster needs no reader
+            printer.flush()
     elif not cluster.is_stopping:
         await cluster.stop()
         return EXIT_UNAVAILABLE
