@@ -43,6 +43,9 @@ PROXY_PORTS = {6379, 8500}
 SERVERS = re.compile(r"\btwistd\b|\bkvcli local\b|\bmake run\b|-m kvtwist\b")
 """Commands that start nodes."""
 
+LOCAL = re.compile(r"\bkvcli local\b|\bmake run\b")
+"""Those that open several ports, one after the other, and then say that they are ready."""
+
 INSTEAD = (
     (re.compile(r"\bmake test\b"), "make --dry-run test"),  # the tests would run this reader again
     (re.compile(r".*\bpip3? install\b.*"), "true"),  # tests/packaging tests it
@@ -250,7 +253,13 @@ class Reader:
         server = self._start(command)
         self._servers.append((section, server))
         end = time.monotonic() + COMMAND_SECONDS_MAX
-        while _listening() & self._ports <= before:
+
+        def is_serving() -> bool:
+            if LOCAL.search(command):
+                return "ready; Ctrl-C stops" in server.output
+            return bool(_listening() & self._ports - before)
+
+        while not is_serving():
             if server.ends_within(0.05) or time.monotonic() > end:
                 raise ExampleError(f"{command}\ndoes not serve, and printed:\n{server.output}")
         self._is_settled = False

@@ -128,6 +128,14 @@ class ReaderTests(SynchronousTestCase):
         """A node that does not start is noticed."""
         self.assert_noticed("sh", "twistd -n kvnode --nope", says="does not serve")
 
+    def test_a_local_cluster_that_listens_is_not_ready_yet(self) -> None:
+        """Its later ports would pass for those of the next command."""
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        program = f"import socket, time; s = socket.create_server(('127.0.0.1', {port}))"
+        command = f'python -c "{program}; time.sleep(0.5)"  # as kvcli local on :{port}'
+        self.assert_noticed("sh", command, says="does not serve")
+
     def test_blocks_that_do_not_say_what_they_are(self) -> None:
         """A block without a language is an error, because it would not be tried."""
         self.assert_noticed("", "kvcli status", says="write after ```")
