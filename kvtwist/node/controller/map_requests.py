@@ -109,7 +109,11 @@ class MapRequests:
         if name == self._cluster.me.name:
             return await self._change_here(arguments, deadline)
         left_seconds = max(0.001, deadline - self._seconds())
-        link = self._peers.bulk(self._cluster.founded().member(name).address)
+        try:
+            member = self._cluster.founded().member(name)
+        except KeyError:  # while another one was asked
+            raise Unavailable(f"{name} has left the cluster") from None
+        link = self._peers.bulk(member.address)
         forwarded = arguments | {"forwarded": is_last, "timeout_ms": int(left_seconds * 1000) + 1}
         return await link.call(ChangeMap, forwarded, left_seconds)
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.seen import Seen
 from kvtwist.errors import ConfigurationError, OutcomeUnknown, Unavailable
+from kvtwist.node.controller.map_requests import MapRequests
+from kvtwist.wire.commands import ChangeMap
 from tests.cluster import ip_of
 from tests.durable import DurableCase, replicas_of
 from tests.inside import controller_of
@@ -74,3 +78,35 @@ class FrozenControllerTests(DurableCase):
         changed = self.cluster.client(outside).change_map("pause")
         self.cluster.run(0.5)
         self.successResultOf(changed)
+
+
+class LeavingVoterTests(DurableCase):
+    size = 4
+
+    def test_it_leaves_while_another_one_is_asked(self) -> None:
+        """The request goes on to the next voter."""
+        voters = self.cluster.nodes[1].cluster.founded().groups[META].members
+        ask, held, asked = MapRequests._ask, Deferred(), []
+
+        async def late(requests, name, arguments, *rest):
+            if arguments["change"] == "pause":
+                asked.append(name)
+                if len(asked) == 2:
+                    await held
+                if len(asked) <= 2:
+                    raise Unavailable("for a test")
+            return await ask(requests, name, arguments, *rest)
+
+        self.patch(MapRequests, "_ask", late)
+        number = int(voters[0][-1])
+        client, node = self.cluster.client(number, timeout_seconds=60), self.cluster.nodes[number]
+        pause = {"change": "pause", "subjects": [], "timeout_ms": 60_000}
+        pausing = client.ask(self.cluster.addresses[number - 1], ChangeMap, pause)
+        self.cluster.run(0.5)
+        self.result(client.change_map("decommission", voters[1]))
+        while len(node.cluster.founded().members) == self.size:
+            self.assertNoResult(pausing)
+            self.cluster.run(0.1)
+        held.callback(None)
+        self.result(pausing)
+        self.assertEqual(asked[1:4], [*voters[:3]])
