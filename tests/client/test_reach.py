@@ -226,6 +226,23 @@ class LostMembersTests(ReachCase):
         vias = [each.via for each in client._links.all() if each.connection]
         self.assertEqual(vias, [*["10.0.0.5:8001"] * 4, ""])
 
+    def test_close_when_a_tunnel_fails_at_once(self):
+        """As an error handler does. The links end, and no other tunnel begins."""
+        self.found(MemoryCluster(3, partitions=8))
+        client, closing = self.cluster.client(), []
+        self.assert_works(client)
+        links = client._links
+        self.wall(1, 2, 3)
+        for route in links.all():
+            route.direct.disconnect("for a test")
+        self.cluster.run(0.5)
+        for route in links.all():
+            route.detour.reset()
+        links.all()[0].when_changed(1.0).addCallback(lambda _: closing.append(client.close()))
+        links._choose(links.all())
+        self.result(*closing)
+        self.assertEqual([route.detour.link for route in links.all()], [None] * 3)
+
     def test_a_short_timeout_ends_no_connection(self):
         self.found(MemoryCluster(1, partitions=1))
         client = self.cluster.client()
@@ -404,6 +421,19 @@ class MoveTests(ReachCase):
         stale["pod-1"] = ip_of(3)
         self.wall(2, 3)
         self.assert_works(client)
+
+    def test_the_relay_is_lost_after_it_has_agreed(self):
+        """The tunnel goes to the IP address that has agreed: a lookup may be slow, or stale."""
+        names, _ = self.found_with_names(CLIENT_IP)
+        self.wall(2, 3)
+        client = Client(self.network.host(CLIENT_IP), str(names[0]), insecure=True)
+        self.assert_works(client)
+        relay, agreed = client._links.to(names[0]).direct, Deferred()
+        relay.call = lambda *_: agreed
+        finding = Deferred.fromCoroutine(client._links.to(names[1]).detour._find_relay())
+        relay.disconnect("for a test")
+        agreed.callback({})
+        self.assertEqual(self.result(finding), Address(ip_of(1), PORT))
 
     def test_a_guess_that_was_dropped(self):
         """After the replicas, a client tries any node that it knows. That one may leave."""

@@ -121,6 +121,7 @@ class Detour:
         if not relays:
             raise NotSent("no other node can be reached")
         relay = relays[self._attempts % len(relays)]
+        resolved = relay.resolved  # its connection may end during the waits
         await relay.call(Tunnel, {"member": self._member, "dry_run": True}, DRY_RUN_SECONDS)
         if self._was_direct and not self._direct.is_quiet:
             # It has probably restarted, and the relay was first to notice.
@@ -128,4 +129,4 @@ class Detour:
         if not self._member or self._is_direct_near():
             raise NotSent("no tunnel is needed")
         self.relay = relay.address
-        return relay.resolved
+        return resolved

@@ -213,8 +213,7 @@ class Links:
             route.choose(others)
         has_relays = self.followed is not None and not self.followed.engine
         for route in routes:
-            is_needed = route.connection is None or route.link is route.detour.link
-            route.detour.need(route.member if has_relays and is_needed else "")
+            route.detour.need(route.member if has_relays and route.needs_tunnel else "")
         for route in routes:
             route.notify()
 

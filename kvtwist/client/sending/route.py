@@ -67,6 +67,11 @@ class Route:
         return self.direct.is_resolving or (self.detour.is_opening and not self._was_connected)
 
     @property
+    def needs_tunnel(self) -> bool:
+        """Whether the route is open, and no other link leads to the member."""
+        return not self._is_stopped and (self.connection is None or self.link is self.detour.link)
+
+    @property
     def trouble(self) -> str:
         """Why there is no connection, in a few words; empty if there is one."""
         if self.connection is not None:

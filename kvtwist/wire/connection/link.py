@@ -30,6 +30,7 @@ from twisted.internet.error import (
 )
 from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
+from twisted.internet.task import deferLater
 from twisted.logger import FilteringLogObserver, Logger, LogLevel, LogLevelFilterPredicate
 from twisted.logger import globalLogPublisher as _global_log
 from twisted.protocols import amp
@@ -150,8 +151,9 @@ class Link:
         self._listeners: list[Callable[[Link], None]] = []
         self._dialer = Dialer(reactor)
         there = (make_endpoint or self._direct_endpoint)(self._dialer)
+        self._endpoint = _ReportingEndpoint(there, failed=self._connect_failed)
         self._service = _QuietClientService(
-            _ReportingEndpoint(there, failed=self._connect_failed),
+            self._endpoint,
             _LinkFactory(
                 lambda: Connection(timeouts, limits=limits, write_batch=write_batch),
                 self._begin_handshake,
@@ -191,6 +193,8 @@ class Link:
         self._attempt_ended()
         if not self._service.running:
             return succeed(None)
+        if self._endpoint.is_in_connect:  # `ClientService` is not reentrant
+            return deferLater(self._reactor, 0).addCallback(lambda _: self.stop())
         return self._service.stopService()
 
     def release(self, is_inherited: bool) -> None:
@@ -442,7 +446,10 @@ class _LinkFactory(Factory):
 
 @implementer(IStreamClientEndpoint)
 class _ReportingEndpoint:
-    """An endpoint that reports how an attempt has ended. `ClientService` does not report it."""
+    """An endpoint that reports how an attempt has ended. `ClientService` does not report it.
+
+    :ivar is_in_connect: whether it is reporting an attempt that has ended within `connect`.
+    """
 
     def __init__(
         self,
@@ -453,6 +460,7 @@ class _ReportingEndpoint:
         self._endpoint = endpoint
         self._connected = connected
         self._failed = failed
+        self.is_in_connect = False
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
         def connected(protocol: Any) -> Any:
@@ -463,7 +471,11 @@ class _ReportingEndpoint:
             self._failed(failure)
             return failure
 
-        return self._endpoint.connect(protocolFactory).addCallbacks(connected, failed)
+        attempt = self._endpoint.connect(protocolFactory)
+        self.is_in_connect = True
+        attempt.addCallbacks(connected, failed)
+        self.is_in_connect = False
+        return attempt
 
 
 def _timed_out(failure: Failure) -> None:
