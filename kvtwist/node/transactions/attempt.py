@@ -123,7 +123,7 @@ class Attempt:
 
     async def _prepare_after(self, doubtful: list[int]) -> None:
         """Lock no healthy key while waiting for a partition that is down."""
-        asking = [self._participants.open_in(number, self._deadline) for number in doubtful]
+        asking = [self._participants.probe(number, self._deadline) for number in doubtful]
         try:
             await gatherResults(map(Deferred.fromCoroutine, asking), consumeErrors=True)
         except FirstError as first:

@@ -37,6 +37,7 @@ PREPARE_ATTEMPTS: Final = 3
 """Then the transaction unlocks its other keys, and waits for the partition without them."""
 PREPARES_MAX: Final = 256
 """From one node to one partition. More would crowd the `Resolve` that they await off the link."""
+PROBE_SECONDS_MIN: Final = 1.0
 QUEUE_SECONDS_MAX: Final = 2.0
 """After so long in a lock queue, a transaction begins again, with the same age."""
 QUEUE_PART: Final = 0.7
@@ -67,6 +68,7 @@ class Participants:
         self._leaderships = leaderships
         self._work = work
         self._preparing: Counter[int] = Counter()
+        self._probing: set[int] = set()
         self._wounding: set[TransactionId] = set()
         self.messenger = Messenger(name, router)
         self.ages = Ages(router.seconds)
@@ -96,6 +98,22 @@ class Participants:
         """The indexes of the transactions that partition *number* coordinates."""
         here = partial(self._read, number)
         return {*(await self.messenger.ask(number, ReadTransactions, {}, deadline, here))["open"]}
+
+    async def probe(self, number: int, deadline: float) -> None:
+        """Wait until a doubtful partition answers.
+
+        One probe at a time may outlast *deadline*. Otherwise a far partition would stay doubtful
+        for as long as the probes have too little time. The others do not wait for that one, which
+        may be stuck at a frozen member.
+        """
+        if number in self._probing:
+            await self.open_in(number, deadline)
+            return
+        self._probing.add(number)
+        try:
+            await self.open_in(number, max(deadline, self._router.seconds() + PROBE_SECONDS_MIN))
+        finally:
+            self._probing.remove(number)
 
     async def _send(
         self, number: int, step: Prepare | Resolve, deadline: float, age: int | None = None

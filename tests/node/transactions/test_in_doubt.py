@@ -14,6 +14,7 @@ from kvtwist.errors import NotLeader, OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.replication.reads import _must_wait
 from kvtwist.node.transactions.leaderships import Leadership
+from kvtwist.node.transactions.messenger import Messenger
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 from tests.inside import partitions_of
@@ -186,6 +187,48 @@ class RecoveryTests(TransactionCase):
         self.release()
         self.assert_nothing_is_open()
         self.assertEqual(self.values(), [b"10", b"0"])
+
+
+class ProbeTests(TransactionCase):
+    """The partition of ``b`` is doubtful, and answers probes after their transactions end."""
+
+    def setUp(self):
+        super().setUp()
+        self.asking, self.asked, self.messenger = 0, 0, None
+        is_doubtful, read, open_in = Messenger.is_doubtful, Participants._read, Participants.open_in
+
+        def doubtful_at_first(messenger, number):
+            if self.messenger is None:
+                self.messenger = messenger
+                messenger._failed.add(OTHER)
+            return is_doubtful(messenger, number)
+
+        async def late(*arguments):
+            self.held.append(Deferred())
+            await self.held[-1]
+            return await read(*arguments)
+
+        async def counted(*arguments):
+            self.asking, self.asked = self.asking + 1, self.asked + 1
+            try:
+                return await open_in(*arguments)
+            finally:
+                self.asking -= 1
+
+        self.patch(Messenger, "is_doubtful", doubtful_at_first)
+        self.patch(Participants, "_read", late)
+        self.patch(Participants, "open_in", counted)
+
+    def test_one_probe_outlasts_the_transactions(self):
+        client = self.cluster.client(timeout_seconds=0.3)
+        for each in [client.transaction(*map(Increment, ("a", "b", "zz"))) for _ in range(8)]:
+            self.assertRaises(Unavailable, self.finish, each)
+        self.cluster.advance(0.3)
+        self.assertGreaterEqual(self.asked, 8)
+        self.assertEqual(self.asking, 1)
+        self.held[0].callback(None)
+        self.cluster.advance(0.1)
+        self.assertFalse(self.messenger.is_doubtful(OTHER))
 
 
 class LeadershipTests(TransactionCase):
