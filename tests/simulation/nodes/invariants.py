@@ -322,8 +322,8 @@ class Inspector:
     def _dropped(self, known: GroupLedger, before: Group, row: Group) -> None:
         """The map drops a replica only after a configuration without it is committed (M5)."""
         for id in {each.id for each in before.replicas} - {each.id for each in row.replicas}:
-            if any(id in each.replicas for each in known.configurations):
-                what = f"group {row.id}: {id} is in one of {known.configurations}"
+            if any(id in each.replicas for each in known.possible_configurations):
+                what = f"group {row.id}: {id} is in one of {known.possible_configurations}"
                 self.wrong("replica_is_removed_before_it_is_dropped", what)
             is_broken = id in self.broken.get(row.id, ())
             self.counts["stopped replicas replaced" if is_broken else "moves"] += 1

@@ -130,6 +130,19 @@ class GroupLedger:
         """The last one that is committed, and later ones that a leader has used."""
         return tuple(self._used.values())
 
+    @property
+    def possible_configurations(self) -> tuple[Configuration, ...]:
+        """Those of them that are committed, or still can be. The others remain in `configurations`,
+        because their majorities may have committed earlier entries."""
+        return tuple(each for at, each in self._used.items() if not self._is_overwritten(*at))
+
+    def _is_overwritten(self, index: int, term: int) -> bool:
+        if index <= self._committed_at[0] or not self.highest:
+            return False
+        if index <= self.highest:
+            return self.committed[index].term != term
+        return self.committed[self.highest].term > term
+
 
 class Ledger:
     """The history of all groups.
