@@ -229,7 +229,7 @@ class LostMembersTests(ReachCase):
     def test_close_when_a_tunnel_fails_at_once(self):
         """As an error handler does. The links end, and no other tunnel begins."""
         self.found(MemoryCluster(3, partitions=8))
-        client, closing = self.cluster.client(), []
+        client = self.cluster.client()
         self.assert_works(client)
         links = client._links
         self.wall(1, 2, 3)
@@ -238,9 +238,9 @@ class LostMembersTests(ReachCase):
         self.cluster.run(0.5)
         for route in links.all():
             route.detour.reset()
-        links.all()[0].when_changed(1.0).addCallback(lambda _: closing.append(client.close()))
+        closing = links.all()[0].when_changed(1.0).addCallback(lambda _: client.close())
         links._choose(links.all())
-        self.result(*closing)
+        self.result(closing)
         self.assertEqual([route.detour.link for route in links.all()], [None] * 3)
 
     def test_a_short_timeout_ends_no_connection(self):

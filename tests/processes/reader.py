@@ -40,11 +40,11 @@ from tests.processes.nodes import CHECKOUT, Program
 COMMAND_SECONDS_MAX = 60.0
 PROXY_PORTS = {6379, 8500}
 
-SERVERS = re.compile(r"\btwistd\b|\bkvcli local\b|\bmake run\b|-m kvtwist\b")
-"""Commands that start nodes."""
-
 LOCAL = re.compile(r"\bkvcli local\b|\bmake run\b")
-"""Those that open several ports, one after the other, and then say that they are ready."""
+"""Commands that open several ports, one after the other, and then say that they are ready."""
+
+SERVERS = re.compile(rf"\btwistd\b|{LOCAL.pattern}|-m kvtwist\b")
+"""Commands that start nodes."""
 
 INSTEAD = (
     (re.compile(r"\bmake test\b"), "make --dry-run test"),  # the tests would run this reader again

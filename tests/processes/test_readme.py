@@ -130,6 +130,7 @@ class ReaderTests(SynchronousTestCase):
 
     def test_a_local_cluster_that_listens_is_not_ready_yet(self) -> None:
         """Its later ports would pass for those of the next command."""
+        self.patch(Reader, "_settle", lambda _: self.fail("it was taken for ready"))
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
         program = f"import socket, time; s = socket.create_server(('127.0.0.1', {port}))"

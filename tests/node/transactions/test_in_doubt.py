@@ -221,11 +221,14 @@ class ProbeTests(TransactionCase):
 
     def test_one_probe_outlasts_the_transactions(self):
         client = self.cluster.client(timeout_seconds=0.3)
-        for each in [client.transaction(*map(Increment, ("a", "b", "zz"))) for _ in range(8)]:
-            self.assertRaises(Unavailable, self.finish, each)
-        self.cluster.advance(0.3)
-        self.assertGreaterEqual(self.asked, 8)
-        self.assertEqual(self.asking, 1)
+        for count in (1, 8):  # the first probe gets no answer
+            self.cluster.advance(2)
+            self.held, self.asked, keys = [], 0, ("a", "b", "zz")
+            for each in [client.transaction(*map(Increment, keys)) for _ in range(count)]:
+                self.assertRaises(Unavailable, self.finish, each)
+            self.cluster.advance(0.3)
+            self.assertGreaterEqual(self.asked, count)
+            self.assertEqual(self.asking, 1)
         self.held[0].callback(None)
         self.cluster.advance(0.1)
         self.assertFalse(self.messenger.is_doubtful(OTHER))

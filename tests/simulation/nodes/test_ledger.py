@@ -7,7 +7,8 @@ from types import SimpleNamespace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Configuration
-from tests.simulation.nodes.ledger import GroupLedger
+from tests.simulation.nodes.invariants import Inspector
+from tests.simulation.nodes.ledger import GroupLedger, Ledger, Violation
 
 
 class ConfigurationTests(SynchronousTestCase):
@@ -29,3 +30,20 @@ class ConfigurationTests(SynchronousTestCase):
             group.highest = len(terms)
             self.assertEqual(group.possible_configurations, possible, terms)
             self.assertEqual(group.configurations, (first, second))
+
+    def test_the_committed_one_counts_without_its_term(self):
+        """A leader that has compacted its entry reports term 0."""
+        group, second = GroupLedger(Configuration((1,))), Configuration((1, 2))
+        group.committed, group.highest = {1: SimpleNamespace(term=1)}, 1
+        group.used(1, 0, second)
+        group.is_configured(1, 0)
+        self.assertEqual(group.possible_configurations, (second,))
+
+    def test_the_map_must_keep_a_replica_that_may_be_added(self):
+        group = GroupLedger(Configuration((1,)))
+        group.used(1, 1, Configuration((1,), (2,)))
+        replicas = [SimpleNamespace(id=id) for id in (1, 2)]
+        before, after = (SimpleNamespace(id=4, replicas=replicas[:count]) for count in (2, 1))
+        inspector = Inspector(Ledger({}), SimpleNamespace(clock=None))
+        error = self.assertRaises(Violation, inspector._dropped, group, before, after)
+        self.assertEqual(error.invariant, "replica_is_removed_before_it_is_dropped")
