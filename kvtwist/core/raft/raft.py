@@ -189,12 +189,12 @@ class Raft:
             state.timeout_ticks = base + state.timeout_ticks % base
 
     def step(self, message: Message) -> None:
-        """Process a message. Messages to other replicas are ignored.
+        """Process a message. Messages to other replicas, or from `NO_REPLICA`, are ignored.
 
         :raises InvalidMessage: when no correct replica sends this message. It had no effect.
         """
         state = self._state
-        if message.to != state.replica:
+        if _is_misaddressed(state, message):
             return
         if message.term < state.term:
             _answer_earlier_term(state, message)
@@ -216,7 +216,7 @@ class Raft:
 
         :raises InvalidMessage: when `step` would raise it.
         """
-        if message.term >= self._state.term:
+        if message.term >= self._state.term and not _is_misaddressed(self._state, message):
             message_check.check(self._state, message)
 
     def _wake_for(self, message: Message) -> None:
@@ -459,6 +459,11 @@ def _has_leader(state: State, candidate: int) -> bool:
         state.now < state.settings.election_timeout_ticks
     )
     return state.settings.check_quorum and (state.has_recent_leader or is_lease_possible)
+
+
+def _is_misaddressed(state: State, message: Message) -> bool:
+    """A vote for `NO_REPLICA` would be stored as no vote, and allow a second one in its term."""
+    return message.to != state.replica or message.sender == NO_REPLICA
 
 
 def _answer_earlier_term(state: State, message: Message) -> None:

@@ -44,6 +44,27 @@ def all_of(one: Member) -> tuple[object, ...]:
     )
 
 
+def every_kind(one: Member, sender: int, term: int) -> tuple[Message, ...]:
+    snapshot = SnapshotMetadata(9, 3, one.raft.configuration, b"")
+    return (
+        PreVoteRequest(sender, 1, term, 9, 3),
+        PreVoteResponse(sender, 1, term, granted=True),
+        PreVoteResponse(sender, 1, term, granted=False),
+        VoteRequest(sender, 1, term, 9, 3),
+        VoteRequest(sender, 1, term, 9, 3, transfer=True),
+        VoteResponse(sender, 1, term, granted=True),
+        AppendRequest(sender, 1, term, 3, 2, (), 2),
+        AppendResponse(sender, 1, term, 3),
+        Heartbeat(sender, 1, term, 2),
+        HeartbeatResponse(sender, 1, term),
+        InstallSnapshot(sender, 1, term, snapshot),
+        TimeoutNow(sender, 1, term),
+        ReadIndexRequest(sender, 1, term, 1),
+        ReadIndexResponse(sender, 1, term, 1, 2),
+        HigherTerm(sender, 1, term),
+    )
+
+
 class MessageCheckTests(SynchronousTestCase):
     def follower(self) -> Member:
         """It has entries of terms 1, 1 and 2. The first two are committed. Replica 2 leads term
@@ -106,33 +127,23 @@ class MessageCheckTests(SynchronousTestCase):
         """A very high term is refused. After the highest term, there could never be another
         election."""
         one = self.follower()
-        snapshot = SnapshotMetadata(9, 3, one.raft.configuration, b"")
-
-        def of_term(term: int) -> tuple[Message, ...]:
-            return (
-                PreVoteRequest(2, 1, term, 9, 3),
-                PreVoteResponse(2, 1, term, granted=True),
-                PreVoteResponse(2, 1, term, granted=False),
-                VoteRequest(2, 1, term, 9, 3),
-                VoteRequest(2, 1, term, 9, 3, transfer=True),
-                VoteResponse(2, 1, term, granted=True),
-                AppendRequest(2, 1, term, 3, 2, (), 2),
-                AppendResponse(2, 1, term, 3),
-                Heartbeat(2, 1, term, 2),
-                HeartbeatResponse(2, 1, term),
-                InstallSnapshot(2, 1, term, snapshot),
-                TimeoutNow(2, 1, term),
-                ReadIndexRequest(2, 1, term, 1),
-                ReadIndexResponse(2, 1, term, 1, 2),
-                HigherTerm(2, 1, term),
-            )
-
-        messages = of_term((1 << 63) - 1)
+        messages = every_kind(one, 2, (1 << 63) - 1)
         self.assertEqual({type(each) for each in messages}, {*get_args(Message)})
-        for message in (*messages, *of_term(3 + TERMS_AHEAD_MAX + 1)):
+        for message in (*messages, *every_kind(one, 2, 3 + TERMS_AHEAD_MAX + 1)):
             self.assertIn("far above 3", self.refused(one, message))
         one.step(HigherTerm(2, 1, 3 + TERMS_AHEAD_MAX))
         self.assertEqual(one.raft.term, 3 + TERMS_AHEAD_MAX)
+
+    def test_from_no_replica(self) -> None:
+        """0 stands for "no vote" and "no leader". A replica that voted for it would vote again."""
+        for one in (member(1, 1, 2, term=3), self.follower(), leading()):
+            one.settle()
+            before = all_of(one)
+            for ahead in (0, 1, -1, TERMS_AHEAD_MAX + 1):
+                for message in every_kind(one, 0, one.raft.term + ahead):
+                    one.raft.check(message)
+                    one.raft.step(message)
+                    self.assertEqual(all_of(one), before, message)
 
     def test_without_a_leader(self) -> None:
         """A replica that was away for long comes closer, one step for each request. Otherwise it
