@@ -1,12 +1,18 @@
 """Importing this sets Hypothesis up for all property tests."""
 
+import os
 from pathlib import Path
 
 from hypothesis import HealthCheck, configuration, settings
 
 # By default a test fails if an example takes 0.2 s, as any does on a busy machine.
 settings.register_profile(
-    "kvtwist", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "kvtwist",
+    settings.default,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=not os.environ.get("NEW_EXAMPLES"),
+    print_blob=True,
 )
 settings.load_profile("kvtwist")
 
