@@ -214,7 +214,7 @@ class Raft:
     def check(self, message: Message) -> None:
         """Check a message before all of its data has arrived. This changes nothing.
 
-        :raises InvalidMessage: when `step` would raise it.
+        :raises InvalidMessage: when `step` would raise it, or would only approach its term.
         """
         if message.term >= self._state.term and not _is_misaddressed(self._state, message):
             message_check.check(self._state, message)
