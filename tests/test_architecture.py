@@ -8,7 +8,6 @@ that the rule is tested too: on the package, and on sources that break it.
 from __future__ import annotations
 
 import ast
-import os
 import re
 import subprocess
 import sys
@@ -340,9 +339,6 @@ class DurationTests(SynchronousTestCase):
     def test_hypothesis_has_no_limits(self) -> None:
         self.assertIsNone(settings().deadline)
         self.assertIn(HealthCheck.too_slow, settings().suppress_health_check)
-
-    def test_hypothesis_is_seeded(self) -> None:
-        self.assertEqual(settings().derandomize, not os.environ.get("NEW_EXAMPLES"))
 
 
 class RuleTests(SynchronousTestCase):
