@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import gc
 import json
+import os
 import random
 import subprocess
 import sys
@@ -17,9 +18,8 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from shutil import copytree
 from statistics import median
-from typing import Any
+from typing import Any, NoReturn
 
 from twisted.internet import task
 from twisted.internet.defer import Deferred
@@ -69,7 +69,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.7, help="of each measurement (0.7)")
     parser.add_argument("--keys", type=int, default=KEYS, help=f"to open the store with ({KEYS:,})")
     parser.add_argument("--reopen", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--fill", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
+    if arguments.fill:
+        fill_and_crash(arguments.fill, arguments.keys)
     if arguments.reopen:
         print(json.dumps(reopened(arguments.reopen)))
         return
@@ -166,7 +169,7 @@ def _records() -> Iterator[tuple[bytes, bytes]]:
 # -- a million keys -------------------------------------------------------------------------------
 
 
-def million(directory: Path, count: int) -> dict[str, float]:
+def fill_and_crash(directory: Path, count: int) -> NoReturn:
     engine = RocksEngine(directory)
     start = time.perf_counter()
     batch = Batch()
@@ -179,25 +182,31 @@ def million(directory: Path, count: int) -> dict[str, float]:
         batch, GROUP, Header(1, 1, count, 1, 0, count * (4 + KEY_BYTES + VALUE_BYTES), count)
     )
     engine.commit(batch, sync=True)
-    filling = time.perf_counter() - start
-    crashed = copytree(directory, directory.with_suffix(".crashed"))
+    print(json.dumps({"filled_seconds": time.perf_counter() - start}), flush=True)
+    os._exit(0)  # without closing the store
+
+
+def million(directory: Path, count: int) -> dict[str, float]:
+    filled = _elsewhere(f"--fill={directory}", f"--keys={count}")
+    crashed = _elsewhere(f"--reopen={directory}")
+    engine = RocksEngine(directory)
     engine.compact(b"", b"\xff")
     engine.close()
     engine = RocksEngine(directory)
     size = engine.size_bytes()
     engine.close()
-    found = _reopened_elsewhere(directory)
+    found = _elsewhere(f"--reopen={directory}")
     return {
         "keys": count,
-        "filled_seconds": filling,
+        "filled_seconds": filled["filled_seconds"],
         "disk_bytes_per_byte": size / (count * (KEY_BYTES + VALUE_BYTES)),
-        "crashed_reopen_seconds": _reopened_elsewhere(crashed)["reopen_seconds"],
+        "crashed_reopen_seconds": crashed["reopen_seconds"],
         **found,
     }
 
 
-def _reopened_elsewhere(directory: Path) -> dict[str, float]:
-    program = (sys.executable, __file__, "--reopen", str(directory))
+def _elsewhere(*options: str) -> dict[str, float]:
+    program = (sys.executable, __file__, *options)
     done = subprocess.run(program, stdout=subprocess.PIPE, check=True)
     found: dict[str, float] = json.loads(done.stdout)
     return found
