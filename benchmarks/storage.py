@@ -171,7 +171,6 @@ def _records() -> Iterator[tuple[bytes, bytes]]:
 
 def fill_and_crash(directory: Path, count: int) -> NoReturn:
     engine = RocksEngine(directory)
-    start = time.perf_counter()
     batch = Batch()
     for number, record in zip(range(count), _records(), strict=False):
         batch.put(*record)
@@ -182,31 +181,29 @@ def fill_and_crash(directory: Path, count: int) -> NoReturn:
         batch, GROUP, Header(1, 1, count, 1, 0, count * (4 + KEY_BYTES + VALUE_BYTES), count)
     )
     engine.commit(batch, sync=True)
-    print(json.dumps({"filled_seconds": time.perf_counter() - start}), flush=True)
     os._exit(0)  # without closing the store
 
 
 def million(directory: Path, count: int) -> dict[str, float]:
-    filled = _elsewhere(f"--fill={directory}", f"--keys={count}")
-    crashed = _elsewhere(f"--reopen={directory}")
+    subprocess.run((sys.executable, __file__, f"--fill={directory}", f"--keys={count}"), check=True)
+    crashed = _reopened_elsewhere(directory)
     engine = RocksEngine(directory)
     engine.compact(b"", b"\xff")
     engine.close()
     engine = RocksEngine(directory)
     size = engine.size_bytes()
     engine.close()
-    found = _elsewhere(f"--reopen={directory}")
+    found = _reopened_elsewhere(directory)
     return {
         "keys": count,
-        "filled_seconds": filled["filled_seconds"],
         "disk_bytes_per_byte": size / (count * (KEY_BYTES + VALUE_BYTES)),
         "crashed_reopen_seconds": crashed["reopen_seconds"],
         **found,
     }
 
 
-def _elsewhere(*options: str) -> dict[str, float]:
-    program = (sys.executable, __file__, *options)
+def _reopened_elsewhere(directory: Path) -> dict[str, float]:
+    program = (sys.executable, __file__, "--reopen", str(directory))
     done = subprocess.run(program, stdout=subprocess.PIPE, check=True)
     found: dict[str, float] = json.loads(done.stdout)
     return found
