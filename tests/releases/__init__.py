@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.archives import extract
 
-RELEASES = {"0.0": "9e09182", "0.1.0": "31bb5bb", "0.2.0": "bdcecf45"}
+RELEASES = {"0.0": "9e09182", "0.1.0": "31bb5bb", "0.2.0": "bdcecf45", "0.3.0": "e078201e"}
 """The commit of each."""
 FIXTURES = Path(__file__).with_name("fixtures")
 _ENTRIES = {

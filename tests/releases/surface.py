@@ -4,7 +4,7 @@
 
 Each line has a subject, and facts about it that a program may rely on. A later release may add
 subjects and facts, except for facts that begin with ``needs``: those it may only drop.
-``surfaces/unreleased.txt`` has the lines of the import paths that are new since the last release.
+``surfaces/unreleased.txt`` may have the lines of import paths that are new since the last release.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import click
+from twisted.internet.testing import MemoryReactorClock
 
 import kvtwist
 
@@ -235,6 +236,15 @@ def redis():
         yield "Redis commands", [name.decode() for name in session.command(None, b"list")]
 
 
+def consul():
+    if api := at("kvtwist.http.consul.api.Api"):
+        reactor = MemoryReactorClock()
+        client = at("kvtwist.client.Client")(reactor, ":8001")
+        for route in api(reactor, client, at("kvtwist.http.consul.settings.Settings")())._routes:
+            yield f"kvhttp {route.method.decode()} {route.path.decode()}", route.parameters
+        client.close()
+
+
 def django():
     if store := at("kvtwist.django.sessions.SessionStore"):
         yield "Django options", sorted(at("kvtwist.django.clients.OPTIONS"))
@@ -289,7 +299,7 @@ def surface(former_paths=()):
     """
     cli = (module("kvtwist.cli.program") or module("kvtwist.cli.main")).cli
     parts = (
-        *(python(), types(former_paths), django(), extras(), amp(), redis()),
+        *(python(), types(former_paths), django(), extras(), amp(), redis(), consul()),
         *(twistd("kvnode", "kvtwist.tap"), twistd("kvredis", "kvtwist.redis.tap")),
         twistd("kvhttp", "kvtwist.http.tap"),
         *(kvnode_variables(), kvcli("kvcli", cli), exit_codes(), literals()),
