@@ -14,8 +14,10 @@ PIP_INSTALL := $(BIN)/python -m pip install --disable-pip-version-check --prefer
 # Without bytecode, each of the tests' processes would take twice as long to start.
 unexport PYTHONDONTWRITEBYTECODE
 
+# The order of sets must not depend on chance either.
+SEEDED := env PYTHONHASHSEED=$(or $(TEST_SEED),0)
 # T is a part of the tests, as paths or dotted names. All its tests run, also the slow ones.
-RUN_TESTS := $(BIN)/python -m tests.run
+RUN_TESTS := $(SEEDED) $(BIN)/python -m tests.run
 GROUPS := start,quick,slow,isolated,interop,processes
 # How many of the slowest tests to print.
 SLOWEST ?= 0
@@ -28,7 +30,7 @@ COMPILED := .venv-compiled
 # What docs/platforms.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
 UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-slow slow-list check references bench wheel compiled test-compiled fuzz simulate chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-slow slow-list check references bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -100,20 +102,17 @@ compiled: wheel ## install that wheel in .venv-compiled, as on a machine without
 test-compiled: ## run tests of what `make compiled` has made
 	rm -rf $(COMPILED)/$(or $(GROUPS),$(error GROUPS is empty)) && mkdir $(COMPILED)/$(GROUPS)
 	cp -r tests examples docs README.md $(COMPILED)/$(GROUPS)/
-	cd $(COMPILED)/$(GROUPS) && ../bin/python -m tests.compiled $(GROUPS) --slowest $(SLOWEST)
+	cd $(COMPILED)/$(GROUPS) && $(SEEDED) ../bin/python -m tests.compiled $(GROUPS) --slowest $(SLOWEST)
 
 fuzz: $(FOR_TESTS) ## feed the Redis proxy and the wire with damaged bytes for twelve minutes
 	$(BIN)/python -m tests.fuzz.resp
 	$(BIN)/python -m tests.fuzz.wire
 
-# How many runs; one goes on where it was stopped when RESUME names a file.
-SEEDS ?= 1000
-NODE_SEEDS ?= 500
-simulate: $(FOR_TESTS) ## run SEEDS simulations of a Raft group, NODE_SEEDS of whole clusters
-	$(BIN)/python -m tests.simulation raft --seeds 0:$(SEEDS) $(if $(RESUME),--resume $(RESUME))
-	$(BIN)/python -m tests.simulation nodes --seeds 0:$(NODE_SEEDS)
-	$(BIN)/python -m tests.simulation transactions --seeds 0:$(NODE_SEEDS)
-	$(BIN)/python -m tests.simulation recipes --seeds 0:$(NODE_SEEDS)
+campaign: $(FOR_ALL) ## search for bugs with new seeds, and hunt the mutants; SEED, SIZE, PARTS
+	@$(BIN)/python -m tests.campaign $(if $(SEED),--seed $(SEED)) $(if $(SIZE),--size $(SIZE)) $(PARTS)
+
+mutant-seeds: $(FOR_TESTS) ## store a seed that catches each mutant, when hunts have become slow
+	$(BIN)/python -m tests.simulation.hunt --rewrite
 
 # How long, and which schedule of faults: another one each time without SEED.
 SECONDS ?= 180

@@ -1,6 +1,6 @@
 """Runs groups of tests with trial, and prints only the failures and a summary.
 
-    python -m tests.run [GROUP[,GROUP ...] [PART ...]] [--slowest N]
+    python -m tests.run [GROUP[,GROUP ...] [PART ...]] [--slowest N] [--random]
     python -m tests.run --record
 
 A part is a path or a dotted name; without one, the groups are taken from all tests. Each test is in
@@ -20,14 +20,16 @@ A run with any test of ``isolated``, ``interop`` or ``processes`` runs one test 
 from __future__ import annotations
 
 import argparse
+import inspect
 import os
+import re
 import signal
 import sys
 import time
 import unittest
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from twisted.scripts.trial import DistTrialRunner
@@ -99,6 +101,17 @@ def load(parts: Iterable[str]) -> list[unittest.TestCase]:
     """The tests of these parts. One that cannot be loaded gives a test that fails."""
     suite = TestLoader().loadByNames([*parts], recurse=True)
     return [*{test.id(): test for test in _flat(suite)}.values()]
+
+
+def is_random(test: unittest.TestCase) -> bool:
+    """Whether the module of its class, or of a base, uses Hypothesis or `tests.seeds`."""
+    return any(_draws(each.__module__) for each in type(test).__mro__)
+
+
+@cache
+def _draws(module: str) -> bool:
+    source = inspect.getsource(sys.modules[module]) if module.startswith("tests.") else ""
+    return bool(re.search(r"(?m)^from (hypothesis|tests\.seeds)\b", source))
 
 
 def _flat(suite) -> Iterator[unittest.TestCase]:
@@ -202,6 +215,7 @@ def main(everything: Sequence[str] = ("tests",)) -> None:
     parser.add_argument("parts", nargs="*", default=everything)
     parser.add_argument("--slowest", type=int, default=0, help="print so many tests' times")
     parser.add_argument("--record", action="store_true", help="write slow.txt anew")
+    parser.add_argument("--random", action="store_true", help="only modules with random tests")
     asked = parser.parse_args()
     groups, slow = {*asked.groups.split(",")}, recorded()
     if asked.record:
@@ -213,7 +227,8 @@ def main(everything: Sequence[str] = ("tests",)) -> None:
     elif tests := [
         each
         for each in load(asked.parts)
-        if isinstance(each, ErrorHolder) or group_of(each.id(), slow) in groups
+        if isinstance(each, ErrorHolder)
+        or (group_of(each.id(), slow) in groups and (not asked.random or is_random(each)))
     ]:
         run(*arranged(tests, slow), asked.slowest)
     else:

@@ -327,7 +327,12 @@ class DurationTests(SynchronousTestCase):
 
     def test_no_stopwatches(self) -> None:
         """Only programs that report their times have one."""
-        reporting = ("tests/chaos/", "tests/run.py", "tests/simulation/campaign.py")
+        reporting = (
+            "tests/chaos/",
+            "tests/run.py",
+            "tests/campaign.py",
+            "tests/simulation/campaign.py",
+        )
         found = [
             f"{path}:{line}: {what}"
             for path, text in texts("tests").items()

@@ -1,6 +1,5 @@
-"""Two proxies answer as a real Consul agent does. ``CONSUL_SEEDS=0:200`` runs more seeds."""
+"""Two proxies answer as a real Consul agent does."""
 
-import os
 from select import select
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,8 +15,9 @@ from tests.interop.differential import (
 )
 from tests.interop.servers import eventually
 from tests.interop.stores import consul_port, proxy_ports
+from tests.seeds import seeds
 
-SEEDS = range(*map(int, os.environ.get("CONSUL_SEEDS", "0:5").split(":")))
+SEEDS = seeds(5)
 CREATE = 'PUT session/create {"LockDelay":"0s"}'
 LIST = "GET kv/~?recurse"
 SETUP = (CREATE, CREATE, "PUT kv/~a?flags=3 1", "PUT kv/~d/held?acquire=<s0> 2", LIST)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable, Mapping
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.seeds import ARE_FIXED, seeds
 from tests.serializability.banks import Banks
 from tests.simulation.planting import Patch, planted
 
@@ -20,15 +20,14 @@ class HistoryCase(SynchronousTestCase):
         """After a run with faults, at whose end all keys were read."""
         raise NotImplementedError
 
-    def assert_serializable(self, seeds: int, least: Mapping[str, int]) -> None:
-        """``HISTORY_SEEDS`` in the environment replaces *seeds*."""
+    def assert_serializable(self, runs: int, least: Mapping[str, int]) -> None:
         counts: Counter[str] = Counter()
-        for seed in range(int(os.environ.get("HISTORY_SEEDS", seeds))):
+        for seed in seeds(runs):
             banks = self.banks_of(seed)
             for wrong in banks.violations():
                 self.fail(f"seed {seed}: {wrong}")
             counts += banks.counts
-        for end, count in least.items():
+        for end, count in least.items() if ARE_FIXED else ():
             total = sum(counts[name] for name in counts if name.endswith(end))
             self.assertGreaterEqual(total, count, f"X1: too little of {end}: {counts}")
 

@@ -1,9 +1,8 @@
-"""Runs a simulator: one seed in detail, many seeds, or seeds with each of its mutants.
+"""Runs a simulator: one seed in detail, or many seeds.
 
 python -m tests.simulation nodes --seed 42 --trace
 python -m tests.simulation raft --seeds 0:10000 --resume campaign.json
 python -m tests.simulation transactions --seeds 0:2000 --jobs 2
-python -m tests.simulation nodes --mutants --only forwarded_again
 """
 
 from __future__ import annotations
@@ -12,24 +11,14 @@ import argparse
 import os
 import signal
 import sys
-from functools import partial
 from pathlib import Path
 
 from kvtwist.testing.garbage import uncollected
 from kvtwist.testing.recorder import Recorder
-from tests.simulation.campaign import (
-    Simulator,
-    be_silent,
-    campaign,
-    hunt,
-    in_parallel,
-    named,
-    summary,
-)
+from tests.simulation.campaign import SIMULATORS, Simulator, be_silent, campaign, named, summary
 from tests.simulation.results import Failure
 
 TRACE_EVENTS = 200
-HUNTED_SEEDS = range(2000)
 
 
 def _seeds(text: str) -> range:
@@ -38,7 +27,7 @@ def _seeds(text: str) -> range:
 
 
 def _one(simulator: Simulator, chosen: argparse.Namespace) -> int:
-    plan = simulator.draw(chosen.seed)
+    plan = simulator.plan(chosen.seed, chosen.mutant)
     print(plan)
     with uncollected(), simulator.mutants.planted(chosen.mutant):
         simulation = simulator.prepare(plan)
@@ -64,17 +53,6 @@ def _one(simulator: Simulator, chosen: argparse.Namespace) -> int:
     return 0
 
 
-def _mutants(simulator: Simulator, chosen: argparse.Namespace) -> int:
-    names, missed = chosen.only or sorted(simulator.mutants), 0
-    one = partial(hunt, simulator, seeds=chosen.seeds or HUNTED_SEEDS, enough=chosen.enough)
-    with in_parallel(one, names, chosen.jobs) as results:
-        for result in results:
-            print(result, flush=True)
-            missed += not result.found and not result.is_directed
-    print(f"{len(names) - missed} of {len(names)} found")
-    return 1 if missed else 0
-
-
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation",
@@ -82,7 +60,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("simulator", choices=("raft", "nodes", "transactions", "recipes"))
+    add("simulator", choices=SIMULATORS)
     add("--seed", type=int, help="run this one")
     add("--mutant", metavar="NAME", help="with --seed: plant this mutant first")
     add(
@@ -92,9 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seeds", type=_seeds, metavar="A:B", help="run A to before B")
     add("--seconds", type=float, help="with --seeds: begin no more runs after so long")
     add("--resume", type=Path, metavar="FILE", help="with --seeds: go on where FILE says")
-    add("--mutants", action="store_true", help="show which seeds catch each mutant")
-    add("--only", nargs="+", default=[], metavar="NAME", help="with --mutants: only these")
-    add("--enough", type=int, default=3, help="with --mutants: stop at so many findings of each")
+    add("--cover", action="store_true", help="with --seeds: go on until rare events have happened")
     add("--jobs", type=int, default=os.cpu_count() or 1)
     return parser
 
@@ -104,19 +80,19 @@ def main() -> int:
     parser = _parser()
     chosen = parser.parse_args()
     simulator = named(chosen.simulator)
-    if (chosen.seed is None) == (chosen.seeds is None and not chosen.mutants):
-        parser.error("give either --seed, or --seeds or --mutants")
+    if (chosen.seed is None) == (chosen.seeds is None):
+        parser.error("give either --seed or --seeds")
     if chosen.record and simulator.name == "raft":
         parser.error("only whole nodes can be recorded")
-    if unknown := {chosen.mutant, *chosen.only} - {None, *simulator.mutants}:
+    if unknown := {chosen.mutant} - {None, *simulator.mutants}:
         parser.error(f"no mutant {unknown.pop()}; there are {', '.join(sorted(simulator.mutants))}")
     be_silent()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the pool ends, too
     if chosen.seed is not None:
         return _one(simulator, chosen)
-    if chosen.mutants:
-        return _mutants(simulator, chosen)
-    batch = campaign(simulator, chosen.seeds, chosen.jobs, chosen.seconds, chosen.resume)
+    batch = campaign(
+        simulator, chosen.seeds, chosen.jobs, chosen.seconds, chosen.resume, cover=chosen.cover
+    )
     print(summary(simulator, batch))
     return 1 if batch.failures or simulator.too_little(batch.counts) else 0
 

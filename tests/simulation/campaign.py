@@ -1,4 +1,4 @@
-"""Runs many seeds of a simulator on all cores, to find failures or to catch its mutants."""
+"""Runs many seeds of a simulator on all cores, and checks that enough has happened."""
 
 from __future__ import annotations
 
@@ -18,7 +18,14 @@ from typing import Any, TextIO
 from twisted.logger import globalLogBeginner
 
 from tests.simulation.planting import Mutants
-from tests.simulation.results import Failure, Plan, Report
+from tests.simulation.results import Failure, Plan, Report, run_alone
+
+SIMULATORS = ("raft", "nodes", "transactions", "recipes")
+GRACE_EVENTS = 30
+"""A floor applies only after the runs that should have so many events. Events come in clusters, so
+at most one counts for each run."""
+FLOOR_SHARE = 0.5
+PROGRESS_SECONDS = 10.0
 
 
 @dataclass(frozen=True)
@@ -26,32 +33,49 @@ class Simulator:
     """A simulator, as a campaign sees it.
 
     :ivar name: its folder, where the module ``simulator`` has it as ``SIMULATOR``.
-    :ivar run: runs a seed, or raises `Failure`.
     :ivar prepare: makes the run of a plan, with its ``trace`` and its ``run()``.
-    :ivar minimum_per_run: the events that each run must have on average. With fewer, a campaign has
-        shown nothing (X1).
-    :ivar directed: for some mutants, a situation that raises `AssertionError` with it.
+    :ivar minimum_per_run: the events that a run has on average, at least. With under `FLOOR_SHARE`
+        of them, a campaign has shown nothing (X1).
+    :ivar hunted: the mutants that seeds must catch, each with the prefix of the invariant that must
+        do so. Another failure could come from a mistake in the planted code.
+    :ivar hunted_seeds: a hunt gives up after so many.
+    :ivar aim: draws a plan that is likely to catch a mutant.
     """
 
     name: str
     draw: Callable[[int], Plan]
     prepare: Callable[[Any], Any]
-    run: Callable[[int], Report]
     mutants: Mutants
     minimum_per_run: Mapping[str, float]
-    directed: Mapping[str, Callable[[], object]] = field(default_factory=dict)
+    hunted: Mapping[str, str]
+    hunted_seeds: int
+    aim: Callable[[int, str], Plan] | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return named, (self.name,)  # a process of the pool imports it
 
+    def plan(self, seed: int, mutant: str | None = None) -> Plan:
+        return self.aim(seed, mutant) if mutant and self.aim else self.draw(seed)
+
+    def run(self, seed: int, mutant: str | None = None) -> Report:
+        """:param mutant: which the caller has planted.
+        :raises Failure: when an invariant does not hold.
+        """
+        return run_alone(lambda: self.prepare(self.plan(seed, mutant)))
+
     def too_little(self, counts: Counter[str]) -> list[str]:
-        """The events that did not happen often enough."""
+        """The events that are too rare for chance to explain it."""
         runs = counts["runs"]
         return [
-            f"{name}: {counts[name]} in {runs} runs, at least {per_run * runs:.0f} are needed"
+            f"{name}: {counts[name]} in {runs} runs, which should have {per_run * runs:.0f}"
             for name, per_run in self.minimum_per_run.items()
-            if counts[name] < per_run * runs
+            if counts[name] < FLOOR_SHARE * per_run * (runs - GRACE_EVENTS / min(per_run, 1))
         ]
+
+    def awaited(self, counts: Counter[str], runs: int) -> list[str]:
+        """The events that are still under the floor of so many *runs*."""
+        floors = self.minimum_per_run.items()
+        return [name for name, each in floors if counts[name] < int(FLOOR_SHARE * each * runs)]
 
     def replay_command(self, seed: int, mutant: str | None = None) -> str:
         """The command that runs *seed* again, and shows its events."""
@@ -121,33 +145,39 @@ def campaign(
     seconds: float | None = None,
     resume: Path | None = None,
     out: TextIO = sys.stderr,
+    cover: bool = False,
 ) -> Batch:
     """Run *seeds*, or as many of them as *seconds* allow, and show progress and failures.
 
     :param resume: the file for the results so far.
+    :param cover: go on after *seeds* until no event is `Simulator.awaited`, or something fails.
     """
     batch = Batch.load(resume) if resume is not None and resume.exists() else Batch(seeds.start)
     began, before = time.monotonic(), batch.seconds
-    left = range(batch.next_seed, seeds.stop)
+    more = int(GRACE_EVENTS / min(1, *simulator.minimum_per_run.values())) + 1 if cover else 0
+    left, shown = range(batch.next_seed, seeds.stop + more), before
     with in_parallel(partial(_run_one, simulator), left, jobs) as results:
         for seed, result in zip(left, results, strict=True):
             if isinstance(result, Counter):
                 batch.counts.update(result)
             else:
                 batch.failures[seed] = result
-                out.write(f"\nFAILED seed {seed}: {result[0]}\n")
+                out.write(f"FAILED seed {seed}: {result[0]}\n")
             batch.next_seed, batch.seconds = seed + 1, before + time.monotonic() - began
             if resume is not None:
                 batch.save(resume)
             done = batch.next_seed - seeds.start
-            out.write(
-                f"\r{done}/{len(seeds)} seeds, {done / batch.seconds:.2f}/s, "
-                f"{len(batch.failures)} failures "
-            )
-            out.flush()
+            progress = f"{done}/{len(seeds)} seeds, {len(batch.failures)} failures"
+            if done >= len(seeds):
+                awaited = simulator.awaited(batch.counts, len(seeds))
+                if not awaited or batch.failures or simulator.too_little(batch.counts):
+                    break
+                progress += f"; waiting for {', '.join(awaited)}"
+            if batch.seconds >= shown + PROGRESS_SECONDS:
+                shown = batch.seconds
+                print(f"{shown:5.0f} s  {progress}", file=out, flush=True)
             if seconds is not None and batch.seconds - before >= seconds:
                 break
-    out.write("\n")
     return batch
 
 
@@ -165,47 +195,3 @@ def summary(simulator: Simulator, batch: Batch) -> str:
         ]
     lines += [f"TOO LITTLE: {each}" for each in simulator.too_little(counts)]
     return "\n".join(lines)
-
-
-@dataclass(slots=True)
-class Hunt:
-    """The results for one mutant.
-
-    :ivar seeds: the number of runs.
-    :ivar found: the seeds that caught it.
-    :ivar invariants: the invariants that caught it.
-    :ivar is_directed: whether its own situation caught it.
-    """
-
-    name: str
-    seeds: int = 0
-    found: list[int] = field(default_factory=list)
-    invariants: Counter[str] = field(default_factory=Counter)
-    is_directed: bool = False
-
-    def __str__(self) -> str:
-        by = ", ".join(f"{name} {count}" for name, count in self.invariants.most_common(3))
-        otherwise = "directed" if self.is_directed else "NOT FOUND"
-        first = f"first {self.found[0]}" if self.found else otherwise
-        return f"{self.name:<40} {len(self.found):>4} of {self.seeds:>5}  {first:<10} {by}"
-
-
-def hunt(simulator: Simulator, name: str, seeds: range, enough: int) -> Hunt:
-    """Run *seeds* with this mutant until *enough* of them have caught it."""
-    result = Hunt(name)
-    with simulator.mutants.planted(name):
-        if name in simulator.directed:
-            try:
-                simulator.directed[name]()
-            except AssertionError:
-                result.is_directed = True
-        for seed in seeds:
-            result.seeds += 1
-            try:
-                simulator.run(seed)
-            except Failure as failure:
-                result.found.append(seed)
-                result.invariants[failure.invariant] += 1
-                if len(result.found) >= enough:
-                    break
-    return result

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import traceback
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
+
+from kvtwist.testing.garbage import uncollected
 
 
 class Plan(Protocol):
@@ -56,3 +59,18 @@ class Report:
     seed: int
     digest: str
     counts: Counter[str] = field(default_factory=Counter)
+
+
+class Simulation(Protocol):
+    def run(self) -> Report: ...
+
+
+def run_alone(prepare: Callable[[], Simulation]) -> Report:
+    """Nothing of the run is left afterwards, also if it fails."""
+    failure: Failure | None = None
+    with uncollected():
+        try:
+            return prepare().run()
+        except Failure as found:
+            failure = found.alone()
+    raise failure

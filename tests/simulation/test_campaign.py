@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from io import StringIO
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation.campaign import Batch, campaign, named, summary
+from tests.simulation import hunt
+from tests.simulation.campaign import SIMULATORS, Batch, campaign, named, summary
 from tests.simulation.raft.simulator import SIMULATOR
+from tests.simulation.results import Failure, Report
 
 
 class CampaignTests(SynchronousTestCase):
@@ -37,10 +42,55 @@ class CampaignTests(SynchronousTestCase):
 
     def test_too_little(self) -> None:
         """A campaign fails if a kind of fault did not happen (X1)."""
-        for simulator in map(named, ("raft", "nodes")):
+        for simulator in map(named, SIMULATORS):
             wanted, too_little = simulator.minimum_per_run, simulator.too_little
-            enough = Counter({name: int(each * 100) + 1 for name, each in wanted.items()})
-            enough["runs"] = 100
+            enough = Counter({name: int(each * 5000) + 1 for name, each in wanted.items()})
+            enough["runs"] = 5000
             self.assertEqual(too_little(enough), [])
             for name in wanted:
                 self.assertEqual(len(too_little(enough - Counter({name: enough[name]}))), 1, name)
+
+
+def simulator_of(run, **changes):
+    """*run* gets a seed, and returns how often the event "rare" happens."""
+
+    def prepare(plan):
+        seed = plan.seed
+        return SimpleNamespace(run=lambda: Report(seed, "", Counter(runs=1, rare=run(seed))))
+
+    return replace(SIMULATOR, prepare=prepare, minimum_per_run={"rare": 0.1}, **changes)
+
+
+class FloorTests(SynchronousTestCase):
+    def covered(self, run):
+        """The number of runs, and whether too little has happened."""
+        simulator = simulator_of(run)
+        counts = campaign(simulator, range(20), 1, out=StringIO(), cover=True).counts
+        return counts["runs"], bool(simulator.too_little(counts))
+
+    def test_it_waits_for_a_rare_event(self):
+        self.assertEqual(self.covered(lambda seed: seed == 3), (20, False))
+        self.assertEqual(self.covered(lambda seed: seed == 70), (71, False))
+
+    def test_an_event_that_never_happens(self):
+        self.assertEqual(self.covered(lambda seed: 0), (301, True))
+
+    def test_no_failure_by_chance(self):
+        """The event has just its minimum, and comes in threes."""
+        random = Random(0)
+        for _ in range(30):
+            self.assertFalse(self.covered(lambda _: 3 * (random.random() < 0.1 / 3))[1])
+
+
+class HuntTests(SynchronousTestCase):
+    def test_the_stored_seed_comes_first(self):
+        """If it misses, or breaks another invariant, the hunt goes on."""
+
+        def run(seed):
+            if seed in (2, 5, 7):
+                raise Failure(SIMULATOR.draw(seed), "other" if seed == 2 else "wanted", "", None)
+
+        for first, seeds, found in ((7, 9, 7), (8, 9, 5), (2, 9, 5), (8, 5, None)):
+            self.patch(hunt, "stored", {("raft", "no_fsync"): first}.copy)
+            simulator = simulator_of(run, hunted={"no_fsync": "wanted"}, hunted_seeds=seeds)
+            self.assertEqual(hunt.hunt(simulator, "no_fsync"), found)

@@ -18,6 +18,7 @@ from shutil import rmtree, which
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.storage.rocks import RocksEngine
+from tests.seeds import FIRST_SEED
 from tests.storage import standstill
 from tests.storage.crashes import CHECKOUT, SECONDS_MAX, Child, kill_many, survey
 from tests.storage.writer import FAILED
@@ -38,7 +39,7 @@ class CrashCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.top = Path(tempfile.mkdtemp(prefix="kvtwist-test-"))
         self.addCleanup(rmtree, self.top)
-        self.seed = random.randrange(1 << 32)
+        self.seed = FIRST_SEED
         self.rng = random.Random(self.seed)
 
     def assert_sound(self, path: Path, child: Child) -> set[int]:

@@ -1,9 +1,5 @@
-"""Transfers, listings and locks through proxies that die at any step, as the node does.
+"""Transfers, listings and locks through proxies that die at any step, as the node does."""
 
-KVTWIST_HTTP_SEEDS=200 runs more seeds.
-"""
-
-import os
 from base64 import b64decode
 from collections import Counter
 from random import Random
@@ -15,6 +11,7 @@ from kvtwist.testing.garbage import uncollected
 from kvtwist.testing.network import NetworkQuality
 from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.recipes.case import together
+from tests.seeds import ARE_FIXED, seeds
 
 ACCOUNTS = [f"bank/{number}" for number in range(4)]
 ROUNDS = 20
@@ -110,10 +107,13 @@ class Run(ProxyCase):
 class FaultTests(SynchronousTestCase):
     def test_seeds(self):
         counts = Counter()
-        for seed in range(int(os.environ.get("KVTWIST_HTTP_SEEDS", "2"))):
+        for seed in seeds(2):
             with uncollected():
                 try:
                     counts += Run().play(seed)
                 except Exception as error:
                     raise AssertionError(f"seed {seed}: {error}") from error
-        self.assertGreater(min(counts[each] for each in ("transfer", "audit", "lock")), 8, counts)
+        if ARE_FIXED:
+            self.assertGreater(
+                min(counts[each] for each in ("transfer", "audit", "lock")), 8, counts
+            )

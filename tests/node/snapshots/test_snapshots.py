@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Callable
 from functools import partial
@@ -41,11 +40,11 @@ from kvtwist.wire import commands
 from kvtwist.wire.commands import OfferSnapshot
 from tests.durable import forget, shorten_logs
 from tests.node.replication.groups import GENERATION, FakeConnection, Group, generations
+from tests.seeds import ARE_FIXED, seeds
 
 ENTRIES_MAX = 20
 GROUP = 2
-SEEDS = int(os.environ.get("SEEDS", "4"))
-FIRST_SEED = int(os.environ.get("FIRST_SEED", "0"))
+SEEDS = seeds(4)
 
 
 def _delete(key: bytes, stamp_ms: int) -> Write:
@@ -1118,15 +1117,16 @@ class RandomTests(SnapshotCase):
     def test_some_seeds(self) -> None:
         """In the end all replicas have the same data, with every answered write."""
         snapshots = writes = 0
-        for seed in range(FIRST_SEED, FIRST_SEED + SEEDS):
+        for seed in SEEDS:
             try:
                 offers, acknowledged = self.run_seed(seed)
             except BaseException:
                 print(f"seed {seed}")
                 raise
             snapshots, writes = snapshots + offers, writes + acknowledged
-        self.assertGreater(snapshots, 2 * SEEDS)
-        self.assertGreater(writes, 150 * SEEDS)
+        if ARE_FIXED:
+            self.assertGreater(snapshots, 2 * len(SEEDS))
+            self.assertGreater(writes, 150 * len(SEEDS))
 
     def run_seed(self, seed: int) -> tuple[int, int]:
         """Run one simulation. Returns the number of offered snapshots, and of answered writes."""

@@ -30,7 +30,6 @@ from zope.interface import provider
 from kvtwist.client import Client
 from kvtwist.errors import KvtwistError
 from kvtwist.node.replication.replica import Replica
-from kvtwist.testing.garbage import uncollected
 from tests.linearizability.history import ABSENT, Kind, Operation
 from tests.simulation.nodes import lasting
 from tests.simulation.nodes.clients import EXPIRING, PAIR, ClientProcess
@@ -54,7 +53,7 @@ from tests.simulation.nodes.watcher import Watcher
 from tests.simulation.nodes.watching import watched
 from tests.simulation.nodes.world import World
 from tests.simulation.planting import planted
-from tests.simulation.results import Failure, Report
+from tests.simulation.results import Failure, Report, run_alone
 
 FOUNDING_SECONDS = 10.0
 RECOVERY_SECONDS = 8.0
@@ -510,14 +509,3 @@ def run(seed: int) -> Report:
     :raises Failure: when an invariant does not hold.
     """
     return run_alone(lambda: Simulation(draw(seed)))
-
-
-def run_alone(prepare: Callable[[], Simulation]) -> Report:
-    """Nothing of the run is left afterwards, also if it fails."""
-    failure: Failure | None = None
-    with uncollected():
-        try:
-            return prepare().run()
-        except Failure as found:
-            failure = found.alone()
-    raise failure

@@ -3,7 +3,7 @@
 from tests.simulation.campaign import Simulator
 from tests.simulation.nodes.mutants import MUTANTS
 from tests.simulation.nodes.plan import draw
-from tests.simulation.nodes.simulation import Simulation, run
+from tests.simulation.nodes.simulation import Simulation
 
 MINIMUM_PER_RUN = {
     "operation: answered": 40.0,
@@ -86,4 +86,21 @@ MINIMUM_PER_RUN = {
     "network: late packets": 1.0,
 }
 
-SIMULATOR = Simulator("nodes", draw, Simulation, run, MUTANTS, MINIMUM_PER_RUN)
+HUNTED = (
+    "appends_acknowledged_before_sync",
+    "applied_index_in_another_batch",
+    "condition_protects_its_own_key_only",
+    "dropped_before_committed",
+    "map_used_before_saved",
+    "never_synced",
+    "old_log_kept",
+    "replica_id_reused",
+    "scan_goes_past_an_unfinished_partition",
+    "sessions_left_behind",
+    "votes_released_before_sync",
+)
+"""Each other mutant has a test in `tests.simulation.nodes.test_mutants`."""
+
+SIMULATOR = Simulator(
+    "nodes", draw, Simulation, MUTANTS, MINIMUM_PER_RUN, dict.fromkeys(HUNTED, ""), 20
+)

@@ -2,47 +2,22 @@
 
 from __future__ import annotations
 
-import gc
 from unittest import TestResult, defaultTestLoader
 
-from twisted.internet.defer import DebugInfo
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.run import load
-from tests.simulation.campaign import hunt
+from tests.simulation.case import SimulatorCase
 from tests.simulation.nodes.mutants import MUTANTS
 from tests.simulation.nodes.simulator import SIMULATOR
 
-QUICK = {
-    "appends_acknowledged_before_sync": 2,
-    "applied_index_in_another_batch": 2,
-    "condition_protects_its_own_key_only": 2,
-    "dropped_before_committed": 2,
-    "map_used_before_saved": 4,
-    "never_synced": 2,
-    "old_log_kept": 2,
-    "replica_id_reused": 2,
-    "scan_goes_past_an_unfinished_partition": 1,
-    "sessions_left_behind": 2,
-    "votes_released_before_sync": 2,
-}
-"""Some bugs, with the seeds that find them."""
 
-
-class QuickTests(SynchronousTestCase):
+class QuickTests(SimulatorCase):
     """Some bugs, to notice quickly if the simulator finds nothing any more."""
 
     def test_found(self) -> None:
         """Each bug is found by one of a few seeds (X4)."""
-        for name, seeds in QUICK.items():
-            self.assertTrue(
-                hunt(SIMULATOR, name, range(seeds), enough=1).found, f"{name} was not found"
-            )
-        self.flushLoggedErrors()  # they keep objects of the run alive
-        # Otherwise a later test gets the errors of this run.
-        self.patch(DebugInfo, "__del__", lambda _: None)
-        gc.collect()
-        self.flushLoggedErrors()  # of coroutines that were collected in the middle of a request
+        self.assert_caught(SIMULATOR, SIMULATOR.hunted)
 
 
 FOUND_BY = {
@@ -156,7 +131,7 @@ FOUND_BY = {
 """Bugs, and the test in `tests` that finds each."""
 
 
-def result_of(test: str, bug: str | None) -> TestResult:
+def result_of(test: str, bug: str) -> TestResult:
     # Import first. Otherwise the module could import a planted function, and keep it.
     suite = defaultTestLoader.loadTestsFromName(f"tests.{test}")
     with MUTANTS.planted(bug):
@@ -175,15 +150,11 @@ class NamedTests(SynchronousTestCase):
             self.assertTrue(result.failures, f"{test} does not find {bug}")
 
     def test_nothing_without(self) -> None:
-        """Without the bugs, the same tests pass. The simulations among them take long, and the
-        suite runs them anyway."""
-        simulations = {test for test in FOUND_BY.values() if test.startswith("simulation.")}
-        suite = {test.id() for test in load(["tests.simulation.nodes.test_accidents"])}
-        self.assertLessEqual({f"tests.{test}" for test in simulations}, suite)
-        for test in sorted({*FOUND_BY.values()} - simulations):
-            result = result_of(test, None)
-            self.assertTrue(result.wasSuccessful(), (test, result.errors, result.failures))
+        """The suite runs the same tests without the bugs."""
+        names = {f"tests.{test}" for test in FOUND_BY.values()}
+        suite = load({name.rsplit(".", 2)[0] for name in names})
+        self.assertEqual(names - {test.id() for test in suite}, set())
 
     def test_none_is_left_out(self) -> None:
-        """Each planted bug is in `QUICK` or in `FOUND_BY`."""
-        self.assertEqual({*QUICK, *FOUND_BY}, {*MUTANTS})
+        """Each planted bug is hunted, or in `FOUND_BY`."""
+        self.assertEqual({*SIMULATOR.hunted, *FOUND_BY}, {*MUTANTS})

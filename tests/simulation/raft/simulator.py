@@ -4,7 +4,7 @@ from tests.simulation.campaign import Simulator
 from tests.simulation.raft.mutants import MUTANTS
 from tests.simulation.raft.mutants.directed import DIRECTED
 from tests.simulation.raft.plan import draw
-from tests.simulation.raft.simulation import Simulation, run
+from tests.simulation.raft.simulation import Simulation
 
 MINIMUM_PER_RUN = {
     "operation: answered": 20.0,
@@ -42,4 +42,6 @@ MINIMUM_PER_RUN = {
     "silences": 0.1,
 }
 
-SIMULATOR = Simulator("raft", draw, Simulation, run, MUTANTS, MINIMUM_PER_RUN, DIRECTED)
+HUNTED = {name: "" for name in MUTANTS if name not in DIRECTED}
+
+SIMULATOR = Simulator("raft", draw, Simulation, MUTANTS, MINIMUM_PER_RUN, HUNTED, 2000)

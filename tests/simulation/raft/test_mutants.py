@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation.campaign import hunt
+from tests.simulation.case import SimulatorCase
 from tests.simulation.raft.invariants import Violation, names
 from tests.simulation.raft.mutants import MUTANTS
 from tests.simulation.raft.mutants.directed import DIRECTED
-from tests.simulation.raft.simulation import run
 from tests.simulation.raft.simulator import SIMULATOR
 
 QUICK = (
@@ -26,22 +25,13 @@ QUICK = (
 )
 """Bugs that one of the first seeds finds, each by another invariant."""
 
-SEEDS = range(60)
 
-
-class QuickTests(SynchronousTestCase):
+class QuickTests(SimulatorCase):
     """Some bugs, to notice quickly if the simulator finds nothing any more."""
 
     def test_found(self) -> None:
         """Each bug is found by one of a few seeds (X4)."""
-        for name in QUICK:
-            self.assertTrue(hunt(SIMULATOR, name, SEEDS, enough=1).found, f"{name} was not found")
-
-    def test_nothing_without(self) -> None:
-        """Without the bugs, the same seeds find no error."""
-        with MUTANTS.planted(None):
-            for seed in range(10):
-                run(seed)
+        self.assert_caught(SIMULATOR, QUICK)
 
 
 class DirectedTests(SynchronousTestCase):

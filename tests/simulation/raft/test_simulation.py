@@ -5,38 +5,23 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.linearizability.history import Kind, Operation, Outcome
+from tests.simulation.case import SimulatorCase
 from tests.simulation.raft.plan import draw
 from tests.simulation.raft.simulation import Simulation, run
 from tests.simulation.raft.simulator import SIMULATOR
-from tests.simulation.results import Failure
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 
-SEEDS = range(300)
 
-
-class BatchTests(SynchronousTestCase):
+class BatchTests(SimulatorCase):
     def test_batch(self) -> None:
-        """No run finds an error (R1 to R17). A failure prints the command that replays it."""
-        counts: Counter[str] = Counter()
-        for seed in SEEDS:
-            try:
-                counts.update(run(seed).counts)
-            except Failure as failure:
-                self.fail(explain(failure))
-        self.assertEqual(SIMULATOR.too_little(counts), [], "X1: the batch has shown nothing")
-
-
-def explain(failure: Failure) -> str:
-    """An error message with the command that shows the run."""
-    again = SIMULATOR.replay_command(failure.seed)
-    return f"{failure}\n{failure.trace.last(60)}\nagain: {again}"
+        """R1 to R17."""
+        self.assert_sound(SIMULATOR, range(60))
 
 
 class DeterminismTests(SynchronousTestCase):

@@ -22,10 +22,9 @@ from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
 from kvtwist.testing.network import Host, Network, NetworkQuality
-from tests.simulation.nodes.simulation import run_alone
 from tests.simulation.planting import Patch, instead, planted
 from tests.simulation.recipes.invariants import Notes, violations
-from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan, draw
+from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan
 from tests.simulation.recipes.program import Program, Task
 from tests.simulation.recipes.scenario import Mend, Scenario
 from tests.simulation.results import Failure, Report
@@ -175,8 +174,3 @@ class Simulation(Scenario):
         for module in (locks, semaphores, queue):
             patch.replace(module, "unique_name", instead(lambda: b"name %d" % next(numbers)))
         patch.replace(queue, "randbits", instead(lambda _: next(numbers)))
-
-
-def run(seed: int) -> Report:
-    """:raises Failure: when an invariant does not hold."""
-    return run_alone(lambda: Simulation(draw(seed)))

@@ -11,6 +11,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.swim import Kind, Message, Rumour, State
+from tests.seeds import seeds
 from tests.simulation.planting import planted
 from tests.simulation.swim.mutants import MUTANTS, without_lifeguard
 from tests.simulation.swim.simulation import CheckedWorld, Violation, run
@@ -25,7 +26,7 @@ class RandomTests(SynchronousTestCase):
 
     def test_seeds(self) -> None:
         """After any faults, all members agree about who is alive."""
-        for seed in SEEDS:
+        for seed in seeds(len(SEEDS)):
             run(seed)
 
     def test_every_hash_seed(self) -> None:

@@ -26,13 +26,11 @@ from tests.serializability.banks import Banks, unbalanced
 from tests.serializability.teller import Teller
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.plan import Plan
-from tests.simulation.nodes.simulation import RECOVERY_SECONDS, Simulation, run_alone
+from tests.simulation.nodes.simulation import RECOVERY_SECONDS, Simulation
 from tests.simulation.planting import Patch
-from tests.simulation.results import Report
 from tests.simulation.transactions.backups import Backups
 from tests.simulation.transactions.clients import TellerProcess
 from tests.simulation.transactions.faults import Saboteur
-from tests.simulation.transactions.plan import draw
 
 
 class TransactionSimulation(Simulation):
@@ -183,11 +181,3 @@ def _told(entry: object, answer: object) -> str:
     if isinstance(entry, Decide):
         return f"Decide {'committed' if isinstance(entry.answer, Written) else 'aborted'}"
     return "Resolve discarded" if isinstance(entry, Resolve) and entry.vote == ABORT else kind
-
-
-def run(seed: int) -> Report:
-    """Run *seed*.
-
-    :raises Failure: when an invariant does not hold.
-    """
-    return run_alone(lambda: TransactionSimulation(draw(seed)))

@@ -1,10 +1,13 @@
 """This simulator for `tests.simulation.campaign`."""
 
+from dataclasses import replace
+
 from tests.simulation.campaign import Simulator
+from tests.simulation.results import Plan
 from tests.simulation.transactions.faults import OLD_TARGETS, TARGETS
 from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import draw
-from tests.simulation.transactions.simulation import TransactionSimulation, run
+from tests.simulation.transactions.simulation import TransactionSimulation
 
 MINIMUM_PER_RUN = {
     "request: transaction: done": 10.0,
@@ -40,4 +43,61 @@ MINIMUM_PER_RUN = {
     "snapshots installed": 0.3,
 }
 
-SIMULATOR = Simulator("transactions", draw, TransactionSimulation, run, MUTANTS, MINIMUM_PER_RUN)
+FOUND_BY = {
+    "get_ignores_locks": "strict_serializability",
+    "put_ignores_locks": "strict_serializability",
+    "conditions_unlocked": "strict_serializability",
+    "no_index_check": "strict_serializability",
+    "early_forget": "strict_serializability",
+    "participant_times_out": "strict_serializability",
+    "commit_ignores_locks": "strict_serializability",
+    "writers_share": "strict_serializability",
+    "shared_keys_expire": "strict_serializability",
+    "running_is_not_open": "strict_serializability",
+    "commit_in_a_later_term": "strict_serializability",
+    "unknown_is_aborted": "strict_serializability",
+    "failure_skips_the_session": "strict_serializability",
+    "snapshot_omits_intents": "same_",
+    "orphans_stay": "no_key_stays_locked",
+    "backup_of_any_moment": "backups_are_whole",
+}
+RACES = {
+    "get_ignores_locks": (),
+    "put_ignores_locks": ("late_votes",),
+    "conditions_unlocked": (),
+    "no_index_check": ("repeated_steps",),
+    "backup_of_any_moment": (),
+    "commit_ignores_locks": (),
+    "writers_share": (),
+    "shared_keys_expire": ("late_votes",),
+    "running_is_not_open": (),
+    "commit_in_a_later_term": ("returning_leader",),
+    "unknown_is_aborted": ("lost_commits",),
+    "failure_skips_the_session": ("lost_commits",),
+}
+"""The only faults of the runs with these mutants, which many requests find sooner than outages."""
+ACTIONS = {
+    "put_ignores_locks": ("plain_write", "write_skew", "overwrite"),
+    "backup_of_any_moment": ("blind_transfer",),
+    "conditions_unlocked": ("write_skew",),
+    "shared_keys_expire": ("hold",),
+    "commit_in_a_later_term": ("blind_transfer",),
+    "failure_skips_the_session": ("transfer",),
+}
+"""All that the clients do in the runs with these."""
+
+
+def aim(seed: int, mutant: str) -> Plan:
+    plan = replace(
+        draw(seed), backups="backup" in mutant, slow_reads=False, actions=ACTIONS.get(mutant, ())
+    )
+    if mutant in RACES:
+        busy = {"think_seconds": 0.02, "lanes": 3, "chaos_seconds": 1.0, "partitions": 4}
+        links = replace(plan.links, late=0.0)
+        plan = replace(plan, faults=RACES[mutant], changes=(), heals=True, links=links, **busy)
+    return plan
+
+
+SIMULATOR = Simulator(
+    "transactions", draw, TransactionSimulation, MUTANTS, MINIMUM_PER_RUN, FOUND_BY, 100, aim
+)
