@@ -16,6 +16,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.join import Join, Rejoin
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.monitoring.durable import DurableReports
@@ -57,6 +58,7 @@ def assemble(
         if rolled_back:
             directory.save_rolled_back(RolledBack(rolled_back, _another_identity(environment)))
         cluster, rules = _cluster(environment, directory)
+        revocations = Revocations(cluster, storage, environment.tls)
         directory.engine.resize_cache(limits.cache_bytes)
         store.keep_reserve(limits.free_bytes_min)
     except KvtwistError:
@@ -74,7 +76,10 @@ def assemble(
         on_rolled_back,
         lambda: peers.check(),
     )
-    peers: Peers = shared.peers(witness.handshake, witness.check_peer)
+    peers: Peers = shared.peers(
+        lambda: revocations.added_to(witness.handshake()), witness.check_peer
+    )
+    peers.on_handshake = revocations.greeted
     versions = MemberVersions(cluster, peers, handshakes.support)
     start_count = directory.record.start_count
     liveness = NodeLiveness(
@@ -106,6 +111,7 @@ def assemble(
         host=host,
         liveness=liveness,
         versions=versions,
+        revocations=revocations,
         events=events,
         on_fatal_error=environment.on_fatal_error,
         seconds=seconds,
@@ -127,10 +133,13 @@ def assemble(
         controller.stop()
         coordinator.stop()
         holds.stop()
-        return host.stop(why)
+        stopping = revocations.stop()
+        return host.stop(why).addCallback(lambda _: stopping)
 
     admission = shared.admission(peers)
-    greeter = MemberGreeter(cluster, handshakes, admission, liveness, witness, transport)
+    greeter = MemberGreeter(
+        cluster, handshakes, admission, liveness, witness, transport, revocations
+    )
     reports = DurableReports(
         host, store, liveness, witness, coordinator, events, environment.wall_seconds
     )
@@ -162,11 +171,17 @@ def assemble(
             lambda: host.disk_speeds.fixed_sync_ms,
             reports.syncs,
         ),
-        when_founded=(shared.arrival.warn_of_options, host.start, controller.start, greeter.follow),
+        when_founded=(
+            shared.arrival.warn_of_options,
+            host.start,
+            controller.start,
+            greeter.follow,
+            revocations.start,
+        ),
         when_changed=(transport.follow, greeter.follow),
         before_stop=lambda: Deferred.fromCoroutine(host.hand_over()),
         stop_data=stop_data,
-        raft=RaftParts(greeter, transport.connections, reports),
+        raft=RaftParts(greeter, transport.connections, reports, revocations),
     )
 
 
@@ -211,6 +226,7 @@ def _cluster(
         saved=saved,
         save_first_map=directory.save_first_map,
         rolled_back=evidence,
+        first_policy=directory.first_policy,
     )
     if saved is not None or isinstance(rules, JoinRules):
         cluster.check_reachable()

@@ -14,6 +14,7 @@ from kvtwist.core.rights import Kind
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.monitoring.asker import Asker
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.metrics import NodeMetrics
@@ -30,6 +31,7 @@ from kvtwist.node.requests.waits import Waits
 from kvtwist.service.shared import Shared, Starter
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
+from kvtwist.wire.tls import Tls
 
 
 class RaftParts(NamedTuple):
@@ -38,6 +40,7 @@ class RaftParts(NamedTuple):
     greeter: MemberGreeter
     connections: MemberConnections
     reports: DurableReports
+    revocations: Revocations
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +93,8 @@ class Parts:
             log=shared.port_log,
             wall_seconds=environment.wall_seconds,
         )
+        if raft:
+            raft.revocations.on_change = self._close_revoked
         self.asker = Asker(reactor, self.cluster.me.address, self.peers, responders[Kind.NODE])
         self._story_log = StoryLog(reactor, self.events, self.peers, shared.seconds)
         self.metrics = None
@@ -112,12 +117,10 @@ class Parts:
             self._reach_members,
             *assembly.when_founded,
             self._story_log.start,
-            self._revoke,
         ):
             self.cluster.when_founded(notify)
         for notify in (
             self._reach_members,
-            self._revoke,
             *assembly.when_changed,
             assembly.router.follow,
             self._story_log.follow,
@@ -173,12 +176,9 @@ class Parts:
         self.peers.connect_to(self.cluster.others, self.cluster.possible)
         self.peers.check()
 
-    def _revoke(self, topology: Topology) -> None:
-        """Refuse the certificates that this map says, and close their connections."""
-        if (tls := self.assembly.shared.environment.tls) is not None:
-            tls.revoked = frozenset(int(serial, 16) for serial in topology.revoked)
-            self.server.check_certificates(tls)
-            self.peers.check()
+    def _close_revoked(self, tls: Tls) -> None:
+        self.server.check_certificates(tls)
+        self.peers.check()
 
 
 def _responders(

@@ -2,10 +2,11 @@
 
 ``docs/backup.md`` describes the format. It never changes while `FORMAT` stays the same::
 
-    file  =  magic  format  h  (p  d*  e)*  t
+    file  =  magic  format  h  c?  (p  d*  e)*  t
     piece =  kind (1 byte), CRC-32 of kind, length and payload (4), length (4), payload
 
 * *h* is the header, as JSON.
+* *c* has revocations and settings (`kvtwist.core.cluster.policy`), in `POLICY_FORMAT` only.
 * *p* begins a partition. Each *d* has a part of its stream (`kvtwist.core.state.snapshot`). *e*
   ends the partition.
 * *t* is the last piece. It has counts, and a digest of everything before it.
@@ -17,16 +18,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, astuple, dataclass
+from dataclasses import asdict, astuple, dataclass, replace
 from hashlib import blake2b
 from struct import Struct
 from typing import Protocol
 from zlib import crc32
 
+from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
 
 FORMAT = 2
+POLICY_FORMAT = 3
+"""Only for a policy that is not the default. So releases up to 0.3.0 restore every backup of which
+they would lose nothing, and no other."""
 OLD_FORMAT = 1
 """It differs only in the streams of the partitions (`kvtwist.storage.offline.legacy.records`)."""
 PIECE_BYTES_MAX = 1 << 20
@@ -38,6 +43,10 @@ _PARTITION = Struct(">IQ")
 _END = Struct(">Q")
 _TRAILER = Struct(">IQ32s")
 _HEADER, _BEGIN, _DATA, _END_PARTITION, _LAST = b"h", b"p", b"d", b"e", b"t"
+_POLICY = b"c"
+_HAS_DEFAULTS = "+defaults"
+"""After ``software``, it tells the default policy from an unknown one. Earlier releases refuse a
+header with another field."""
 _CHECKSUM_BYTES = 32
 
 
@@ -49,6 +58,7 @@ class BackupHeader:
     :ivar replicas: a restored cluster may have another number, and another ``tokens_per_member``.
     :ivar created_ms: when the backup began, by the wall clock, in ms since 1970.
     :ivar software: the kvtwist version that wrote it.
+    :ivar policy: ``None`` if the backup does not say, as up to release 0.3.0.
     """
 
     cluster_id: str
@@ -57,6 +67,7 @@ class BackupHeader:
     tokens_per_member: int
     created_ms: int
     software: str
+    policy: Policy | None = None
 
     def settings(self) -> ClusterSettings:
         """Return the cluster's settings.
@@ -92,8 +103,14 @@ class BackupWriter:
         self._digest = _digest()
         self._partitions = 0
         self._check = _StreamCheck()
-        self._write(_MAGIC + bytes((FORMAT,)))
-        self._piece(_HEADER, json.dumps(asdict(header), sort_keys=True).encode())
+        fields, policy = asdict(header), header.policy
+        del fields["policy"]
+        if policy == DEFAULT_POLICY:
+            fields["software"], policy = header.software + _HAS_DEFAULTS, None
+        self._write(_MAGIC + bytes((POLICY_FORMAT if policy else FORMAT,)))
+        self._piece(_HEADER, json.dumps(fields, sort_keys=True).encode())
+        if policy:
+            self._piece(_POLICY, policy.encode())
         self._complete = self.written_bytes, self._digest.copy()
 
     def begin(self, number: int, applied_index: int) -> None:
@@ -184,12 +201,15 @@ class BackupReader:
         self._hash.update(start)
         start += self._read(len(_MAGIC) + 1 - len(start))
         self.format = start[-1]
-        if self.format not in (OLD_FORMAT, FORMAT):
+        if self.format not in (OLD_FORMAT, FORMAT, POLICY_FORMAT):
             which = "a later kvtwist" if start[-1] > FORMAT else "the kvtwist that made it"
             raise ConfigurationError(
-                f"this backup has format {start[-1]}; this release knows {FORMAT}: use {which}"
+                f"this backup has format {start[-1]}; this release knows {POLICY_FORMAT}: "
+                f"use {which}"
             )
         self.header = _header(self._expect(_HEADER))
+        if self.format == POLICY_FORMAT:
+            self.header = replace(self.header, policy=Policy.decode(self._expect(_POLICY)))
 
     def partitions(self) -> Iterator[tuple[int, int, Iterator[bytes]]]:
         """Yield the number, the applied index and the stream of each partition. Read each stream
@@ -278,12 +298,15 @@ def _header(payload: bytes) -> BackupHeader:
     try:
         if len(payload) > HEADER_BYTES_MAX:
             raise ValueError(f"it has {len(payload):,} bytes")
-        header = BackupHeader(**json.loads(payload))
-        if [type(value) for value in astuple(header)] != [str, int, int, int, int, str]:
+        header = BackupHeader(**json.loads(payload), policy=None)
+        if [type(value) for value in astuple(header)[:-1]] != [str, int, int, int, int, str]:
             raise TypeError("a value has the wrong type")
         header.settings()
     except (ValueError, TypeError, RecursionError, ConfigurationError) as error:
         raise StoreDamaged(f"the header of the backup is invalid: {error}") from error
+    if header.software.endswith(_HAS_DEFAULTS):
+        software = header.software.removesuffix(_HAS_DEFAULTS)
+        return replace(header, software=software, policy=DEFAULT_POLICY)
     return header
 
 

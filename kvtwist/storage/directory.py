@@ -22,12 +22,14 @@ from typing import Any
 from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.core.cluster.meta import decode, encode
+from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Restored
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DIVERGED, FORMAT, LINEAGE, MAP, NODE, ROLLED_BACK, STORE
+from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.states import remove_group
 from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
 
@@ -40,6 +42,8 @@ OLD_MARKS = b"kvtwist marks 1\n"
 MIGRATING = 0
 """The format of a database that ``kvcli migrate`` has not finished. Every release refuses it."""
 _EPOCH_BYTES = 8
+_POLICY = "policy, which needs a kvtwist after 0.3.0"
+"""Earlier releases would bootstrap with another map. They refuse this field, and print its name."""
 
 
 class NeedsMigration(ConfigurationError):
@@ -63,6 +67,7 @@ class RestoredFrom:
 
     digest: str
     partitions: int
+    policy: Policy = DEFAULT_POLICY
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,8 +123,10 @@ class DataDirectory:
         name: str,
         new_identity: str,
         open_watermarks: Callable[[Path], Watermarks] = Watermarks,
+        open_revocations: Callable[[Path], RevocationFile] = RevocationFile,
     ) -> None:
         self._path = path
+        self.revocations = open_revocations(path)
         self.engine = make_engine(path)
         try:
             check_format(self.engine, path)
@@ -139,6 +146,11 @@ class DataDirectory:
         except BaseException:
             self.close()
             raise
+
+    @property
+    def first_policy(self) -> Policy:
+        """That of a cluster that this node bootstraps."""
+        return self.record.restored.policy if self.record.restored else DEFAULT_POLICY
 
     def _check_name(self, name: str) -> None:
         if self.record.name != name:
@@ -330,6 +342,8 @@ def read_node(view: EngineView, path: Path) -> NodeRecord | None:
     try:
         fields: dict[str, Any] = json.loads(decode_frame(NODE, frame))
         restored = fields.pop("restored", None)
+        if restored and _POLICY in restored:
+            restored["policy"] = Policy.decode(restored.pop(_POLICY).encode())
         return NodeRecord(
             start_count=fields.pop("life"),
             restored=restored and RestoredFrom(**restored),
@@ -403,6 +417,8 @@ def _encode(record: NodeRecord) -> bytes:
     }
     if record.is_secure:
         fields["is_secure"] = True
-    if record.restored is not None:
-        fields["restored"] = asdict(record.restored)
+    if (restored := record.restored) is not None:
+        fields["restored"] = {"digest": restored.digest, "partitions": restored.partitions}
+        if restored.policy != DEFAULT_POLICY:
+            fields["restored"][_POLICY] = restored.policy.encode().decode()
     return json.dumps(fields, sort_keys=True).encode()

@@ -9,15 +9,20 @@ from typing import Any, TypeAlias
 
 from kvtwist.storage.directory import DataDirectory, check_not_old
 from kvtwist.storage.store import Store
-from kvtwist.storage.worker import Thread
+from kvtwist.storage.worker import Thread, Worker
 
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """A node's open data directory, and its store."""
+    """A node's open data directory, and its store.
+
+    :ivar side_worker: writes beside the store, also while that is full or busy. Without one,
+        revocations are saved only with the map.
+    """
 
     directory: DataDirectory
     store: Store
+    side_worker: Worker | None = None
 
 
 OpenStorage: TypeAlias = Callable[[Any, Path, str, str], Storage]
@@ -25,7 +30,7 @@ OpenStorage: TypeAlias = Callable[[Any, Path, str, str], Storage]
 
 
 def open_storage(reactor: Any, path: Path, name: str, new_identity: str) -> Storage:
-    """Open a directory with RocksDB and three threads.
+    """Open a directory with RocksDB and its threads.
 
     :raises ConfigurationError, StorageError: as `DataDirectory` does.
     """
@@ -37,4 +42,4 @@ def open_storage(reactor: Any, path: Path, name: str, new_identity: str) -> Stor
     writer, reader = Thread(reactor, "kvtwist-writer"), Thread(reactor, "kvtwist-reader")
     compactor = Thread(reactor, "kvtwist-compactor")
     store = Store(reactor, directory.engine, writer, reader, directory.watermarks, compactor)
-    return Storage(directory, store)
+    return Storage(directory, store, Thread(reactor, "kvtwist-side"))

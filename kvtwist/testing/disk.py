@@ -10,7 +10,7 @@ without its watermarks.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +25,7 @@ from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.layout import END
 from kvtwist.storage.opening import Storage
+from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.store import Store
 from kvtwist.storage.watermarks import Watermark, Watermarks
 from kvtwist.testing.memory_engine import MemoryEngine
@@ -55,6 +56,7 @@ class Disk:
     :ivar synced: data that survives a crash.
     :ivar unsynced: writes that may survive, in their order.
     :ivar marks: the file of watermarks, which is always synced.
+    :ivar revoked: the file of revocations, likewise. It needs no space.
     :ivar trouble: while it is set, each commit raises it.
     :ivar cold: the share of lookups that need the disk.
     :ivar stalled_until: no sync ends before this time.
@@ -67,6 +69,7 @@ class Disk:
         self.synced = MemoryEngine()
         self.unsynced: list[Batch] = []
         self.marks: dict[int, Watermark] = {}
+        self.revoked: frozenset[str] = frozenset()
         self.trouble: StorageError | None = None
         self.cold = quality.cold
         self.stalled_until = self.slow_seconds = 0.0
@@ -169,6 +172,7 @@ class Disk:
         copy = Disk(self._random, self.quality)
         copy.synced.commit(_everything(self.synced), sync=True)
         copy.marks, copy.counts = {**self.marks}, self.counts
+        copy.revoked = self.revoked
         return copy
 
     def open_directory(self, name: str, new_identity: str) -> DataDirectory:
@@ -179,6 +183,7 @@ class Disk:
             name,
             new_identity,
             open_watermarks=lambda _: SimulatedMarks(self),
+            open_revocations=lambda _: SimulatedRevocations(self),
         )
 
     def open(self, host: Host, _: Path, name: str, new_identity: str) -> Storage:
@@ -189,7 +194,8 @@ class Disk:
             host, lambda: self.quality.read_seconds * (0.5 + self._random.random())
         )
         store = Store(host, directory.engine, self._writer, reader, directory.watermarks)
-        return Storage(directory, store)
+        side_worker = SimulatedWorker(host, self._writer.takes_seconds)
+        return Storage(directory, store, side_worker)
 
 
 class SimulatedEngine(MemoryEngine):
@@ -251,6 +257,22 @@ class SimulatedMarks(Watermarks):
 
     def close(self) -> None:
         """Nothing to do."""
+
+
+class SimulatedRevocations(RevocationFile):
+    """The file of revocations on a `Disk`."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+
+    def read(self) -> frozenset[str]:
+        return self._disk.revoked
+
+    def add(self, serials: Collection[str]) -> None:
+        trouble = self._disk.trouble
+        if trouble is not None and not isinstance(trouble, DiskFull):
+            raise trouble
+        self._disk.revoked = self._disk.revoked.union(serials)
 
 
 class SimulatedWorker:

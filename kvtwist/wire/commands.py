@@ -209,6 +209,8 @@ class Hello(amp.Command):
       ones.
     * ``lineages`` (optional): only between nodes. What the sender knows of the data directories of
       all members, in the format of `kvtwist.core.cluster.lineage`.
+    * ``revoked`` (optional): only between nodes. The serial numbers of the certificates that the
+      sender refuses, in hexadecimal digits, with spaces between them.
 
     Each text has at most 260 characters.
 
@@ -228,6 +230,7 @@ class Hello(amp.Command):
         (b"started_ms", Natural()),
         (b"features", amp.ListOf(amp.Unicode())),
         (b"lineages", Blob(optional=True)),
+        (b"revoked", Blob(optional=True)),
     ]
     response: ClassVar[_Pairs] = [
         *((name, amp.Unicode() if name == b"zone" else kind) for name, kind in arguments),
@@ -1094,6 +1097,26 @@ class CloseBackup(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
 
 
+class ReadPolicy(amp.Command):
+    """Ask a member for the revocations and settings that it knows. Unknown up to release 0.3.0.
+
+    * ``name``: of the member.
+    * ``epoch``: of the map that has these settings.
+    * ``policy``: in the format of `kvtwist.core.cluster.policy`.
+    * ``unsaved``: the revoked serial numbers that are not on its disk. It refuses all the others,
+      also after a restart.
+    """
+
+    arguments: ClassVar[_Pairs] = []
+    response: ClassVar[_Pairs] = [
+        (b"name", amp.Unicode()),
+        (b"epoch", Natural()),
+        (b"policy", Blob()),
+        (b"unsaved", amp.ListOf(amp.Unicode())),
+    ]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
 class BackupDone(amp.Command):
     """Report that a backup with ``key_count`` keys is complete. The answer is empty.
 
@@ -1288,6 +1311,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     OpenBackup: Kind.CLIENT,
     ReadBackup: Kind.CLIENT,
     CloseBackup: Kind.CLIENT,
+    ReadPolicy: Kind.CLIENT,
     BackupDone: Kind.CLIENT,
     TransactionStep: Kind.NODE,
     WoundTransaction: Kind.NODE,

@@ -40,9 +40,10 @@ class Handshake:
     started_ms: int = 0
     features: tuple[str, ...] = ()
     lineages: bytes = b""
+    revoked: bytes = b""
 
     def arguments(self) -> dict[str, Any]:
-        return asdict(self) | {"lineages": self.lineages or None}
+        return asdict(self) | {"lineages": self.lineages or None, "revoked": self.revoked or None}
 
     def answer(self) -> dict[str, Any]:
         return self.arguments() | {"expected_identity": "", "auth": b""}
@@ -71,7 +72,8 @@ class Handshake:
                 f"Hello: a text has at most {TEXT_LENGTH_MAX} characters, "
                 f"and there are at most {FEATURES_MAX} features"
             )
-        return cls(**values | {"features": features, "lineages": values["lineages"] or b""})
+        blobs = {name: values[name] or b"" for name in ("lineages", "revoked")}
+        return cls(**values | blobs | {"features": features})
 
     @property
     def joins_fragments(self) -> bool:

@@ -96,10 +96,15 @@ class Tls:
         """
         if certificate.serial in self.revoked:
             raise HelloRefused(
-                f"the certificate of {certificate.principal} with the number "
-                f"{certificate.serial:X} was revoked: use another one",
+                f"the certificate of {certificate.principal} "
+                f"{was_revoked(f'{certificate.serial:X}')}: use another one",
                 reason="certificate",
             )
+
+
+def was_revoked(serial: str) -> str:
+    """The words by which ``kvcli`` knows this refusal, from nodes of all releases."""
+    return f"with the number {serial} was revoked"
 
 
 def signature(path: Path) -> tuple[int, ...]:

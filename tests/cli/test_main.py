@@ -159,6 +159,7 @@ SAYING = {
     "cert admin": ["make backups"],
     "cert client": ["read and write all keys", "several times"],
     "cert revoke": ["close their connections at once", "make the new one afterwards"],
+    "cert revoked": ["have not confirmed"],
     "cert show": ["serial number"],
     "events": ["event timeline", "--follow", "--details", "one object on each line"],
     "bench": ["Measure the rate", "OVERWRITTEN", "Exits with 0", "--in-flight"],

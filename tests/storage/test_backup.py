@@ -159,11 +159,11 @@ class FormatTests(SynchronousTestCase):
         """Other files are refused as no backup, or as another format, but not as damaged."""
         refused = self.assertRaises(ConfigurationError, read, b"PK\3\4" + bytes(100))
         self.assertIn("not a kvtwist backup", str(refused))
-        for form, what_to_do in ((0, "use the kvtwist that made it"), (3, "use a later kvtwist")):
+        for form, what_to_do in ((0, "use the kvtwist that made it"), (4, "use a later kvtwist")):
             other = bytearray(written(CONTENTS))
             other[15] = form
             refused = self.assertRaises(ConfigurationError, read, bytes(other))
-            self.assertIn(f"format {form}; this release knows 2: {what_to_do}", str(refused))
+            self.assertIn(f"format {form}; this release knows 3: {what_to_do}", str(refused))
 
     def test_a_header_that_makes_no_sense(self) -> None:
         """An invalid header is refused in one line, however deep or long it is."""

@@ -169,7 +169,7 @@ class CommandTests(SynchronousTestCase):
             {
                 "Hello": [
                     "version_min", "version_max", "cluster_id", "name", "identity", "address",
-                    "zone", "started_ms", "features", "lineages",
+                    "zone", "started_ms", "features", "lineages", "revoked",
                 ],
                 "Ping": [],
                 "Tunnel": ["member", "dry_run"],
@@ -224,6 +224,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenBackup": ["partition", "pin", "latest"],
                 "ReadBackup": ["backup", "number"],
                 "CloseBackup": ["backup"],
+                "ReadPolicy": [],
                 "BackupDone": ["key_count"],
                 "RaftMessages": ["cluster", "messages", "willing", "lineages", "room"],
                 "OfferSnapshot": [
@@ -243,7 +244,8 @@ class CommandTests(SynchronousTestCase):
             {command.__name__: marked(command.response) for command in COMMANDS},
             {
                 "Hello": [
-                    *names(commands.Hello.arguments)[:-1], "lineages?", "expected_identity?",
+                    *names(commands.Hello.arguments)[:-2], "lineages?", "revoked?",
+                    "expected_identity?",
                     "auth?",
                 ],
                 "Ping": [],
@@ -305,6 +307,7 @@ class CommandTests(SynchronousTestCase):
                 "OpenBackup": ["backup", "applied_index", "key_count", "data_bytes"],
                 "ReadBackup": ["piece", "last"],
                 "CloseBackup": [],
+                "ReadPolicy": ["name", "epoch", "policy", "unsaved"],
                 "BackupDone": [],
                 "RaftMessages": [],
                 "OfferSnapshot": ["transfer", "pieces_max?"],

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from kvtwist.cli.cert import issued
 from kvtwist.cli.cert.authority import (
     CLIENT_DAYS,
     NODE_DAYS,
@@ -18,18 +19,13 @@ from kvtwist.cli.cert.authority import (
     read_certificate,
     write_file,
 )
-from kvtwist.cli.exit_codes import EXIT_OK
-from kvtwist.cli.show import Printer, counted, table, text_of
-from kvtwist.client import Client
-from kvtwist.core.encoding import START_BYTES, encoding_of
-from kvtwist.core.rights import Certificate, Kind, Principal, read_principal
+from kvtwist.cli.show import Printer, table, text_of
+from kvtwist.core.rights import Certificate, Kind, Principal
 from kvtwist.errors import ConfigurationError
 from kvtwist.wire.tls import plain_pem
 
 AUTHORITY: Final = "authority.pem"
 CA: Final = "ca.pem"
-ISSUED: Final = "issued.txt"
-"""The list of all certificates. `kvcli cert revoke` finds serial numbers there."""
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
 
@@ -134,32 +130,6 @@ def show_files(paths: Iterable[Path], printer: Printer) -> None:
             printer.line(line)
 
 
-def serials_of(directory: Path, names: Sequence[str]) -> list[str]:
-    """The serial numbers of all certificates with these names. A name can also be a number."""
-    path, serials, unknown = directory / ISSUED, list[str](), [*names]
-    for line in filter(str.strip, _read(path).decode().splitlines()):
-        serial, _, uri = line.split()
-        for name in (serial, read_principal(uri).name):
-            if name in names:
-                serials.append(serial)
-                unknown = [each for each in unknown if each != name]
-    if unknown:
-        raise click.ClickException(f"{path} has no certificate of {unknown[0]}")
-    return serials
-
-
-async def revoke(
-    client: Client, printer: Printer, names: Sequence[str], serials: Sequence[str]
-) -> int:
-    await client.change_map("revoke", *serials)
-    if printer.as_json:
-        printer.object({"revoked": [*serials]})
-    else:
-        certificates = counted(len(serials), "certificate")
-        printer.line(f"no node accepts {', '.join(names)} any more ({certificates})")
-    return EXIT_OK
-
-
 def _rights(principal: Principal) -> str:
     """For people."""
     match principal.kind:
@@ -193,21 +163,12 @@ def _issue(
     days = days or (NODE_DAYS if principal.kind is Kind.NODE else CLIENT_DAYS)
     data, made = authority.issue(principal, now(), days, hosts, also_trust)
     # First the list: a certificate that is missing there could not be revoked.
-    _note_issued(directory, made)
+    try:
+        issued.append(directory, f"{made.serial:X}", f"{end_of(made):%Y-%m-%d}", made.principal)
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from error
     _write(path, data, SECRET)
     return made
-
-
-def _note_issued(directory: Path, made: Certificate) -> None:
-    line = f"{made.serial:X} {end_of(made):%Y-%m-%d} {made.principal.uri}\n"
-    try:
-        with open(directory / ISSUED, "a+b") as file:
-            file.seek(0)  # an editor may have saved it as UTF-16
-            file.write(line.encode(encoding_of(file.read(START_BYTES))))
-    except ValueError as error:
-        raise click.ClickException(f"cannot write {ISSUED}: {error}") from error
-    except OSError as error:
-        raise click.ClickException(f"cannot write {ISSUED}: {error.strerror}") from error
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:

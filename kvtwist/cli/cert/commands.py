@@ -9,6 +9,7 @@ import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
 from kvtwist.cli.quantities import DAYS
+from kvtwist.errors import ConfigurationError
 
 days_option = click.option(
     "--days",
@@ -136,10 +137,16 @@ def client(
 
 
 @cert.command()
-@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.argument("names", nargs=-1, metavar="NAME...")
+@click.option(
+    "--all", "with_successors", is_flag=True, help="Also certificates that replace revoked ones."
+)
+@click.option("--again", is_flag=True, help="Repeat the revocations that issued.txt marks.")
 @json_too
 @click.pass_obj
-def revoke(invocation: Invocation, names: tuple[str, ...]) -> None:
+def revoke(
+    invocation: Invocation, names: tuple[str, ...], with_successors: bool, again: bool
+) -> None:
     """Let no node accept the certificates of NAME any more.
 
     The nodes close their connections at once. This is for ever, and it concerns all certificates
@@ -150,13 +157,46 @@ def revoke(invocation: Invocation, names: tuple[str, ...]) -> None:
     kvcli --cert=admin.pem cert revoke web
     kvcli cert client web --force
 
-    Run it where issued.txt is.
+    Run it where issued.txt is. If members have not confirmed within --timeout, it names them and
+    exits with 5.
     """
-    from kvtwist.cli.cert.cert import revoke as work
-    from kvtwist.cli.cert.cert import serials_of
+    from kvtwist.cli.cert.issued import Issued
+    from kvtwist.cli.cert.revocation import revoke as work
+    from kvtwist.cli.run import running_reactor
 
-    serials = serials_of(Path(), names)
-    invocation.run(lambda client, printer: work(client, printer, names, serials), is_write=True)
+    if again == bool(names):
+        raise click.UsageError("give either NAME or --again")
+    try:
+        issued = Issued(Path())
+        names = names or tuple(sorted(issued.revoked))
+        if not issued.serials_of(names):
+            raise ConfigurationError("issued.txt marks no revocation: give names or serial numbers")
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from error
+    seconds = invocation.timeout_seconds
+    invocation.run(
+        lambda client, printer: work(
+            running_reactor(), client, printer, issued, names, seconds, with_successors
+        ),
+        is_write=True,
+    )
+
+
+@cert.command()
+@json_too
+@click.pass_obj
+def revoked(invocation: Invocation) -> None:
+    """List the revoked certificates.
+
+    Each line names the members that have not confirmed the revocation. The names of the holders
+    come from issued.txt, if it is here.
+    """
+    from kvtwist.cli.cert.issued import Issued
+    from kvtwist.cli.cert.revocation import list_revoked
+
+    invocation.run(
+        lambda client, printer: list_revoked(client, printer, Issued(Path(), missing_ok=True))
+    )
 
 
 @cert.command()

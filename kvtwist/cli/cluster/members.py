@@ -18,9 +18,10 @@ from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
 from kvtwist.core.cluster.groups import LEAVING, NEW, partition_of_group
+from kvtwist.core.cluster.policy import SETTINGS
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.goal import remaining
-from kvtwist.core.controller.members import SETTINGS, awaited_members
+from kvtwist.core.controller.members import awaited_members
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.words import names as listed
 from kvtwist.core.words import size

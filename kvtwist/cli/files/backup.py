@@ -6,7 +6,7 @@ import io
 import sys
 import time
 from collections.abc import Callable
-from contextlib import closing, redirect_stdout
+from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -18,14 +18,16 @@ from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
 from kvtwist.cli.files.backup_cut import Cut, unreadable
 from kvtwist.cli.files.backup_input import STANDARD_STREAM
 from kvtwist.cli.files.backup_output import HeldOutput
+from kvtwist.cli.policies import ask_members, latest_policy
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Member
-from kvtwist.errors import DiskFull, KvtwistError, StorageError, Unavailable
+from kvtwist.errors import DiskFull, Forbidden, KvtwistError, StorageError, Unavailable
 from kvtwist.storage.backup import BackupHeader, BackupWriter
 from kvtwist.storage.new_file import new_file
 from kvtwist.wire import commands
@@ -59,6 +61,7 @@ async def backup(
         settings.tokens_per_member,
         created_ms,
         __version__,
+        await _policy(client, table),
     )
     try:
         if output:
@@ -76,6 +79,11 @@ async def backup(
         progress.clear()
     file_bytes, digest = copy.writer.written_bytes, copy.digest
     await _report(client, table, copy.keys)
+    if header.policy is None:
+        printer.error(
+            "this backup has no revocations and settings: nodes up to 0.3.0 send them only to an "
+            "admin. Upgrade the nodes, or use an admin's certificate"
+        )
     if printer.as_json:
         printer.object(
             {
@@ -92,6 +100,14 @@ async def backup(
         name = "standard output" if output else file
         printer.line(f"{name}: {what}, {counted(file_bytes, 'byte')}, digest {digest}")
     return EXIT_OK
+
+
+async def _policy(client: Client, table: PartitionMap) -> Policy | None:
+    """If the cluster or the certificate allows no backup at all, the copy will say so."""
+    if table.settings.durable and not table.engine:
+        with suppress(Forbidden):
+            return latest_policy(await ask_members(client, table.members))
+    return None
 
 
 async def _into_file(stream: BinaryIO, make_copy: Callable[[], _Copy]) -> _Copy:

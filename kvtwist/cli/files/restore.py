@@ -11,7 +11,10 @@ from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_USAGE
 from kvtwist.cli.files.backup_input import name_of, open_backup
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.signals import Interruption, end_by, interrupt
+from kvtwist.core.cluster.policy import Policy
+from kvtwist.core.cluster.topology import REPLICAS_DEFAULT
 from kvtwist.core.cluster.version_floor import with_floor
+from kvtwist.core.text import printable
 from kvtwist.errors import ConfigurationError, KvtwistError, StoreDamaged
 from kvtwist.storage.offline.restore import restore
 from kvtwist.storage.rocks import RocksEngine
@@ -44,6 +47,13 @@ def run_restore(
         return _failed(file, directory, printer, error)
     finally:
         os.umask(umask)
+    policy = header.policy
+    if policy is None:
+        printer.error(
+            "this backup has no revocations and settings, as none up to 0.3.0 has: the new cluster "
+            "accepts revoked certificates. Revoke them by their serial numbers, and repeat kvcli "
+            "cluster set (docs/backup.md)"
+        )
     if printer.as_json:
         printer.object(
             {
@@ -54,16 +64,27 @@ def run_restore(
                 "created_ms": header.created_ms,
                 "digest": digest,
                 "versions_above": floor,
+                "revoked": policy and policy.revoked,
+                "settings": policy and {**policy.settings(), "paused": policy.is_paused},
             }
         )
     else:
         what = f"{counted(header.partitions, 'partition')} of cluster {header.cluster_id[:8]}"
         printer.line(f"{directory}: {what}, from backup {digest}")
+        if policy and (kept := _described(policy)):
+            printer.line(f"In force from the start: {kept}")
+        replicas = "" if header.replicas == REPLICAS_DEFAULT else f" --replicas={header.replicas}"
         printer.line(
             "Restore the same file for each other initial member, then start them all with "
-            f"--partitions={header.partitions}"
+            f"--partitions={header.partitions}{replicas}"
         )
     return EXIT_OK
+
+
+def _described(policy: Policy) -> str:
+    parts = [counted(len(policy.revoked), "revocation")] if policy.revoked else []
+    parts += [printable(f"{name}={value}") for name, value in policy.settings().items()]
+    return ", ".join(parts + ["rebalancing is paused"] * policy.is_paused)
 
 
 def _failed(file: Path, directory: Path, printer: Printer, error: KvtwistError | OSError) -> int:

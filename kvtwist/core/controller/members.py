@@ -22,10 +22,10 @@ from typing import Any, Final
 from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.cluster_version import LEADERS_SINCE, Support, too_low, too_old
 from kvtwist.core.cluster.groups import LEAVING, Group, WantedReplica, group_of, partition_of_group
+from kvtwist.core.cluster.policy import REVOKED_MAX, SERIAL, SETTINGS
 from kvtwist.core.cluster.topology import (
     ACTIVE,
     JOINING,
-    REPLICAS_MAX,
     SPREAD,
     Member,
     Topology,
@@ -43,17 +43,8 @@ FIXED_IN_MEMORY: Final = (
 MEMBERS_MAX: Final = 256
 MISSING_MAX: Final = 10
 """So many members may have joined without a sign of life since."""
-REVOKED_MAX: Final = 1000
-_SERIAL: Final = re.compile("[1-9A-F][0-9A-F]{0,39}")
 _IDENTITY: Final = re.compile("[0-9a-f]{32}")
 _DIGITS_MAX: Final = 19
-SETTINGS: Final = {
-    "replicas": ("replicas_wanted", 1, REPLICAS_MAX),
-    "replace-after": ("replace_after_seconds", 1, 1 << 30),
-    "rate": ("move_bytes_per_second", 1 << 20, 1 << 40),
-}
-"""The settings that people can change: the name in the map, the lowest and the highest value. A
-slower copy would count as one that does not move."""
 
 
 def change(
@@ -238,7 +229,7 @@ def prefer_leaders(topology: Topology, place: str, seen: Seen) -> Topology:
 
 def revoke(topology: Topology, serials: Collection[str]) -> Topology:
     """Let no node accept certificates with these serial numbers any more. That is for ever."""
-    if wrong := [each for each in serials if not _SERIAL.fullmatch(each)]:
+    if wrong := [each for each in serials if not SERIAL.fullmatch(each)]:
         raise Refused(f"{wrong[0][:80]!r} is no serial number of a certificate")
     revoked = {*topology.revoked, *serials}
     if len(revoked) > REVOKED_MAX:

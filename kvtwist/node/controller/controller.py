@@ -12,6 +12,7 @@ from typing import Any
 from twisted.protocols import amp
 
 from kvtwist.core.cluster.groups import META
+from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.controller.seen import Seen
@@ -26,13 +27,15 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import StoreCondition
-from kvtwist.wire.connection.connection import Responder
+from kvtwist.wire.commands import ReadPolicy
+from kvtwist.wire.connection.connection import Arguments, Responder
 
 
 class Controller:
@@ -52,6 +55,7 @@ class Controller:
         host: ReplicaHost,
         liveness: NodeLiveness,
         versions: MemberVersions,
+        revocations: Revocations,
         events: NodeEvents,
         on_fatal_error: Callable[[KvtwistError], None],
         seconds: Callable[[], float],
@@ -62,11 +66,12 @@ class Controller:
         self._replicas = host.replicas
         self._liveness = liveness
         self._versions = versions
+        self._revocations = revocations
         self._leading_ticks = 0  # for how long this node has led the meta group
         # So many more ticks the cluster counts as new, if this node is about to bootstrap it.
         self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
         self._is_running = False
-        self._follower = MapFollower(cluster, peers, storage, host, on_fatal_error)
+        self._follower = MapFollower(cluster, peers, storage, host, revocations, on_fatal_error)
         follow = self._follower.follow
         self._reconfiguration = Reconfiguration(
             liveness, events, lambda group: cluster.founded().candidates(group)
@@ -92,7 +97,23 @@ class Controller:
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
         """For the commands that carry maps, and that ask for another one."""
-        return {**self._gossip.responders(), **self._map_requests.responders()}
+        return {
+            **self._gossip.responders(),
+            **self._map_requests.responders(),
+            ReadPolicy: lambda _, __: self._policy(),
+        }
+
+    def _policy(self) -> Arguments:
+        """A backup right after a change must have it, though no node has saved that map yet."""
+        maps = filter(None, (self._cluster.founded(), self._meta_group.written))
+        latest = max(maps, key=lambda each: each.epoch)
+        policy = Policy.of(latest).revoking(self._revocations.serials)
+        return {
+            "name": self._cluster.me.name,
+            "epoch": latest.epoch,
+            "policy": policy.encode(),
+            "unsaved": sorted({*policy.revoked} - self._revocations.saved),
+        }
 
     def send_swim(self, name: str, messages: Sequence[Message]) -> None:
         """Send messages of the failure detector to a member. They travel with the gossip."""

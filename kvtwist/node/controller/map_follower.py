@@ -11,6 +11,7 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.errors import HelloRefused, KvtwistError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.storage.directory import NODE_MARK, put_map, read_map
 from kvtwist.storage.engine import Batch
@@ -29,6 +30,7 @@ class MapFollower:
         peers: Peers,
         storage: Storage,
         host: ReplicaHost,
+        revocations: Revocations,
         on_fatal_error: Callable[[KvtwistError], None],
     ) -> None:
         self._cluster = cluster
@@ -36,6 +38,7 @@ class MapFollower:
         self._directory = storage.directory
         self._store = storage.store
         self._host = host
+        self._revocations = revocations
         self._on_fatal_error = on_fatal_error
         self._is_saving = False
         self._store.on_reopened(self._store_reopened)
@@ -48,8 +51,9 @@ class MapFollower:
 
         One synced batch has the map, deletes the replicas that have ended, and begins the new ones.
         So the map on a disk always says which replicas the disk has (M3). If the disk is full, the
-        node stays with its map, and gets the later one again.
+        node stays with its map, and gets the later one again. Revocations wait for no disk.
         """
+        self._revocations.hear(topology.revoked)
         if self._is_saving or not self._is_later(topology):
             return
         try:

@@ -20,6 +20,7 @@ whose replica of the meta group has stopped goes on with the map that it has.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -62,6 +63,8 @@ class MetaGroup:
     :param follow: called with a later map.
     :param on_fatal_error: called if this release cannot read the map.
     :param seen: returns what the controller sees.
+
+    :ivar written: the last map that this node has committed on request. It follows it later.
     """
 
     def __init__(
@@ -77,6 +80,7 @@ class MetaGroup:
         self._follow = follow
         self._on_fatal_error = on_fatal_error
         self._seen = seen
+        self.written: Topology | None = None
         self._is_busy = False
         self._requests: dict[Deferred[None], Edit] = {}
 
@@ -166,6 +170,7 @@ class MetaGroup:
 
         def answered(answer: Answer) -> None:
             if isinstance(answer, Written) and done in self._requests:
+                self.written = replace(topology, epoch=replica.revision)
                 del self._requests[done]
                 done.callback(None)
 

@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from kvtwist.core.address import Address, parse_address
 from kvtwist.core.cluster.bootstrap import BootstrapRules, BootstrapView, JoinRules
 from kvtwist.core.cluster.groups import LEAVING
+from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
 from kvtwist.core.cluster.topology import (
     Member,
     Topology,
@@ -36,6 +37,7 @@ class Cluster:
     :param saved: the map in the data directory; ``None`` if there is none.
     :param save_first_map: saves the first map durably. It returns before any other node learns of
         the founding.
+    :param first_policy: for the first map. All founders have the same, from the same backup.
     :param rolled_back: the evidence that its data directory is an old copy, if it is one. The node
         then joins with a new identity.
 
@@ -55,6 +57,7 @@ class Cluster:
         saved: Topology | None = None,
         save_first_map: Callable[[Topology], None] = lambda _: None,
         rolled_back: str = "",
+        first_policy: Policy = DEFAULT_POLICY,
     ) -> None:
         self.me = me
         self.zone = zone
@@ -64,6 +67,7 @@ class Cluster:
         self._latest_members: tuple[Member, ...] = ()  # of the last map seen, saved or not
         self._peers = tuple(sorted(peers))
         self._rules = rules
+        self._first_policy = first_policy
         self._save_first_map = save_first_map
         self._heard = {me.name: (me.address, zone)}
         self._when_founded: list[Callable[[Topology], None]] = []
@@ -95,7 +99,7 @@ class Cluster:
         if record is None or self.topology is not None:
             return
         if self.saved is None:
-            self.save_first_map(record.topology())
+            self.save_first_map(self._first_policy.applied_to(record.topology()))
         self.topology = self._as_heard()
         for notify in self._when_founded:
             notify(self.topology)

@@ -30,6 +30,7 @@ class Peers:
 
     :ivar ticker: sends the pings of all links once a second. Other messages can go with them.
     :ivar on_refusal: called when a handshake on any link ends with one.
+    :ivar on_handshake: called with the peer's, before any request uses a new connection.
 
     The *control* link carries short and urgent messages: the founding, pulses, most Raft
     messages. The *bulk* link carries what may be large: forwarded requests and long Raft entries.
@@ -66,6 +67,7 @@ class Peers:
         self._known: set[Address] = set()
         self._listeners: list[Callable[[Link], None]] = []
         self.on_refusal: Callable[[HelloRefused], None] = lambda _: None
+        self.on_handshake: Callable[[Handshake], None] = lambda _: None
         self._running = False
         self.connect_to(addresses)
 
@@ -77,9 +79,11 @@ class Peers:
         for notify in self._listeners:
             notify(link)
 
-    def _report_refusal(self, link: Link) -> None:
+    def _report_handshake(self, link: Link) -> None:
         if link.refused is not None:
             self.on_refusal(link.refused)
+        elif link.handshake is not None:
+            self.on_handshake(link.handshake)
 
     def connect_to(self, known: Iterable[Address], possible: Iterable[Address] = ()) -> None:
         """Have links to these addresses, and no others.
@@ -98,7 +102,7 @@ class Peers:
                     links[address] = self._make_link(address, check_peer=check_peer)
                     if links is self._control:
                         links[address].on_change(self._changed)
-                    links[address].on_change(self._report_refusal)
+                    links[address].on_change(self._report_handshake)
                     if self._running:
                         links[address].start()
 

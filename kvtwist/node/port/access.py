@@ -17,7 +17,14 @@ from kvtwist.core.rights import Kind
 from kvtwist.core.text import printable
 from kvtwist.errors import Forbidden, Refused
 from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
-from kvtwist.wire.commands import BACKUP_COMMANDS, NEEDS, ChangeMap, OpenBackup, PinBackup
+from kvtwist.wire.commands import (
+    BACKUP_COMMANDS,
+    NEEDS,
+    ChangeMap,
+    OpenBackup,
+    PinBackup,
+    ReadPolicy,
+)
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, Responders
 from kvtwist.wire.connection.requests import responders
 
@@ -65,8 +72,9 @@ def _for_kind(
         return _refuse(command)
     if kind < Kind.NODE and command in (ChangeMap, OpenBackup, PinBackup):
         responder = _audited(command, responder, events)
-    if command in BACKUP_COMMANDS and kind < Kind.ADMIN:
-        responder = _reading_all_keys(responder)
+    if command in (*BACKUP_COMMANDS, ReadPolicy) and kind < Kind.ADMIN:
+        what = "reading revocations and settings" if command is ReadPolicy else "a backup"
+        responder = _reading_all_keys(what, responder)
     has_forwarded = any(name == b"forwarded" for name, _ in command.arguments)
     return _at_first_hand(responder) if kind < Kind.NODE and has_forwarded else responder
 
@@ -83,11 +91,11 @@ def _refuse(command: type[amp.Command]) -> Responder:
     return refuse
 
 
-def _reading_all_keys(responder: Responder) -> Responder:
+def _reading_all_keys(what: str, responder: Responder) -> Responder:
     def respond(connection: Connection, arguments: Arguments) -> Any:
         if not connection.principal.reading.has_all:
             raise Forbidden(
-                f"a backup needs the right to read all keys, and {connection.principal} lacks it: "
+                f"{what} needs the right to read all keys, and {connection.principal} lacks it: "
                 "use a certificate of `kvcli cert client NAME --read=`"
             )
         return responder(connection, arguments)

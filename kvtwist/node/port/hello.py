@@ -13,6 +13,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.replication.transport import RaftTransport
@@ -63,7 +64,7 @@ class Greeter:
         self._admit(connection, mine, theirs)
         if members is not None and theirs.name:
             return members.welcome(connection, theirs).answer()
-        connection.handshake = replace(theirs, lineages=b"")
+        connection.handshake = replace(theirs, lineages=b"", revoked=b"")
         return mine.answer()
 
     def _admit(self, connection: Connection, mine: Handshake, theirs: Handshake) -> None:
@@ -107,6 +108,7 @@ class MemberGreeter:
         liveness: NodeLiveness,
         witness: Witness,
         transport: RaftTransport,
+        revocations: Revocations,
     ) -> None:
         self._cluster = cluster
         self._handshakes = handshakes
@@ -114,6 +116,7 @@ class MemberGreeter:
         self._liveness = liveness
         self._witness = witness
         self._transport = transport
+        self._revocations = revocations
 
     def runs_elsewhere(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a member that is alive at another address: one of the two has a copy of the data
@@ -138,12 +141,14 @@ class MemberGreeter:
         )
 
     def welcome(self, connection: Connection, theirs: Handshake) -> Handshake:
-        """Exchange lineages, and accept Raft messages if it is a member. Returns the answer."""
+        """Exchange lineages and revocations, and accept a member's Raft messages. Returns the
+        answer."""
         mine = self._witness.handshake()
         self._witness.greeted(theirs)
-        connection.handshake = replace(theirs, lineages=b"")  # they can be long
+        connection.handshake = replace(theirs, lineages=b"", revoked=b"")  # they can be long
         self._transport.add_connection(connection, self._admission.addresses[connection])
-        return mine
+        self._revocations.greeted(theirs)
+        return self._revocations.added_to(mine)
 
     def follow(self, _: Topology) -> None:
         """The map has changed. New members may be connected already, and others may be too old for

@@ -21,6 +21,7 @@ from pathlib import Path
 from shutil import rmtree
 from typing import NamedTuple
 
+from kvtwist.core.cluster.policy import DEFAULT_POLICY
 from kvtwist.core.cluster.topology import ClusterSettings, check_name
 from kvtwist.core.cluster.version_floor import floor_of
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
@@ -52,7 +53,9 @@ class Contents(NamedTuple):
 
     @property
     def restored_from(self) -> RestoredFrom:
-        return RestoredFrom(self.digest, self.header.partitions)
+        return RestoredFrom(
+            self.digest, self.header.partitions, self.header.policy or DEFAULT_POLICY
+        )
 
 
 def restore(

@@ -14,6 +14,8 @@ Directories that have diverged are not combined: their terms and indexes cannot 
 **Transactions.** A first pass collects the decisions of all partitions. The second one ends the
 intents by them (`kvtwist.storage.offline.decisions`).
 
+**Policy.** The settings are those of the latest map, and the revocations those that any disk knows.
+
 The directories are only read. Changes of the state stay in memory, and the records are copied as in
 an ordinary backup, one after the other.
 """
@@ -21,14 +23,16 @@ an ordinary backup, one after the other.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from itertools import combinations
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from kvtwist import __version__
-from kvtwist.core.cluster.groups import FIRST_GENERATION, group_of
+from kvtwist.core.cluster.groups import FIRST_GENERATION, META, group_of
 from kvtwist.core.cluster.lineage import Lineage, contradicts, is_behind
+from kvtwist.core.cluster.meta import decode
+from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
@@ -36,6 +40,7 @@ from kvtwist.core.raft.quorum import majority
 from kvtwist.core.state.commands import decode_entry, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.partition_state import PartitionState, StateView
+from kvtwist.core.state.records import StateRecord
 from kvtwist.core.state.snapshot import Snapshot
 from kvtwist.errors import ConfigurationError, StorageError, StoreDamaged, Unavailable
 from kvtwist.storage import logs
@@ -51,6 +56,7 @@ from kvtwist.storage.directory import (
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.new_file import new_file
 from kvtwist.storage.offline.decisions import Decisions, settle
+from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.snapshots import backup_of
 from kvtwist.storage.states import StoredState, load_state
@@ -118,6 +124,7 @@ class Disk(NamedTuple):
     :ivar marks: its watermarks; ``None`` if they cannot be read.
     :ivar lineages: of itself and of other directories, by identity.
     :ivar is_rolled_back: whether its node has found that it is an old copy.
+    :ivar revoked: its file of revocations.
     """
 
     path: Path
@@ -128,6 +135,7 @@ class Disk(NamedTuple):
     identity: str
     lineages: Mapping[str, Lineage]
     is_rolled_back: bool
+    revoked: frozenset[str] = frozenset()
 
 
 def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None) -> Disk:
@@ -148,7 +156,8 @@ def _open_disk(path: Path, stack: ExitStack) -> Disk:
     try:
         engine = RocksEngine(path, read_only=True)
         stack.callback(engine.close)
-        return read_disk(path, engine, _read_marks(path))
+        disk = read_disk(path, engine, _read_marks(path))
+        return disk._replace(revoked=RevocationFile(path).read())
     except (OSError, StorageError) as error:
         raise ConfigurationError(f"{error}: leave out {path}") from error
 
@@ -239,6 +248,18 @@ def _last_state(engine: Engine, group: int) -> StoredState:
     return state
 
 
+def _policy(disks: Sequence[Disk]) -> Policy:
+    """The log of the meta group can have a later map than any node has saved."""
+    maps = [disk.topology for disk in disks]
+    for disk in disks:
+        with suppress(*_DAMAGE):  # also if it has no replica of that group
+            for _, record in _last_state(disk.engine, META).records.items():
+                stored = StateRecord._make(record)
+                maps.append(decode(stored.value, stored.version))
+    latest = max(maps, key=lambda each: each.epoch)
+    return Policy.of(latest).revoking(serial for disk in disks for serial in disk.revoked)
+
+
 def _empty_state() -> StateView:
     """Return the state of a missing partition. It has one entry, because the log of a new replica
     begins at 0, and all others must begin later."""
@@ -322,14 +343,15 @@ class Salvage:
 
     def write(self, stream: BinaryIO, created_ms: int, without_missing: bool) -> Salvaged:
         """Write the backup. The parameters and errors are those of `salvage`."""
-        settings = self._topology.settings
+        settings, policy = self._topology.settings, _policy(self._disks)
         header = BackupHeader(
             self._topology.cluster_id,
             settings.partitions,
-            settings.replicas,
+            policy.replicas_wanted or settings.replicas,
             settings.tokens_per_member,
             created_ms,
             __version__,
+            policy,
         )
         ranked = [self._rank(partition) for partition in range(settings.partitions)]
         _check_missing([not each for each in ranked], without_missing)

@@ -9,7 +9,7 @@ from pathlib import Path
 from cryptography import x509
 
 from kvtwist.cli.cert.authority import read_certificate
-from kvtwist.cli.cert.cert import serials_of
+from kvtwist.cli.cert.issued import Issued
 from kvtwist.core.rights import read_principal
 from tests.cli.test_main import CommandLineTestCase
 
@@ -47,14 +47,25 @@ class CertTests(CommandLineTestCase):
     def test_files_in_utf_16(self) -> None:
         """All files that the commands read may have passed through PowerShell."""
         self.cert("init")
-        shown, serials = self.cert("show", "admin.pem"), serials_of(Path(), ["admin"])
+        shown, serials = self.cert("show", "admin.pem"), Issued(Path()).serials_of(["admin"])
         for path in self.directory.iterdir():
             path.write_text(path.read_text().replace("\n", "\n\n"), "utf-16", newline="\r\n")
         self.assertEqual(self.cert("show", "admin.pem"), shown)
-        self.assertEqual(serials_of(Path(), ["admin"]), serials)
+        self.assertEqual(Issued(Path()).serials_of(["admin"]), serials)
         self.cert("node", "n", "--also-trust=ca.pem", "--days=2w")
         self.assertEqual(self.uri_in("n.pem"), "kvtwist:node/n")
-        self.assertEqual(len(serials_of(Path(), ["admin", "n"])), 2)
+        self.assertEqual(len(Issued(Path()).serials_of(["admin", "n"])), 2)
+
+    def test_an_edited_list(self) -> None:
+        self.cert("init")
+        path = Path("issued.txt")
+        path.write_text(f"# ours\n{path.read_text().strip()}")
+        self.cert("client", "web")
+        self.assertEqual(len(Issued(Path()).holders), 2)
+        self.assert_usage_error("cert", "revoke", "--again", says="marks no revocation")
+        self.assert_usage_error("cert", "revoke", says="either NAME or --again")
+        path.write_text(f"{path.read_text()}a note\n")
+        self.assert_usage_error("cert", "revoke", "web", says="line 4 of issued.txt")
 
     def test_rights_of_clients(self) -> None:
         """A client gets all keys, keys with some prefixes, or none."""
@@ -124,8 +135,8 @@ class CertTests(CommandLineTestCase):
         self.cert("client", "web", "--force")
         serials = [line.split()[0] for line in Path("issued.txt").read_text().splitlines()]
         _, first, other, second = serials
-        self.assertEqual(serials_of(Path(), ["web"]), [first, second])
-        self.assertEqual(serials_of(Path(), ["other", second]), [other, second])
+        self.assertEqual(Issued(Path()).serials_of(["web"]), [first, second])
+        self.assertEqual(Issued(Path()).serials_of(["other", second]), [other, second])
         self.assert_usage_error("cert", "revoke", "web", "nobody", says="no certificate of nobody")
 
     def test_mistakes(self) -> None:

@@ -319,6 +319,7 @@ class OldBackupTests(OldDataTestCase):
     def test_restore(self) -> None:
         """A backup of format 1 has exactly the keys, values and versions of its moment."""
         code, _, err = self.kvcli("restore", str(STORED / "backup"), "--id=new")
-        self.assertEqual((code, err), (0, ""))
+        self.assertEqual((code, err.count("\n")), (0, 1))
+        self.assertIn("this backup has no revocations and settings", err)
         self.assertEqual(contents("new.kvtwist"), expected("backup"))
         self.assertEqual(self.kvcli("check", "new.kvtwist")[0], 0)

@@ -46,7 +46,8 @@ class RestoreTests(Directories, CommandLineTestCase):
     def test_what_to_do_next(self) -> None:
         """The output explains how to restore and start the other founders."""
         code, out, err = self.restore()
-        self.assertEqual((code, err), (0, ""))
+        self.assertEqual((code, err.count("\n")), (0, 1))
+        self.assertIn("this backup has no revocations and settings", err)
         digest = verified(self.data)
         self.assertIn(
             f"node-1.kvtwist: 2 partitions of cluster cccccccc, from backup {digest}", out
@@ -111,6 +112,8 @@ class RestoreTests(Directories, CommandLineTestCase):
                 "directory": str(self.directory),
                 "id": "node-1",
                 "partitions": 2,
+                "revoked": None,
+                "settings": None,
                 "backup_of": "c" * 32,
                 "created_ms": 1_700_000_000_000,
                 "digest": verified(self.data),

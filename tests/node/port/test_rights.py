@@ -71,6 +71,7 @@ KeepBackup        yes    -     -        -      -        no     no      no     ye
 OpenBackup        yes    -     -        -      -        no     no      no     yes    yes
 ReadBackup        yes    -     -        -      -        no     no      no     yes    yes
 CloseBackup       yes    -     -        -      -        no     no      no     yes    yes
+ReadPolicy        yes    -     -        -      -        no     no      no     yes    yes
 BackupDone        yes    -     -        -      -        no     no      no     yes    yes
 TransactionStep   yes    -     -        -      -        no     no      no     no     yes
 WoundTransaction  yes    -     -        -      -        no     no      no     no     yes
@@ -127,6 +128,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.OpenBackup: {"partition": 0},
     commands.ReadBackup: {"backup": 1, "number": 0},
     commands.CloseBackup: {"backup": 1},
+    commands.ReadPolicy: {},
     commands.BackupDone: {"key_count": 1},
     commands.TransactionStep: {"partition": 0, "entry": b""},
     commands.WoundTransaction: {"partition": 0, "index": 1},

@@ -1,0 +1,130 @@
+"""``kvcli cert revoke`` and ``revoked``. Committed is not yet in force, so both ask each member."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
+
+from kvtwist.cli.cert.issued import ISSUED, Issued
+from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNKNOWN
+from kvtwist.cli.policies import Answers, Known, ask_member, ask_members, latest_policy
+from kvtwist.cli.show import Printer, counted, table
+from kvtwist.client import Client
+from kvtwist.core.cluster.topology import Member
+from kvtwist.core.rights import Kind
+from kvtwist.errors import ConfigurationError, KvtwistError, Refused
+from kvtwist.wire.survey import ASK_SECONDS, brief
+from kvtwist.wire.tls import was_revoked
+
+PAUSE_SECONDS: Final = 0.1
+
+
+async def revoke(
+    reactor: Any,
+    client: Client,
+    printer: Printer,
+    issued: Issued,
+    names: Sequence[str],
+    wait_seconds: float,
+    with_successors: bool = False,
+) -> int:
+    """:param names: of holders, or serial numbers."""
+    serials = issued.serials_of(names)
+    members, answers = await _survey(client)
+    earlier = latest_policy(answers).revoked
+    successors = issued.successors(earlier).intersection(serials).difference(names)
+    if successors and not with_successors:
+        serial = min(successors)
+        raise ConfigurationError(
+            f"nothing was revoked: {issued.holders[serial].name} was revoked before, and has a "
+            f"newer certificate, {serial}. To revoke that too, add --all. To repeat only the "
+            "earlier revocations, run kvcli cert revoke --again"
+        )
+    await client.change_map("revoke", *serials)
+    try:
+        issued.mark((*earlier, *serials))
+    except ConfigurationError as error:
+        printer.error(f"the revocation is not marked: {error}")
+    with suppress(KvtwistError):  # a node may have joined meanwhile
+        members = (await client.topology()).members
+    excluded = _excluded(issued, serials, earlier).intersection(each.name for each in members)
+    members = [each for each in members if each.name not in excluded]
+    waits = (_confirmation(reactor, client, each, serials, wait_seconds) for each in members)
+    doubts = await gatherResults([*map(Deferred.fromCoroutine, waits)], consumeErrors=True)
+    missing = {each.name: why for each, why in zip(members, doubts, strict=True) if why}
+    if printer.as_json:
+        printer.object({"revoked": serials, "unconfirmed": missing})
+    if missing:
+        who = ", ".join(f"{name} ({why})" for name, why in missing.items())
+        printer.error(
+            f"the revocation is committed, but not confirmed by {who}. Such a member may accept "
+            "the certificate until it reaches the others: check with kvcli cert revoked"
+        )
+        return EXIT_UNKNOWN
+    if not printer.as_json:
+        nodes = "no other node" if excluded else "no node"
+        certificates = counted(len(serials), "certificate")
+        printer.line(f"{nodes} accepts {', '.join(names)} any more ({certificates})")
+    return EXIT_OK
+
+
+async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
+    _, answers = await _survey(client)
+    revoked, rows = latest_policy(answers).revoked, []
+    for serial in sorted({*revoked, *issued.revoked}):
+        name = issued.holders[serial].name if serial in issued.holders else None
+        missing = {node: why for node, each in answers.items() if (why := _doubt(each, [serial]))}
+        if printer.as_json:
+            printer.object({"serial": serial, "name": name, "unconfirmed": missing})
+        rows.append((name or "?", serial, ", ".join(missing) or "-"))
+    if not printer.as_json:
+        lines = table(("NAME", "SERIAL", "NOT CONFIRMED BY"), sorted(rows), printer.columns_max)
+        for line in lines if rows else ["no certificate is revoked"]:
+            printer.line(line)
+    if lacking := issued.revoked.difference(revoked):
+        printer.error(
+            f"this cluster lacks {counted(len(lacking), 'revocation')} of {ISSUED}: run kvcli cert "
+            "revoke --again"
+        )
+    return EXIT_OK
+
+
+async def _survey(client: Client) -> tuple[Sequence[Member], Answers]:
+    known = await client.topology()
+    if known.engine or not known.settings.durable:
+        raise Refused("only a cluster on disk has revocations: replace the CA (docs/security.md)")
+    return known.members, await ask_members(client, known.members)
+
+
+def _excluded(issued: Issued, serials: Collection[str], earlier: Collection[str]) -> set[str]:
+    """The nodes that lose their last certificate. Nobody tells them, so they cannot confirm."""
+    nodes = {serial: each.name for serial, each in issued.holders.items() if each.kind is Kind.NODE}
+    valid = nodes.keys() - {*serials, *earlier}
+    return {nodes[each] for each in serials if each in nodes} - {nodes[each] for each in valid}
+
+
+async def _confirmation(
+    reactor: Any, client: Client, member: Member, serials: Collection[str], wait_seconds: float
+) -> str:
+    """Wait until *member* confirms. Returns why it has not; empty if it has."""
+    deadline = reactor.seconds() + wait_seconds
+    while True:
+        seconds = max(ASK_SECONDS, deadline - reactor.seconds())
+        doubt = _doubt(await ask_member(client, member, seconds), serials)
+        if not doubt or reactor.seconds() >= deadline:
+            return doubt
+        await deferLater(reactor, PAUSE_SECONDS)
+
+
+def _doubt(answer: Known | KvtwistError, serials: Collection[str]) -> str:
+    if isinstance(answer, KvtwistError):
+        # An admin who revokes the certificate in use gets no other confirmation than a refusal.
+        return "" if any(was_revoked(each) in str(answer) for each in serials) else brief(answer)
+    if answer.confirmed.issuperset(serials):
+        return ""
+    has_heard = {*serials} <= {*answer.policy.revoked}
+    return "it has not saved it" if has_heard else "it has an earlier map"

@@ -1,0 +1,123 @@
+"""Revocations with real nodes: on a full disk, in a backup, and beside release 0.3.0."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import time
+
+from kvtwist.blocking import Client
+from kvtwist.storage.directory import read_map
+from kvtwist.storage.rocks import RocksEngine
+from kvtwist.wire.amp.codec import codec_of
+from kvtwist.wire.commands import Ping
+from kvtwist.wire.tls import read_credentials
+from tests import releases
+from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes
+from tests.storage.test_crashes import RootCase
+
+OLD = "e078201e"
+
+
+class RevocationTests(RootCase):
+    def setUp(self):
+        super().setUp()
+        self.processes = Processes()
+        self.addCleanup(self.processes.close)
+        for command in ("init", "node node-1 node-2 node-3", "client web"):
+            self.assertEqual(self.processes.kvcli("cert", *command.split()).returncode, 0)
+        self.path = self.processes.directory
+        (self.path / "web.pem").rename(self.path / "stolen.pem")
+
+    def kvcli(self, command, code=0, cert="admin", seconds=SECONDS_MAX):
+        done = self.processes.kvcli(f"--cert={cert}.pem", f"--timeout={seconds}", *command.split())
+        self.assertEqual(done.returncode, code, done.stderr)
+        return (done.stdout + done.stderr).decode()
+
+    def old_kvcli(self, command):
+        program = (*releases.command(OLD, "kvcli"), f"--peers={self.processes.peers}")
+        arguments = (*program, "--cert=admin.pem", *command.split())
+        return subprocess.run(arguments, cwd=self.path, capture_output=True, timeout=SECONDS_MAX)
+
+    def start(self, number, *options, twistd=TWISTD):
+        usual = self.processes.command(number)[len(TWISTD) :]
+        command = (*twistd, *usual, f"--cert=node-{number}.pem", *options)
+        node = self.processes.run(command, f"node-{number}")
+        node.wait_for("listens on")
+        return node
+
+    def client(self, cert):
+        path = self.path / f"{cert}.pem"
+        client = Client(self.processes.peers, cert=path, timeout_seconds=SECONDS_MAX)
+        self.addCleanup(client.close)
+        return client
+
+    def assert_refuses(self, number):
+        peers = f":{self.processes.ports[number - 1]}"
+        done = self.processes.kvcli("--cert=stolen.pem", "--timeout=2", "get", "k", peers=peers)
+        self.assertIn(b"was revoked", done.stderr)
+
+    def test_full_disk_restart_and_salvage(self):
+        place = self.mounted("-t", "tmpfs", "-o", "size=64m", "tmpfs")
+        small = f"--data-dir={place / 'data'}"
+        nodes = [self.start(1), self.start(2), self.start(3, small)]
+        self.kvcli("status --wait")
+        stolen, deadline = self.client("stolen"), time.monotonic() + SECONDS_MAX
+        while "disk is full" not in nodes[2].output:
+            self.assertLess(time.monotonic(), deadline, nodes[2].output)
+            with contextlib.suppress(OSError), open(place / "other", "ab") as file:
+                file.write(bytes(64 << 20))
+            stolen.put("k", os.urandom(500_000))
+        plain = socket.create_connection(("127.0.0.1", self.processes.ports[2]), SECONDS_MAX)
+        context = read_credentials(self.path / "stolen.pem").dialling
+        context.check_hostname = False
+        earlier = context.wrap_socket(plain)
+        self.addCleanup(earlier.close)
+        earlier.sendall(codec_of(Ping).request(b"1", {}))
+        self.assertIn(b"_answer", earlier.recv(100))
+        self.assertIn("no node accepts web", self.kvcli("cert revoke web"))
+        with contextlib.suppress(ConnectionResetError):
+            self.assertEqual(earlier.recv(100), b"")
+        self.assert_refuses(3)
+
+        for node in nodes:
+            node.kill()
+        (place / "other").unlink()
+        with contextlib.closing(RocksEngine(place / "data", read_only=True)) as engine:
+            self.assertEqual(read_map(engine).revoked, ())
+        self.kvcli(f"salvage left {place / 'data'}")
+        self.assertIn("1 revocation", self.kvcli("restore left --id=new"))
+        self.start(3, small)
+        self.assert_refuses(3)
+
+    def test_older_members_and_backups(self):
+        old = releases.command(OLD, "twistd")
+        nodes = [self.start(1), self.start(2, twistd=old), self.start(3, twistd=old)]
+        self.kvcli("status --wait")
+        nodes[2].kill()
+        self.kvcli("cluster set replace-after 77")
+        said = self.kvcli("cert revoke web", code=5, seconds=5)
+        self.assertIn("not confirmed by node-3 (connection refused).", said)
+        nodes.append(self.start(3, twistd=old))
+        self.kvcli("cert client web")
+        self.kvcli("cert revoke --again")
+        self.assert_refuses(3)
+        self.assertEqual(self.old_kvcli("backup old").returncode, 0)
+        self.kvcli("backup new")
+        for node in nodes:
+            node.kill()
+
+        self.assertIn("accepts revoked certificates", self.kvcli("restore old --id=other"))
+        self.assertIn(b"use a later kvtwist", self.old_kvcli("restore new --id=none").stderr)
+        self.assertIn(b"no certificate of x", self.old_kvcli("cert revoke x").stderr)
+        for number in (1, 2, 3):
+            options = f"--data-dir=new-{number} --partitions=2"
+            said = self.kvcli(f"restore new --id=node-{number} {options}")
+            self.assertIn("1 revocation, replace-after=77\n", said)
+            self.start(number, *options.split())
+            if number == 1:
+                self.assert_refuses(1)
+        self.assertIn("nothing was revoked", self.kvcli("cert revoke web", code=2))
+        self.kvcli("put k v", cert="web")
+        self.assertEqual(json.loads(self.kvcli("cert revoked --json"))["name"], "web")
