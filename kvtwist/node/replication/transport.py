@@ -11,7 +11,8 @@ A node that gets a pulse sends its own at once, if half of its interval is over.
 soon send at the same moment, and an idle node wakes up once for all of them.
 
 A message is accepted only from the member that has the sending replica (R11). All others are
-dropped. Messages may get lost: a message that cannot be sent now is not kept.
+dropped. Messages may get lost: a message that cannot be sent now is not kept. Only large appends
+wait for room on a connection (`kvtwist.node.replication.bulk_lane`).
 
 After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
 them may know that its directory is an old copy (`kvtwist.node.membership.witness`).
@@ -24,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from twisted.logger import Logger
@@ -31,13 +33,14 @@ from twisted.logger import Logger
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.raft import Message
-from kvtwist.core.raft.messages import AppendRequest
+from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 from kvtwist.errors import MalformedRequest, Unavailable
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.witness import Witness
+from kvtwist.node.replication.bulk_lane import BulkLane, is_large
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -49,17 +52,12 @@ PULSE_SECONDS: Final = 0.195
 less than four ticks, because ticks are not exact."""
 NEWS_TICKS: Final = 20
 """So often does a node pass on the lineages that have changed."""
-LARGE_BYTES: Final = 64 << 10
-"""Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
 LARGE_BOX_CONNECTIONS_MAX: Final = 4
 """So many connections of one member accept large boxes: its two links, and earlier connections that
 are not closed yet."""
 HOSTS_MAX: Final = 16
 """So many IP addresses of one member are logged. A member has one or two. More of them are an
 attack, which must not fill the log."""
-BULK_TICKS: Final = 20
-"""After a large message, all entries for the same replica use the bulk link for so long. Otherwise
-later entries could overtake earlier ones, and would be refused."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -77,7 +75,7 @@ class _Peer:
     control: Link
     bulk: Link
     small: list[tuple[int, Message]] = field(default_factory=list)
-    large: list[tuple[int, Message]] = field(default_factory=list)
+    lane: BulkLane = field(default_factory=BulkLane)
     failed_dials: int = 0
     connections: list[Connection] = field(default_factory=list)
     hosts: set[str] = field(default_factory=set)
@@ -119,7 +117,6 @@ class RaftTransport:
         self._groups: Mapping[int, Group] = {}
         self._cluster_id = b""
         self.connections = MemberConnections()
-        self._bulk_until: dict[tuple[int, int], int] = {}
         self._tick = 0
         self._pulses_at, self._pulses_tick = seconds(), 0
         self._on_message: Callable[[int, Message], None] = lambda group, message: None
@@ -192,6 +189,7 @@ class RaftTransport:
     def _remove(self, peer: _Peer) -> None:
         """It is no member any more, or has another data directory now."""
         del self._peers[peer.member.name]
+        peer.lane.clear()
         for connection in peer.connections:
             del self.connections.names[connection]
             self.connections.with_raft.discard(connection)
@@ -206,24 +204,13 @@ class RaftTransport:
         if peer is None:
             return
         self.has_unsent = True
-        if isinstance(message, AppendRequest) and self._needs_bulk_link(group, message):
-            peer.large.append((group, message))
+        streams = peer.lane.streams
+        if isinstance(message, AppendRequest) and (
+            is_large(message) or (streams and (group, message.to) in streams)
+        ):
+            peer.lane.add(group, message)
         else:
             peer.small.append((group, message))
-
-    def _needs_bulk_link(self, group: int, message: AppendRequest) -> bool:
-        size_bytes = 0
-        for entry in message.entries:
-            size_bytes += len(entry.data)
-        to = (group, message.to)
-        if size_bytes > LARGE_BYTES:
-            self._bulk_until[to] = self._tick + BULK_TICKS
-            return True
-        if self._bulk_until and to in self._bulk_until:
-            if self._tick < self._bulk_until[to]:
-                return True
-            del self._bulk_until[to]
-        return False
 
     def flush(self) -> None:
         """Send all messages that are waiting."""
@@ -232,9 +219,18 @@ class RaftTransport:
             if peer.small:
                 small, peer.small = peer.small, []
                 self._send(peer, peer.control, small)
-            if peer.large:
-                large, peer.large = peer.large, []
-                self._send(peer, peer.bulk, large)
+            if peer.lane.streams:
+                self._send_bulk(peer)
+
+    def _send_bulk(self, peer: _Peer) -> None:
+        """Send what the bulk link has room for, and go on when that has left."""
+        connection = peer.bulk.connection
+        if connection is None or not leads_to(peer.bulk, peer.member.name):
+            peer.lane.clear()
+            return
+        connection.on_drained = partial(self._send_bulk, peer)
+        while items := peer.lane.take(connection.has_one_way_room, connection.sends_large_one_way):
+            self._send(peer, peer.bulk, items)
 
     def _send(
         self, peer: _Peer, link: Link, items: list[tuple[int, Message]], news: bytes = b""
@@ -275,14 +271,15 @@ class RaftTransport:
         self.connections.with_raft.add(connection)
         if not self._accepts(connection, arguments.get("lineages")):
             return {}
-        self._message_received(self._peers[name], arguments["willing"])
+        peer = self._peers[name]
+        self._message_received(peer, arguments["willing"])
         if not arguments["messages"]:  # a pulse: send ours at the same moment
             self.on_room(name, arguments.get("room"))
             self._send_due_pulses(PULSE_SECONDS / 2)
             return {}
         if not self.has_tried_all:
             return {}  # the sender repeats them when this node has become willing
-        groups, me = self._groups, self._name
+        groups, me, streams = self._groups, self._name, peer.lane.streams
         for id, message in read_messages(arguments["messages"]):
             group = groups.get(id)
             if (
@@ -290,6 +287,8 @@ class RaftTransport:
                 and group.member_of(message.sender) == name
                 and group.member_of(message.to) == me
             ):
+                if streams and isinstance(message, AppendResponse):
+                    peer.lane.answered(id, message)
                 self._on_message(id, message)
             else:
                 self.dropped_message_count += 1  # as a replica moves, this is normal
@@ -414,6 +413,10 @@ class RaftTransport:
         self._send_due_pulses(PULSE_SECONDS)
         if self._tick % NEWS_TICKS == 0:
             self._send_news()
+        for peer in self._peers.values():
+            if peer.lane.streams:
+                peer.lane.tick()
+                self._send_bulk(peer)
         self._liveness.tick()
 
     def _send_due_pulses(self, after_seconds: float) -> None:

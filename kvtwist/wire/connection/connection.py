@@ -109,6 +109,7 @@ class Connection(Protocol):
     :ivar certificate: the peer's; ``None`` without TLS.
     :ivar principal: the holder of that certificate. Its rights apply to each request.
     :ivar handshake: the peer's handshake; ``None`` before its `Hello`.
+    :ivar on_drained: called when a full transport has sent all that it had.
     :ivar drop_reason: why this end has dropped the connection; empty if it has not.
     :ivar drop_cause: the same in one of a few texts, so that drops can be counted.
     """
@@ -184,6 +185,7 @@ class Connection(Protocol):
         self.principal = ANY_CALLER
         self.handshake: Handshake | None = None
         self.drop_reason = self.drop_cause = ""
+        self.on_drained: Callable[[], None] | None = None
 
     # -- sending ------------------------------------------------------------------------------
 
@@ -227,6 +229,15 @@ class Connection(Protocol):
             return False
         notice = codec_of(command).one_way_request(arguments)
         return self._writer.send_one_way(notice, self._limits.tell_bytes_unsent_max)
+
+    def has_one_way_room(self, size_bytes: int) -> bool:
+        """Whether a box of this size stays within ``tell_bytes_unsent_max``."""
+        return self._writer.has_one_way_room(size_bytes, self._limits.tell_bytes_unsent_max)
+
+    @property
+    def sends_large_one_way(self) -> bool:
+        """Whether a small box could overtake a large one of `send_one_way`."""
+        return self._writer.sends_large_one_way
 
     # -- receiving ----------------------------------------------------------------------------
 
@@ -290,6 +301,8 @@ class Connection(Protocol):
         if not self._send_queue.is_paused and getattr(self.transport, "disconnecting", False):
             self.transport.unregisterProducer()  # the transport closes when it has no producer
         self._report_held_bytes()
+        if self.on_drained is not None:
+            self.on_drained()
 
     def skip_run_queue(self) -> None:
         """Handle all requests of this peer at once, without waiting for other connections."""

@@ -73,6 +73,7 @@ class SendQueue:
         self._pieces: Iterator[bytes] | None = None
         self._left_bytes = 0
         self._is_fragmented = False
+        self._is_one_way = False
         self._writes_piece = False
         self._is_full_of_small = False
 
@@ -89,6 +90,11 @@ class SendQueue:
     def backlog_bytes(self) -> int:
         """`unread_bytes` without the large box that is being sent, which may have any size."""
         return self._waiting_bytes + self._handed_over_bytes
+
+    @property
+    def has_large_one_way(self) -> bool:
+        """Whether a large command without an answer waits, or is being sent."""
+        return self.large_one_way_bytes > 0 or (self._is_one_way and self._left_bytes > 0)
 
     def put(self, box: bytes | Parts) -> None:
         """Add a box. It is written as soon as the transport accepts it."""
@@ -200,7 +206,8 @@ class SendQueue:
         if not self._large:
             return False
         _, box = self._large.popitem(last=False)
-        if self.large_one_way_bytes and is_one_way(box):
+        self._is_one_way = self.large_one_way_bytes > 0 and is_one_way(box)
+        if self._is_one_way:
             self.large_one_way_bytes -= len(box)
         self._waiting_bytes -= len(box)
         self._left_bytes = len(box)

@@ -100,20 +100,29 @@ class ConnectionWriter:
         Returns whether it was accepted. Large boxes are counted separately, so that they do not
         stop the small ones. A single box may have any size.
         """
-        is_large = len(data) > FRAGMENT_BYTES_MAX
+        size_bytes = len(data)
+        may_lack_room = self.send_queue.is_paused or self.batched_bytes > 0
+        if may_lack_room and not (
+            self.has_one_way_room(size_bytes, unsent_bytes_max) and self.has_room_for(data)
+        ):
+            return False
+        self.write(data)
+        if self._write_batch.is_open:
+            self._batched_one_way_bytes[size_bytes > FRAGMENT_BYTES_MAX] += size_bytes
+        return True
+
+    def has_one_way_room(self, size_bytes: int, unsent_bytes_max: int) -> bool:
+        is_large = size_bytes > FRAGMENT_BYTES_MAX
         send_queue = self.send_queue
         unsent_bytes = (
             send_queue.large_one_way_bytes if is_large else send_queue.small_one_way_bytes
         )
         unsent_bytes += self._batched_one_way_bytes[is_large]
-        if unsent_bytes and unsent_bytes + len(data) > unsent_bytes_max:
-            return False
-        if not self.has_room_for(data):
-            return False
-        self.write(data)
-        if self._write_batch.is_open:
-            self._batched_one_way_bytes[is_large] += len(data)
-        return True
+        return not unsent_bytes or unsent_bytes + size_bytes <= unsent_bytes_max
+
+    @property
+    def sends_large_one_way(self) -> bool:
+        return self._batched_one_way_bytes[True] > 0 or self.send_queue.has_large_one_way
 
     def flush(self) -> None:
         """Send the boxes of the batch."""

@@ -16,16 +16,15 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.core.raft import Entry, EntryKind, Message
-from kvtwist.core.raft.messages import AppendRequest, Heartbeat
+from kvtwist.core.raft.messages import AppendRequest, AppendResponse, Heartbeat
 from kvtwist.core.swim.members import SILENT_TICKS
 from kvtwist.errors import MalformedRequest
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
+from kvtwist.node.replication.bulk_lane import BULK_TICKS, LARGE_BYTES
 from kvtwist.node.replication.transport import (
-    BULK_TICKS,
     HOSTS_MAX,
     LARGE_BOX_CONNECTIONS_MAX,
-    LARGE_BYTES,
     RaftTransport,
 )
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
@@ -78,6 +77,8 @@ class FakePeers:
 
 
 class FakeConnection:
+    sends_large_one_way = False
+
     def __init__(self, name: str, identity: str, greets: bool = True) -> None:
         self.handshake = Handshake(name=name, identity=identity) if greets else None
         self.boxes: object = None
@@ -85,6 +86,9 @@ class FakeConnection:
 
     def set_box_limits(self, limits: object) -> None:
         self.boxes = limits
+
+    def has_one_way_room(self, size_bytes: int) -> bool:
+        return True
 
     def skip_run_queue(self) -> None: ...
 
@@ -268,8 +272,8 @@ def append(group: int, to: int, sender: int, size_bytes: int, index: int = 1) ->
 
 
 class SendingTests(TransportCase):
-    def append(self, size_bytes: int) -> None:
-        message = append(self.group.id, self.other, self.me, size_bytes)
+    def append(self, size_bytes: int, index: int = 1) -> None:
+        message = append(self.group.id, self.other, self.me, size_bytes, index)
         self.transport.send(self.group.id, message)
 
     def sizes(self, link: FakeLink) -> list[int]:
@@ -304,15 +308,42 @@ class SendingTests(TransportCase):
     def test_nothing_overtakes_a_large_append(self) -> None:
         """Small entries after a large one use the bulk link too, so that they arrive in order."""
         self.append(LARGE_BYTES + 1)
-        for _ in range(BULK_TICKS - 1):
-            self.transport.tick()
-        self.append(10)
-        self.transport.flush()
-        self.assertEqual(self.sizes(self.bulk()), [LARGE_BYTES + 1, 10])
-        self.transport.tick()
-        self.append(20)
-        self.transport.flush()
-        self.assertEqual(self.sizes(self.control()), [20])
+        for index in (2, 3, 4):
+            for _ in range(BULK_TICKS - 1):
+                self.transport.tick()
+            if index == 3:
+                self.answer(1)
+            self.append(index, index)
+            self.transport.flush()
+        self.assertEqual(self.sizes(self.bulk()), [LARGE_BYTES + 1, 2, 3])
+        self.assertEqual(self.sizes(self.control()), [4])
+
+    def answer(self, index: int, rejected: bool = False) -> None:
+        response = AppendResponse(self.other, self.me, 1, index, rejected)
+        [payload] = write_messages([(self.group.id, response)])
+        arguments = {"cluster": CLUSTER, "messages": payload, "willing": True}
+        self.transport.receive(self.add_connection(), arguments)
+
+    def test_a_large_append_is_repeated_only_after_a_rejection(self) -> None:
+        for number in range(3):
+            if number == 2:
+                self.answer(1, rejected=True)
+            self.append(LARGE_BYTES + 1)
+            self.transport.flush()
+        self.assertEqual(self.sizes(self.bulk()), [LARGE_BYTES + 1, 0, LARGE_BYTES + 1])
+        self.assertEqual(
+            self.bulk().items[1][1], AppendRequest(self.me, self.other, 1, 1, 1, (), 0)
+        )
+
+    def test_repetitions_do_not_pile_up(self) -> None:
+        connection = self.bulk().connection
+        connection.has_one_way_room = lambda _: False
+        for index in (1, 2) * 50:
+            self.append(LARGE_BYTES + index, index)
+            self.transport.flush()
+        del connection.has_one_way_room
+        connection.on_drained()
+        self.assertEqual(self.sizes(self.bulk()), [LARGE_BYTES + 1, LARGE_BYTES + 2])
 
     def test_what_cannot_be_sent_is_not_kept(self) -> None:
         """A message for a node without a connection is dropped."""
