@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
 from tests import releases
+from tests.interop.servers import call, proxy
 from tests.processes.databases import EtcdMembers, Gateways
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
 from tests.processes.postgresql import PostgresqlServer
@@ -47,6 +48,7 @@ class OldClientTests(SynchronousTestCase):
         processes.nodes[1].kill()
         (processes.directory / "killed").touch()
         self.assertEqual(program.wait(), 0, program.output)
+        return processes, commit
 
     def test_0_0(self):
         self.check("0.0")
@@ -57,6 +59,27 @@ class OldClientTests(SynchronousTestCase):
     def test_0_2_0(self):
         self.check("0.2.0")
 
+    def test_0_3_0(self):
+        """Its recipes and its HTTP proxy also work beside today's."""
+        processes, commit = self.check("0.3.0")
+        script = str(CHECKOUT / "tests/releases/recipes_program.py")
+        kv = self.enterContext(Client(processes.peers, timeout_seconds=15))
+        kv.queue("questions").put("hello")
+        with kv.lock("cron", ttl_seconds=600), kv.semaphore("one", 1, ttl_seconds=600):
+            self.run_program(*releases.command(commit, "python"), script, processes.peers)
+        with kv.queue("answers").take(wait_seconds=0) as job:
+            self.assertEqual((job.value, kv.get("answered").value), (b"hello!", b"1"))
+
+        def put(server, path):
+            return json.loads(call(server.port, "PUT", path).body)
+
+        old, new = proxy(processes, twistd=releases.command(commit, "twistd")), proxy(processes)
+        for one, other in ((old, new), (new, old)):
+            holder, rival = (put(each, "session/create")["ID"] for each in (one, other))
+            self.assertIs(put(one, f"kv/door?acquire={holder}"), True)
+            self.assertIs(put(other, f"kv/door?acquire={rival}"), False)
+            self.assertIs(put(other, f"kv/door?release={holder}"), True)
+
 
 class GatewayData:
     def setUp(self):
@@ -64,12 +87,14 @@ class GatewayData:
         self.addCleanup(self.processes.close)
 
     def assert_whole(self, kind, url):
-        """The key that lives for minutes is left out, because these gateways have a real clock."""
+        """Keys that live for minutes are left out, because these gateways have a real clock."""
         with Client(Gateways(self.processes, url).peers) as client:
             found = {item.key: (item.value, item.version) for item in client.scan()}
             wanted = {key: record[:2] for key, record in self.stored.records(kind).items()}
-            found.pop(b"minutes", None)
-            del wanted[b"minutes"]
+            for key, (*_, ttl_seconds) in self.stored.records(kind).items():
+                if ttl_seconds and ttl_seconds <= 600:
+                    found.pop(key, None)
+                    del wanted[key]
             self.assertEqual(found, wanted)
             counted = client.increment("n")
         self.assertEqual(counted.number, 6)
@@ -106,7 +131,7 @@ class GatewayData020Tests(GatewayData, SynchronousTestCase):
     stored = Stored("0.2.0")
 
     def assert_side_by_side(self, url):
-        twistd = releases.command(releases.RELEASES["0.2.0"], "twistd")
+        twistd = releases.command(self.stored.commit, "twistd")
         gateways = Gateways(self.processes, url, 1, twistd), Gateways(self.processes, url, 1)
         old, new = (self.enterContext(Client(each.peers)) for each in gateways)
         version = 0
@@ -121,3 +146,7 @@ class GatewayData020Tests(GatewayData, SynchronousTestCase):
     @skipIf(EtcdMembers.missing(), EtcdMembers.missing())
     def test_beside_an_old_gateway_on_etcd(self):
         self.assert_side_by_side(EtcdMembers(self.processes, 1).url)
+
+
+class GatewayData030Tests(GatewayData020Tests):
+    stored = Stored("0.3.0")

@@ -152,16 +152,17 @@ class UpgradeCase(SynchronousTestCase):
 
 class From020Tests(UpgradeCase):
     release = "0.2.0"
+    cluster_version = 3
 
     def test_roll_and_roll_back(self) -> None:
         """Transactions span nodes of both releases, and the rise of the cluster version. While that
         is held, the old release still opens a directory when all nodes were upgraded."""
         for node in [self.start(number, self.old) for number in (1, 2, 3)]:
-            node.wait_for("cluster version is 3")
+            node.wait_for(f"cluster version is {self.cluster_version}")
         releases = dict.fromkeys(("node-1", "node-2", "node-3"), self.release)
         banks = Banks(time.monotonic)
         there_and_back = (
-            (1, TWISTD, "--cluster-version-max=3"),
+            (1, TWISTD, f"--cluster-version-max={self.cluster_version}"),
             (2, TWISTD),
             (3, TWISTD),
             (2, self.old),
@@ -188,6 +189,11 @@ class From020Tests(UpgradeCase):
         with Client(self.processes.peers) as kv:
             totals = {int(record.value) for record in kv.get_many(ACCOUNTS).values()}
         self.assertEqual(totals, {len(program.output.split())})
+
+
+class From030Tests(From020Tests):
+    release = "0.3.0"
+    cluster_version = 4
 
 
 class From010Tests(UpgradeCase):

@@ -10,7 +10,8 @@ from tests.releases import FIXTURES, RELEASES
 
 class Stored:
     def __init__(self, version):
-        self.folder = FIXTURES / RELEASES[version]
+        self.commit = RELEASES[version]
+        self.folder = FIXTURES / self.commit
 
     def file(self, name):
         return lzma.decompress((self.folder / f"{name}.xz").read_bytes())

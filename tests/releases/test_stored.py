@@ -28,6 +28,7 @@ from kvtwist.wire.commands import Increment
 from tests.archives import extract
 from tests.engines.dictionary import DictionaryEngine
 from tests.redis.simulated import Caller, InlineLua
+from tests.releases.holders import Holders
 from tests.releases.stored import Stored
 from tests.simulated import Network
 
@@ -91,11 +92,17 @@ class StoredCase(SynchronousTestCase):
         self.assertEqual((answer["total"], answer["version"]), (5, before["version"]))
 
     def assert_goes_on(self, kind):
-        """Versions go on growing, and keys expire."""
+        """Versions go on growing, recipes and sessions work, and keys expire."""
         counted = self.network.result_of(self.client.increment("n"))
         self.assertEqual(counted.number, 6)
         self.assertGreater(counted.version, self.stored.records(kind)[b"n"][1])
-        self.network.run(600)
+        end, expected = self.host.seconds() + 600, self.stored.expected(kind)
+        if "jobs" in expected:
+            holders = Holders(self, self.client, expected)
+            for step in (holders.at_first, holders.after_the_delay, holders.after_the_ttl):
+                self.result(step())
+                self.network.run(min(260, end - self.host.seconds()))
+        self.network.run(max(0, end - self.host.seconds()))
         self.assertIsNone(self.network.result_of(self.client.get("minutes")))
         self.assertEqual(self.network.result_of(self.client.get("decades")).value, b"touched")
 
@@ -269,3 +276,32 @@ class Backup020Tests(Backup, StoredCase):
 
 class Gateways020Tests(Gateways, StoredCase):
     stored = Stored("0.2.0")
+
+
+class Directories030Tests(Directories020Tests):
+    stored = Stored("0.3.0")
+
+    def test_transactions_are_open(self):
+        """An undecided one has no record at its home, only an intent in the other partition."""
+        for path in self.folder.iterdir():
+            states = [group.current.transactions for group in check(path).groups.values()]
+            self.assertEqual(sum(len(each.coordinated) for each in states), 1)
+            locks = {key: each.is_exclusive(key) for each in states for key in each.locks}
+            for name in ("committed", "undecided", "shared"):
+                found = [locks[key] for key in self.keys(name) if key in locks]
+                self.assertEqual(found, [name != "shared"], name)
+
+    def test_the_setting_stays_and_the_shared_lock_ends(self):
+        self.start_nodes(1, 2, 3)
+        self.network.run(5)
+        self.assertEqual(self.network.result_of(self.client.topology()).preferred, "node:node-1")
+        for key in self.keys("shared"):
+            self.assertTrue(self.network.result_of(self.client.delete(key)))
+
+
+class Backup030Tests(Backup020Tests):
+    stored = Stored("0.3.0")
+
+
+class Gateways030Tests(Gateways, StoredCase):
+    stored = Stored("0.3.0")
