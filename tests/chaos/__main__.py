@@ -58,7 +58,7 @@ def _arguments() -> argparse.Namespace:
         type=float,
         help="plain operations of all clients (600; 240 beside transactions)",
     )
-    parser.add_argument("--per-second-min", type=float, help="with fewer it is invalid (a third)")
+    parser.add_argument("--answers-min", type=int, help="go on until there are so many (a third)")
     parser.add_argument("--faults", nargs="+", metavar="NAME", help="only these")
     parser.add_argument(
         "--changes",
@@ -88,8 +88,8 @@ def _arguments() -> argparse.Namespace:
     if chosen.transactions and (chosen.engine or chosen.memory):
         parser.error("--transactions is not for gateways or --memory")
     chosen.per_second = chosen.per_second or (240.0 if chosen.transactions else 600.0)
-    if chosen.per_second_min is None:
-        chosen.per_second_min = chosen.per_second / 3
+    if chosen.answers_min is None:
+        chosen.answers_min = int(chosen.per_second * chosen.seconds / 3)
     chosen.nodes = chosen.nodes or (2 if chosen.engine else 5)
     kinds = of_gateways.KINDS[chosen.engine] if chosen.engine else Kind
     by_name = {kind.name: kind for kind in kinds}
@@ -121,7 +121,7 @@ def main() -> int:
             chosen.clients,
             chosen.partitions,
             pace=chosen.per_second / chosen.clients / chosen.partitions,
-            per_second_min=chosen.per_second_min,
+            answers_min=chosen.answers_min,
             schedule=schedule,
             changes=changes,
             options=("--memory",) if chosen.memory else (),

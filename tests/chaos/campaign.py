@@ -29,6 +29,7 @@ from tests.chaos.report import Report, counted, told, too_little
 from tests.chaos.schedule import Schedule
 from tests.linearizability.history import Kind, Operation
 
+OVERTIME_SECONDS_MAX = 60.0
 RECOVERY_SECONDS_MAX = 30.0
 END_SECONDS_MAX = 20.0
 """Much more than the deadline of 5 s that every operation has."""
@@ -46,7 +47,7 @@ class Plan:
     """The settings of a run.
 
     :ivar pace: operations per second of each client in each partition.
-    :ivar per_second_min: a run with fewer answers is invalid.
+    :ivar answers_min: the load goes on until it has so many, for `OVERTIME_SECONDS_MAX` at most.
     :ivar changes: what changes all the time; ``None`` if replicas cannot move.
     :ivar options: for every node, in addition to ``--partitions``.
     :ivar engine: what is behind the nodes, if they are gateways. Then *partitions* only divide the
@@ -59,7 +60,7 @@ class Plan:
     clients: int
     partitions: int
     pace: float
-    per_second_min: float
+    answers_min: int
     schedule: Schedule
     changes: Changes | None = None
     options: tuple[str, ...] = ()
@@ -172,7 +173,7 @@ class Campaign(ABC):
             f"{len(operations):,} operations on {len(self._keys.all)} keys, "
             f"{time.monotonic() - began:.1f} s"
         )
-        report.too_little = too_little(report, plan.schedule, operations, plan.per_second_min)
+        report.too_little = too_little(report, plan.schedule, operations, plan.answers_min)
         return report
 
     def keep(self, directory: Path) -> None:
@@ -203,9 +204,16 @@ class Campaign(ABC):
     def _happened(self) -> list[Happened]:
         return self._faults.happened
 
+    def _has_enough(self) -> bool:
+        answers = sum(each.is_answered for each in self.history.recorder.operations())
+        return answers >= self._plan.answers_min
+
     async def _last(self) -> None:
-        """Wait until the planned time is over."""
+        """Wait until the planned time is over, and the clients have done enough."""
         await self._sleep(self._began + self._plan.seconds - self._clock())
+        end = self._clock() + OVERTIME_SECONDS_MAX
+        while not self._has_enough() and self._clock() < end:
+            await self._sleep(WATCH_SECONDS)
         self._ended = self._clock()
 
     def _measure_outages(self, operations: tuple[Operation, ...], happened: list[Happened]) -> None:

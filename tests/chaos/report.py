@@ -173,12 +173,12 @@ def told(outages: Iterable[Outage], happened: Iterable[Happened]) -> str:
 
 
 def too_little(
-    report: Report, schedule: Schedule, operations: Iterable[Operation], per_second_min: float
+    report: Report, schedule: Schedule, operations: Iterable[Operation], answers_min: int
 ) -> list[str]:
     """X1: return what should have happened in the run, but did not."""
     little = []
-    if report.answered_per_second < per_second_min:
-        little.append(f"{report.answered_per_second:.0f} operations a second: {per_second_min:g}")
+    if (answers := report.count(Outcome.ANSWERED)) < answers_min:
+        little.append(f"{answers} answers: {answers_min}")
     happened, scheduled = sum(report.faults.values()), len(schedule)
     if happened < FAULTS_SHARE_MIN * scheduled or not happened:
         little.append(f"{happened} faults: {FAULTS_SHARE_MIN:.0%} of {scheduled}")

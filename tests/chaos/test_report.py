@@ -39,20 +39,20 @@ class ReportTests(SynchronousTestCase):
     def test_passed(self) -> None:
         """A complete run without problems has passed."""
         report = good()
-        report.too_little = too_little(report, SCHEDULE, HISTORY, 50)
+        report.too_little = too_little(report, SCHEDULE, HISTORY, 3)
         self.assertEqual((report.too_little, report.verdict), ([], "PASSED"))
         self.assertEqual(report.count(Outcome.ANSWERED), 4)
         self.assertTrue(str(report).endswith("PASSED"))
 
     def test_too_few_operations(self) -> None:
         """A run with too few answers is invalid."""
-        self.assert_little("100 operations a second: 200", per_second_min=200)
+        self.assertEqual(too_little(good(), SCHEDULE, HISTORY, 5), ["4 answers: 5"])
 
     def test_too_few_faults(self) -> None:
         """A run in which a kind of fault never happened is invalid."""
         report = good()
         report.faults = {Kind.KILL.value: 1}
-        report.too_little = too_little(report, SCHEDULE, HISTORY, 50)
+        report.too_little = too_little(report, SCHEDULE, HISTORY, 3)
         self.assertEqual(report.too_little, ["1 faults: 80% of 2", "no SIGSTOP of a node"])
         self.assertEqual(report.verdict, "INVALID")
 
@@ -60,35 +60,35 @@ class ReportTests(SynchronousTestCase):
         """A run without faults is invalid."""
         report = good()
         report.faults = {}
-        self.assertEqual(too_little(report, (), HISTORY, 50), ["0 faults: 80% of 0"])
+        self.assertEqual(too_little(report, (), HISTORY, 3), ["0 faults: 80% of 0"])
 
     def test_too_few_changes(self) -> None:
         """A run is invalid if the members did not change."""
         report = good()
         report.changes = {"join": 1, "leave": 0}
-        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 50), ["0 times leave: 1"])
+        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), ["0 times leave: 1"])
 
     def test_no_snapshots(self) -> None:
         """A long run without snapshots is invalid."""
         report = good()
         report.seconds = 180.0
-        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 50), ["no snapshot was taken"])
+        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), ["no snapshot was taken"])
         report.snapshots = 1
-        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 50), [])
+        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), [])
 
     def test_held_up(self) -> None:
         """A run whose own process was delayed too long is invalid."""
         report = good()
         report.stalls_seconds = [0.4, 0.7]
-        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 50), ["held up for 1 s: 10%"])
+        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), ["held up for 1 s: 10%"])
 
     def test_no_conditions(self) -> None:
         """A run is invalid if all comparisons failed, or none."""
         report, history = good(), HISTORY[:2] + HISTORY[3:]
-        little = too_little(report, SCHEDULE, history, 50)
+        little = too_little(report, SCHEDULE, history, 3)
         self.assertEqual(little, ["no compare-and-set was done"])
         report.operations = counted(HISTORY[:3])
-        little = too_little(report, SCHEDULE, HISTORY[:3], 50)
+        little = too_little(report, SCHEDULE, HISTORY[:3], 3)
         self.assertEqual(little, ["no condition failed"])
 
     def test_failed(self) -> None:
@@ -99,7 +99,3 @@ class ReportTests(SynchronousTestCase):
             report.too_little = ["something else"]
             self.assertEqual(report.verdict, "FAILED")
             self.assertEqual(report.as_json()["verdict"], "FAILED")
-
-    def assert_little(self, said: str, per_second_min: float) -> None:
-        """Check that exactly this is missing."""
-        self.assertEqual(too_little(good(), SCHEDULE, HISTORY, per_second_min), [said])

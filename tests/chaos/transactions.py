@@ -46,6 +46,7 @@ class TransactionCampaign(NodeCampaign):
         self._banks = Banks(self._clock)
         self._is_ending = False
         self._torn: list[str] = []
+        self._least = {"transaction: done": int(plan.seconds), "transaction: condition failed": 1}
 
     def judge(self) -> Report:
         report, counts = super().judge(), self._banks.counts
@@ -57,8 +58,7 @@ class TransactionCampaign(NodeCampaign):
         )
         report.transactions = dict(counts)
         least = {
-            "transaction: done": int(report.seconds),
-            "transaction: condition failed": 1,
+            **self._least,
             "backup: checked": max(1, int(report.seconds / BACKUP_SECONDS)),
         }
         report.too_little += [
@@ -73,6 +73,10 @@ class TransactionCampaign(NodeCampaign):
         with (directory / FILE).open("w") as file:
             for bank in self._banks.all:
                 print(*bank.history.transactions(), bank.history.versions, sep="\n", file=file)
+
+    def _has_enough(self) -> bool:
+        counts, least = self._banks.counts, self._least
+        return super()._has_enough() and all(counts[name] >= least[name] for name in least)
 
     async def _begin(self) -> None:
         """The cluster version can rise only while all members run."""

@@ -43,6 +43,7 @@ from kvtwist.wire.values import read_topology
 VALUE_BYTES = 16 << 20
 LARGE_SECONDS_MAX = 20.0
 WRITERS = 2
+DONE_MIN = Counter({"put": 2, "large get": 2, "get": 10, "ping 1": 10, "ping 2": 10})
 PAUSE_SECONDS = 0.02
 
 
@@ -59,7 +60,7 @@ class Load:
         self.slowest_ms: Counter[str] = Counter()
 
     async def run(self) -> None:
-        """Send all kinds of requests at the same time, until the time is over."""
+        """Send all kinds of requests at once, until the time is over and enough are done."""
         keys = await self._keys_of(self._nodes[1])
         small = keys.pop()
         await self._link_to(0).when_connected(5.0)
@@ -70,6 +71,10 @@ class Load:
             *(self._small(f"ping {at + 1}", self._link_to(at), Ping, {}) for at in (0, 1)),
         ]
         await gatherResults([Deferred.fromCoroutine(each) for each in (*writers, *others)])
+
+    def _goes_on(self) -> bool:
+        is_short = bool(DONE_MIN - self.done) and not self.failed
+        return is_short or self._reactor.seconds() < self._end
 
     def _link_to(self, node: int) -> Link:
         link = Link(
@@ -98,7 +103,7 @@ class Load:
 
     async def _large(self, key: bytes, value: bytes) -> None:
         link = self._link_to(0)
-        while self._reactor.seconds() < self._end:
+        while self._goes_on():
             await self._call(link, "put", Put, {"key": key, "value": value}, LARGE_SECONDS_MAX)
             answer = await self._call(link, "large get", Get, {"key": key}, LARGE_SECONDS_MAX)
             if answer is not None and answer["value"] != value:
@@ -107,7 +112,7 @@ class Load:
     async def _small(
         self, name: str, link: Link, command: type[amp.Command], arguments: dict[str, Any]
     ) -> None:
-        while self._reactor.seconds() < self._end:
+        while self._goes_on():
             began = self._reactor.seconds()
             await self._call(link, name, command, arguments)
             took_ms = int((self._reactor.seconds() - began) * 1000)

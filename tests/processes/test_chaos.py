@@ -17,8 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.processes.nodes import CHECKOUT, Processes
 
 SECONDS_MAX = 150.0
-PER_SECOND_MIN = 10
-"""The clients ask for 200. On a busy machine, processes start slowly."""
+ANSWERS_MIN = 300
 
 EARLY = """
 import os, signal, sys, threading, time
@@ -55,7 +54,7 @@ class ChaosCase(SynchronousTestCase):
         """Return a campaign's exit code and report."""
         report = self.directory / "report.json"
         size = ("--nodes=3", "--clients=4", "--partitions=8", "--per-second=200", "--no-netns")
-        minimum = f"--per-second-min={PER_SECOND_MIN}"
+        minimum = f"--answers-min={ANSWERS_MIN}"
         command = (sys.executable, "-m", "tests.chaos", *size, minimum, f"--json={report}")
         try:
             done = subprocess.run(
@@ -75,7 +74,7 @@ class ChaosCase(SynchronousTestCase):
     def assert_passed(self, status: int, report: dict[str, Any]) -> None:
         """X1: check that the campaign passed, and that enough happened in it."""
         self.assertEqual((status, report["verdict"]), (0, "PASSED"), self.said)
-        self.assertGreater(report["outcomes"]["answered"], PER_SECOND_MIN * report["seconds"])
+        self.assertGreaterEqual(report["outcomes"]["answered"], ANSWERS_MIN)
         self.assertIn(f"{sum(report['operations'].values()):,} operations", report["judged"])
 
 
@@ -110,8 +109,10 @@ class ChaosTests(ChaosCase):
         self.assertEqual(report["problems"], [])
 
     def test_all_at_once(self) -> None:
-        """Promise 1: all nodes are killed together, and every acknowledged write is there."""
-        status, report = self.run_campaign("--seconds=8", "--seed=1", "--faults", "KILL_ALL")
+        """Promise 1: all nodes are killed together, and every acknowledged write is there. The
+        load is too slow to have enough answers in time, so the run goes on."""
+        slow = ("--seconds=8", "--per-second=100", "--answers-min=1000")
+        status, report = self.run_campaign(*slow, "--seed=1", "--faults", "KILL_ALL")
         self.assert_passed(status, report)
         self.assertEqual(report["faults"], {"kill -9 of all nodes": 1})
 
@@ -143,7 +144,7 @@ class ChaosTests(ChaosCase):
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGKILL):
             processes = Processes(nodes=0)
             self.addCleanup(processes.close)
-            command = (sys.executable, "-m", "tests.chaos", "--no-netns", "--nodes=3")
+            command = (sys.executable, "-m", "tests.chaos", "--no-netns", "--nodes=3", "--seed=1")
             campaign = processes.run(("env", "-C", str(CHECKOUT), *command), "campaign")
             where = Path(campaign.wait_for("data in ").split()[-1])
             campaign.wait_for("faults in")

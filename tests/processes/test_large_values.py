@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
+from collections import Counter
 
 from twisted.logger import Logger
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.processes.forwarding import DONE_MIN
 from tests.processes.nodes import Processes
 
 SECONDS = 4.0
@@ -31,10 +33,7 @@ class ForwardingTests(SynchronousTestCase):
         self.assertEqual(load.wait(), 0)
         _log.info("{said}", said=said)
         self.assertEqual(said["failed"], [])
-        for name in ("put", "large get"):
-            self.assertGreaterEqual(said["done"][name], 2, said)
-        for name in ("get", "ping 1", "ping 2"):
-            self.assertGreaterEqual(said["done"][name], 10, said)
+        self.assertEqual(DONE_MIN - Counter(said["done"]), {})
         for node in processes.nodes.values():
             self.assertNotIn("dropped", node.output)
         trouble = [(node, link) for node, links in said["unreachable"].items() for link in links]

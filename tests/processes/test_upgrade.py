@@ -25,6 +25,7 @@ from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
 from kvtwist.errors import Refused
 from tests.chaos.load import History, Keys, Worker
+from tests.interop.servers import eventually
 from tests.linearizability.judge import assert_linearizable
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
 from tests.releases import RELEASES, command
@@ -145,6 +146,8 @@ class UpgradeCase(SynchronousTestCase):
         program = self.processes.run((*python, "-c", old_program, peers), "program")
         with load(peers, banks) as history:
             yield program, history
+            operations = history.recorder.operations
+            eventually("300 changes", lambda: sum(each.is_change for each in operations()) > 300)
         (self.processes.directory / "enough").touch()
         self.assertEqual(program.wait(), 0, program.output)
         self.assertEqual(history.errors, {}, history.examples)
@@ -174,15 +177,13 @@ class From020Tests(UpgradeCase):
                 releases[f"node-{number}"] = __version__ if twistd is TWISTD else self.release
                 self.assertEqual({each["name"]: each["software"] for each in nodes}, releases)
                 program.wait_for(f"(?m:^{len(program.output.split()) + 5}$)")
+            eventually("50 transactions", lambda: banks.counts["transaction: done"] > 50)
             self.wait_for_the_rise()
             before = banks.counts["transaction: done"]
             program.wait_for(f"(?m:^{len(program.output.split()) + 40}$)")
-            end = time.monotonic() + SECONDS_MAX
-            while banks.counts["transaction: done"] == before and time.monotonic() < end:
-                time.sleep(0.1)
+            eventually("one more", lambda: banks.counts["transaction: done"] > before)
         self.assertEqual(banks.violations(), [])
         self.assertEqual([each for each in banks.counts if re.search("not done|unknown", each)], [])
-        self.assertTrue(50 < before < banks.counts["transaction: done"], (before, banks.counts))
         for node in self.processes.nodes.values():
             self.assertNotIn("Traceback", node.output)
         self.assertGreater(assert_linearizable(history.recorder.operations()).changes, 300)
