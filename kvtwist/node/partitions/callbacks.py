@@ -59,7 +59,7 @@ class WriteCallback(Protocol):
         """The entry was applied, with this answer."""
 
     def lost(self, error: KvtwistError) -> None:
-        """The entry will not be applied, or nobody can say whether it will (`OutcomeUnknown`)."""
+        """No answer will come. From a replica, *error* is always `OutcomeUnknown`."""
 
 
 class ReadCallback(Protocol):

@@ -401,10 +401,10 @@ class MultiRaft:
     def _not_written(
         self, failure: Failure, written: list[tuple[Replica, BatchReceipt]], sync: bool
     ) -> None:
-        """The batch has failed or was refused: report an error for the writes in it.
+        """The batch has failed or was refused: end the waiting writes of its replicas.
 
-        Other nodes may have these entries, and commit them. The replicas are loaded again if the
-        store recovers.
+        Their outcome is unknown even without other nodes, because an earlier batch may have their
+        entries. The replicas are loaded again if the store recovers.
         """
         if sync:
             self._is_committing = False
@@ -412,7 +412,7 @@ class MultiRaft:
         if not isinstance(error, KvtwistError):
             failure.raiseException()
         for replica, _ in written:
-            replica.lose_proposals(error if replica.is_alone else OutcomeUnknown(str(error)))
+            replica.lose_proposals(OutcomeUnknown(str(error)))
 
     # -- applying -------------------------------------------------------------------------------
 

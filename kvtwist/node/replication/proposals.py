@@ -2,8 +2,9 @@
 
 1. A write that is refused was not proposed, and nothing was done.
 2. A write gets the answer to its own entry only. The entry is identified by index and term.
-3. A proposed entry may be committed by another leader, after this one has lost the leadership. So
-   the outcome of the write is then unknown.
+3. A proposed write is called back exactly once: with its answer, or with `OutcomeUnknown`. Another
+   leader may commit its entry, and so may this replica when it is loaded again.
+4. No write waits beyond the end of the log, where a later one would take its index.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ TICK_SECONDS_MAX: Final = 1.0
 DEPOSED_TICKS: Final = 10
 """After a replica has lost the leadership, its writes wait so long for the next leader to commit
 them. That mostly happens after a planned hand-over. Then their outcome is unknown."""
+
+_DEPOSED: Final = "the leader was deposed before the write was committed"
 
 
 class _Followed:
@@ -109,9 +112,16 @@ class Proposals:
         self._deposed_ticks += 1
         if self._deposed_ticks >= DEPOSED_TICKS:
             self._deposed_ticks = 0
-            self.fail_all(OutcomeUnknown("the leader was deposed before the write was committed"))
+            self.fail_all(OutcomeUnknown(_DEPOSED))
 
-    def fail_all(self, error: KvtwistError) -> None:
+    def log_truncated(self) -> None:
+        """Another leader's entries or snapshot have replaced the end of the log (rule 4)."""
+        last = self._raft.last_index
+        beyond = [self.waiting.pop(index) for index in [*self.waiting] if index > last]
+        for _, callback in beyond:
+            notify(callback.lost, OutcomeUnknown(_DEPOSED))
+
+    def fail_all(self, error: OutcomeUnknown) -> None:
         """Report *error* to all waiting writes."""
         waiting, self.waiting = self.waiting, {}
         for _, callback in waiting.values():

@@ -7,8 +7,8 @@ A write ends in one of three ways:
 
 * with its answer, once the entry is applied;
 * with a `NotDone`, if the entry was not proposed;
-* with `OutcomeUnknown`, if another leader's entry took its place in the log, or the replica
-  stopped.
+* with `OutcomeUnknown`, if another leader's entry took its place in the log, the disk failed, or
+  the replica stopped.
 
 The parts of a replica:
 
@@ -436,6 +436,8 @@ class Replica:
             # again later.
             for each in decoded:
                 self._uncommitted[each[0].index] = each
+        elif self._log.last_index < last_index:
+            self._proposals.log_truncated()
         if generation_entry is not None:
             self._generation_entry = generation_entry
 
@@ -519,6 +521,7 @@ class Replica:
         if self.stop_reason is not None:
             return succeed(False)
         installed = self._snapshot_install.install(message, incoming)
+        self._proposals.log_truncated()
         self._on_change(self)
         return installed
 
@@ -713,7 +716,7 @@ class Replica:
 
     # -- the end --------------------------------------------------------------------------------
 
-    def lose_proposals(self, why: KvtwistError) -> None:
+    def lose_proposals(self, why: OutcomeUnknown) -> None:
         """Report an error for all writes that are proposed and not applied."""
         self._proposals.fail_all(why)
 

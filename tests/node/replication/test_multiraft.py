@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.raft import Entry, EntryKind
@@ -9,8 +11,10 @@ from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import NO_SESSION, Write, encode
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import OutcomeUnknown
+from kvtwist.node.replication import proposals
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.states import remove_group
+from kvtwist.testing.disk import full
 from tests.durable import shorten_logs
 from tests.node.replication.groups import GENERATION, Group, stored_keys
 
@@ -60,3 +64,55 @@ class OrderTests(SynchronousTestCase):
         self.leader.step(AppendRequest(2, 1, term + 1, last, term, (other,), other.index))
         self.group.run_until(lambda: self.leader.applied_index == other.index)
         self.failureResultOf(lost, OutcomeUnknown)
+
+
+class ReelectionTests(SynchronousTestCase):
+    """A leader loses entries, and uses their indexes again before their proposals time out."""
+
+    def lead_again_after(self, entries):
+        self.patch(proposals, "DEPOSED_TICKS", 1000)
+        shorten_logs(self, 8)
+        group = Group()
+        old = group.replica(1)
+        group.cuts = {(1, 2), (1, 3), (2, 1), (3, 1)}
+        lost = [old.propose(partial(write, b"lost")) for _ in range(30)]
+        group.run(4.0)
+        group.put(*[(b"k", b"other")] * entries)
+        group.run(1.0)
+        group.cuts = set()
+        group.run(1.0)
+        self.assertTrue(group.replica(group.leader()).hand_over(1))
+        group.run_until(lambda: old.leads)
+        group.put(*[(b"k", b"new")] * 30)
+        self.patch(proposals, "DEPOSED_TICKS", 1)
+        group.run(0.1)
+        for each in lost:
+            self.failureResultOf(each, OutcomeUnknown)
+        return group.pieces()
+
+    def test_entries_replace_its_log(self):
+        self.assertFalse(self.lead_again_after(1))
+
+    def test_a_snapshot_replaces_its_log(self):
+        self.assertTrue(self.lead_again_after(15))
+
+
+class LoneReplicaTests(SynchronousTestCase):
+    def test_a_refused_batch_after_a_durable_entry(self):
+        """The entry waits for its record when the disk fills. It is applied after the reload."""
+        group = Group(size=1)
+        replica, disk, store = group.replica(1), group.disks[1], group.nodes[1].store
+        disk.cold = 1.0
+        slow = self.patch(store._reader, "takes_seconds", lambda: 0.5)
+        durable = replica.propose(partial(write, b"durable"))
+        group.run(0.1)
+        slow.restore()
+        disk.trouble = full()
+        failing = store.write(Batch(), at_once=True)
+        replica.propose(partial(write, b"refused")).addErrback(lambda _: None)
+        group.run(0.1)
+        self.failureResultOf(failing)
+        disk.trouble = None
+        group.run(10.0)
+        self.assertEqual(group.get(1, b"k"), b"durable")
+        self.failureResultOf(durable, OutcomeUnknown)

@@ -9,7 +9,8 @@ from functools import partial
 from random import Random
 
 from kvtwist.core.address import Address
-from kvtwist.errors import StoreFailed
+from kvtwist.core.state.commands import Advance
+from kvtwist.errors import KvtwistError, StoreFailed
 from kvtwist.node.replication.replica import Replica
 from kvtwist.testing.clock import Clock
 from kvtwist.testing.connections import SimulatedTransport
@@ -36,6 +37,8 @@ BREAKING_POINTS = ("tick", "step", "collect_writes", "batch_written", "apply", "
 """The methods in which a replica can meet an unexpected error."""
 AT_LEAST_ONCE = ("disk_stays_full", "double_fault", "rollback")
 """These seldom have their full effect, so each run whose plan has them tries them."""
+UNSENT_ENTRIES = 100
+"""More entries than a group commits during a `Nemesis._reelection`."""
 AWAY = ("dead", "dead", "frozen", "cut off", "deaf", "walled in", "walled out", "misadvertised")
 """How a minority can be away while the partitions must work."""
 
@@ -100,6 +103,9 @@ class Nemesis:
             if fault in self._plan.faults:
                 seconds = self._plan.chaos_seconds * self._random.random()
                 self._in(seconds, getattr(self, f"_{fault}"))
+        for fault in self._plan.once:  # when there are leaders, and time is left
+            seconds = self._plan.chaos_seconds * self._random.uniform(0.3, 0.5)
+            self._in(seconds, getattr(self, f"_{fault}"))
         if "absence" in self._plan.changes and self._plan.nodes > self._plan.replicas:
             self._in(self._random.random(), lambda: self.operator.absence(until_lost=True))
 
@@ -205,6 +211,38 @@ class Nemesis:
         if running:
             machine = self._random.choice(running)
             self._freeze_for(machine, 1.5 + self._seconds(2.0), "leader_freeze")
+
+    def _reelection(self) -> None:
+        """A leader freezes with many entries that it has not sent. Its successor's log is
+        shorter, and it leads again before their proposals have timed out."""
+        machine, inspector = self._someone(), self._inspector
+        here = inspector.present(machine.name) if machine else []
+        led = [each for each in inspector.leading() if each in here and not each.is_alone]
+        if machine is None or not led:
+            self._in(0.1, self._reelection)
+            return
+        old, host = self._random.choice(led), machine.host
+        self._note("reelection", machine.name, f"group {old.group}")
+        term = old.raft.term
+        for _ in range(UNSENT_ENTRIES):
+            _propose(old)
+        host.freeze()
+
+        def hand_back(looks_left: int) -> None:
+            for new in inspector.leading():
+                if new.group == old.group and new.raft.term > term:
+                    if new is old:
+                        return
+                    new.hand_over(old.raft.replica)
+            if looks_left:
+                self._in(0.02, lambda: hand_back(looks_left - 1))
+
+        def wake() -> None:
+            if host.is_frozen:
+                host.thaw()
+            hand_back(50)
+
+        self._in(1.2, wake)
 
     def _freeze_for(self, machine: SupervisedMachine, seconds: float, fault: str) -> None:
         self._note(fault, machine.name, round(seconds, 3))
@@ -341,6 +379,26 @@ class Nemesis:
                 disk.trouble = None
 
         self._in(seconds, has_room)
+
+    def _busy_disks_fill(self) -> None:
+        """The leaders' disks fill while durable entries wait for their records, and later ones for
+        a commit."""
+        self._note("busy_disks_fill", "leaders")
+        leading, usual = self._leading(), self._plan.disks
+
+        def fill(machine: SupervisedMachine) -> None:
+            if machine.is_up and machine.disk.trouble is None:
+                machine.disk.stalled_until = self._clock.now + 0.5
+                self._fill(machine, 0.6 + self._seconds(1.0))
+                led = [each for each in self._inspector.present(machine.name) if each.leads]
+                for at, replica in enumerate(led):  # the first commit fails, the next is refused
+                    machine.host.callLater(0.2 if at else 0.0, _propose, replica)
+
+        for machine in self._machines:
+            if machine.name in leading:
+                machine.disk.quality = replace(usual, read_seconds=0.8)
+                self._in(0.1 * self._random.random(), partial(fill, machine))
+                self._clock.after(0.1, partial(setattr, machine.disk, "quality"), usual)
 
     def _disk_stays_full(self) -> None:
         """Nobody makes room on one disk. See `stop`."""
@@ -703,6 +761,11 @@ class Nemesis:
                 machine.start()
             elif machine.host.is_frozen:
                 machine.host.thaw()
+
+
+def _propose(replica: Replica) -> None:
+    """An entry that changes no key."""
+    replica.propose(Advance).addErrback(lambda failure: failure.trap(KvtwistError))
 
 
 def _reset(transport: SimulatedTransport) -> None:

@@ -848,6 +848,28 @@ def lost_proposals_are_not_done(patch: Patch) -> None:
 
 
 @mutant
+def refused_batch_is_not_done(patch: Patch) -> None:
+    """A full disk ends all writes of a lone replica as not done, also the durable ones (C1)."""
+
+    def made(before: Any) -> Any:
+        def _not_written(self: MultiRaft, failure: Any, written: Any, sync: bool) -> None:
+            for replica, _ in written:
+                if replica.is_alone:
+                    replica.lose_proposals(failure.value)
+            before(self, failure, written, sync)
+
+        return _not_written
+
+    patch.replace(MultiRaft, "_not_written", made)
+
+
+@mutant
+def proposal_overwritten(patch: Patch) -> None:
+    """A leader that is elected again forgets the proposals whose indexes it uses anew."""
+    patch.replace(Proposals, "log_truncated", instead(lambda self: None))
+
+
+@mutant
 def answered_by_index_alone(patch: Patch) -> None:
     """A proposal counts as successful when any entry is applied at its index."""
 

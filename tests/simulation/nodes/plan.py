@@ -6,7 +6,7 @@ Limits are low, so that rare events are frequent (X3).
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from kvtwist.testing.disk import DiskQuality
@@ -62,6 +62,7 @@ class Plan:
     :ivar replicas: the wanted number of replicas of each partition.
     :ivar chaos_seconds: how long there are faults. After that, everything is repaired.
     :ivar faults: the kinds of faults, from `FAULTS`. In some runs only members come and go.
+    :ivar once: further faults, each of which happens once.
     :ivar changes: the kinds of changes of the members, from `CHANGES`.
     :ivar fault_seconds: the average time between two faults or changes.
     :ivar heals: whether all nodes return before the partitions must work again. Otherwise a
@@ -137,6 +138,7 @@ class Plan:
     save_ticks: int = 4
     backlog_writes: int = 64
     prefers_leaders: bool = False
+    once: tuple[str, ...] = ()
 
 
 def draw(seed: int) -> Plan:
@@ -144,7 +146,7 @@ def draw(seed: int) -> Plan:
     random = Random(f"plan {seed}")
     nodes = random.choices((3, 4, 5, 7), (25, 35, 30, 10))[0]
     share = random.choice((0.2, 0.4, 0.6))
-    return Plan(
+    plan = Plan(
         seed=seed,
         nodes=nodes,
         spares=random.choice((1, 2, 3)),
@@ -199,3 +201,7 @@ def draw(seed: int) -> Plan:
         backlog_writes=random.choice((2, 64, 64)),
         prefers_leaders=random.random() < 0.3,
     )
+    if plan.replicas == 1:
+        partitions = random.choice((plan.partitions, 8))  # the fault needs two groups on a disk
+        return replace(plan, partitions=partitions, once=("busy_disks_fill",))
+    return replace(plan, once=("reelection",) if random.random() < 0.2 else ())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvtwist.testing.garbage import uncollected
+from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.simulation import Simulation
 from tests.simulation.nodes.test_simulation import RunCase
@@ -17,6 +18,7 @@ class AccidentTests(RunCase):
                 return Simulation(plan).run().counts
             except Failure as failure:
                 wrong = str(failure)
+                self.flushLoggedErrors(Violation)  # a node may have caught it, too
         raise self.failureException(wrong)
 
     def test_salvage(self):
@@ -26,6 +28,15 @@ class AccidentTests(RunCase):
     def test_full_disk(self):
         counts = self.counts(0, "disk_stays_full", nodes=4, chaos_seconds=4.0)
         self.assertEqual(counts["fault: left with a full disk"], 1)
+
+    def test_lone_replicas_on_disks_that_fill(self):
+        plan = {"replicas": 1, "partitions": 8, "chaos_seconds": 3.0}
+        counts = self.counts(2, "client_crash", once=("busy_disks_fill",), **plan)
+        self.assertGreater(counts["fault: disk_full"], 0)
+
+    def test_a_quick_reelection(self):
+        counts = self.counts(3, "client_crash", once=("reelection",), partitions=1, chaos_seconds=5.0)
+        self.assertEqual(counts["fault: reelection"], 1)
 
     def test_a_disk_that_stays_slow(self):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s

@@ -88,6 +88,7 @@ FOUND_BY = {
     "promoted_before_all_caught_up": (
         "core.controller.test_reconfiguration.ExampleTests.test_a_copy_is_not_complete"
     ),
+    "proposal_overwritten": "simulation.nodes.test_accidents.AccidentTests.test_a_quick_reelection",
     "read_answered_before_applied": (
         "node.replication.test_multiraft.OrderTests.test_a_read_waits_for_its_index"
     ),
@@ -96,6 +97,9 @@ FOUND_BY = {
     "recent_is_never_out_of_date": "storage.test_states.RecordCacheTests.test_what_was_changed",
     "recent_outlives_a_snapshot": (
         "node.snapshots.test_snapshots.CatchUpTests.test_records_in_memory"
+    ),
+    "refused_batch_is_not_done": (
+        "simulation.nodes.test_accidents.AccidentTests.test_lone_replicas_on_disks_that_fill"
     ),
     "replaced_identity_accepted": (
         "node.controller.test_membership.LeavingTests.test_a_lost_disk_is_found"

@@ -23,6 +23,7 @@ from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from tests.simulation.nodes.invariants import Inspector
+from tests.simulation.nodes.proposals import watch_proposals
 from tests.simulation.planting import Patch
 
 
@@ -40,6 +41,7 @@ def watched(inspector: Inspector) -> Iterator[None]:
         _watch_messages(patch, inspector)
         _watch_applying(patch, inspector)
         _watch_reads(patch, inspector)
+        watch_proposals(patch, inspector)
         yield
     finally:
         patch.undo()
