@@ -41,7 +41,7 @@ COMPILED = {
     "node/membership": "liveness witness",
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
-    "node/replication": "backlog batches bulk_lane compaction host lagging_followers "
+    "node/replication": "applier backlog batches bulk_lane compaction host lagging_followers "
     "leader_balancer lock_queue lock_waits multiraft persistence proposals raft_partitions reads "
     "replica room snapshot_install transport",
     "node/observing": "partitions request",

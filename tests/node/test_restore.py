@@ -212,7 +212,7 @@ class RestoreTests(RestoreCase):
         cluster.found()
         cluster.network.result_of(cluster.client().put("key-1", "again"))
         replicas: Any = partitions_of(cluster.nodes[1])
-        machine = replicas.replicas.replica(group_of(partition))._state.machine
+        machine = replicas.replicas.replica(group_of(partition)).applier.state.machine
         self.assertTrue(before <= machine.log_time_ms <= before + 20_000, machine.log_time_ms)
 
     def test_a_backup_of_a_restored_cluster(self) -> None:
@@ -263,7 +263,9 @@ class VersionTests(RestoreCase):
         self.cluster.run(2.0)
         group = group_of(partition_of(b"key-1", 16))
         for number in (1, 2, 3):
-            self.assertEqual(self.replicas(number).replica(group)._state.machine.revision, version)
+            self.assertEqual(
+                self.replicas(number).replica(group).applier.state.machine.revision, version
+            )
 
     def test_an_old_cursor(self) -> None:
         """A watch cannot go on from a cursor of the old cluster."""

@@ -6,7 +6,7 @@ How a write passes through this package:
 2. `replica` proposes an entry to its Raft core (`proposals`).
 3. `multiraft` drives all replicas together: `transport` sends their messages, and one batch saves
    their entries.
-4. When a majority has the entry on disk, the replica applies it, and calls the request back.
+4. When a majority has the entry on disk, `applier` applies it, and calls the request back.
 
 `multiraft` also explains the order of these steps, on which the safety of the data depends. `host`
 starts and ends the replicas, as the map says.

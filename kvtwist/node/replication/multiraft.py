@@ -275,7 +275,7 @@ class MultiRaft:
                 group
                 for group, replica in self._unsaved.items()
                 if (self._ticks + group) % SAVE_TICKS == 0
-                or replica.unsaved_bytes > UNSAVED_BYTES_MAX
+                or replica.applier.unsaved_bytes > UNSAVED_BYTES_MAX
             ]
         )
         self._lineages.collect(self._batch)
@@ -374,7 +374,7 @@ class MultiRaft:
             if self._replicas.get(replica.group) is replica:
                 batch = Batch()
                 try:
-                    receipt = replica.collect_changes(batch)
+                    receipt = replica.applier.collect_changes(batch)
                 except Exception:
                     self._stop_replica(replica, Failure())
                     continue
@@ -442,16 +442,16 @@ class MultiRaft:
         if replica in self._fetching or self._replicas.get(group) is not replica:
             return
         try:
-            missing = replica.apply()
+            missing = replica.applier.apply()
         except Exception:
             self._stop_replica(replica, Failure())
             return
-        if replica.unsaved_bytes:
+        if replica.applier.unsaved_bytes:
             self._unsaved[group] = replica
         if missing is not None:
             self._fetching.add(replica)
             self._prefetcher.activate()
-            fetched = self._store.read(lambda engine: replica.fetch(engine, missing))
+            fetched = self._store.read(lambda engine: replica.applier.fetch(engine, missing))
             fetched.addCallbacks(
                 self._fetched, self._not_fetched, callbackArgs=(replica,), errbackArgs=(replica,)
             )
@@ -460,7 +460,7 @@ class MultiRaft:
         self._fetching.discard(replica)
         if self._replicas.get(replica.group) is replica:
             try:
-                replica.add_fetched(fetched)
+                replica.applier.add_fetched(fetched)
             except Exception:
                 self._stop_replica(replica, Failure())
             self._write_batch.run(lambda: self._apply(replica))

@@ -13,6 +13,7 @@ A write ends in one of three ways:
 The parts of a replica:
 
 * `proposals`, `reads`, `lock_queue` and `lock_waits`: the requests that wait.
+* `applier`: its state, and the committed entries that wait to be applied.
 * `persistence` and `compaction`: its log in the store.
 * `snapshot_install`: a snapshot that replaces its state.
 * `lagging_followers`: the followers that need a snapshot from it.
@@ -20,11 +21,9 @@ The parts of a replica:
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.internet.defer import Deferred, fail, succeed
 
@@ -39,7 +38,6 @@ from kvtwist.core.raft import (
     Ready,
     Role,
 )
-from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES
 from kvtwist.core.raft.messages import AppendRequest, InstallSnapshot, TimeoutNow
 from kvtwist.core.state.answers import Answer, WriteAnswer
 from kvtwist.core.state.changes import ChangeHistory
@@ -53,16 +51,17 @@ from kvtwist.core.state.commands import (
     encode,
 )
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.records import KEEP_TTL, FoundRecord, RecordTuple
-from kvtwist.core.state.steps import Decide, Resolve
+from kvtwist.core.state.records import FoundRecord, RecordTuple
+from kvtwist.core.state.steps import Resolve
 from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
 from kvtwist.node.partitions.deferreds import Barrier, DeferredReader, DeferredWriter
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.parked_reads import ParkedReads
+from kvtwist.node.replication.applier import Applier, DecodedEntry
 from kvtwist.node.replication.backlog import Backlog
-from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
+from kvtwist.node.replication.batches import BatchReceipt
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
 from kvtwist.node.replication.lock_queue import LockQueue
@@ -71,14 +70,11 @@ from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import LogTimestamps, Proposals
 from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.snapshot_install import SnapshotInstall
-from kvtwist.storage.engine import Batch, Engine
+from kvtwist.storage.engine import Batch
 from kvtwist.storage.prefetch import Prefetcher
 from kvtwist.storage.snapshots import SnapshotWriter
-from kvtwist.storage.states import StoredState, load_state
+from kvtwist.storage.states import StoredState
 from kvtwist.storage.watermarks import Watermark
-
-COMMANDS_PER_FETCH: Final = 64
-"""The records for so many commands are read from the store together. They may be large."""
 
 # Python 3.11 needs 0.1 us to look up a member of an enum.
 _DATA: Final = EntryKind.DATA
@@ -86,9 +82,6 @@ _LEADER: Final = Role.LEADER
 
 MakeCommand = Callable[[int], Command | SinglePut]
 """Makes a command from its timestamp in log time (ms)."""
-
-_DecodedEntry: TypeAlias = tuple[Entry, Command | SinglePut | None]
-"""An entry and its command; ``None`` if the entry belongs to Raft itself."""
 
 
 class Replica:
@@ -107,7 +100,6 @@ class Replica:
     :ivar lock_queue: whose turn it is to propose an entry for a key.
     :ivar lock_waits: the requests whose keys a transaction has locked.
     :ivar on_transactions: called at each tick at which it leads, and has open transactions.
-    :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
     :ivar stop_reason: why the replica has stopped; ``None`` while it runs.
     """
 
@@ -127,7 +119,6 @@ class Replica:
         self.group = group
         self.raft = raft
         self._log = raft.log
-        self._state = state
         self._on_change = on_change
         self._send = send
         self._refusal = refusal
@@ -144,16 +135,25 @@ class Replica:
         self.lock_waits = LockWaits()
         self._reads = Reads(group, raft, lambda: on_change(self), self, self.lock_waits)
         self._timestamps = LogTimestamps(raft, seconds)
-        self._uncommitted: dict[int, _DecodedEntry] = {}  # by index
-        self._to_apply: deque[_DecodedEntry] = deque()
         self._generation_entry = _latest_generation(
             raft.log.entries(raft.applied_index + 1, last_written)
         )
-        self.unsaved_bytes = 0
         self.stop_reason: KvtwistError | None = None
         self._expiry = Expiry(self)
         self._may_write = True
         self.parked_reads = ParkedReads()
+        self.applier = Applier(
+            group,
+            raft,
+            state,
+            proposals=self._proposals,
+            reads=self._reads,
+            parked_reads=self.parked_reads,
+            lock_waits=self.lock_waits,
+            snapshot_install=self._snapshot_install,
+            persistence=self._persistence,
+            stamp_ms=self.stamp_ms,
+        )
         self.prefetcher: Prefetcher | None = None
         self.on_transactions: Callable[[Replica], None] = lambda _: None
 
@@ -241,16 +241,16 @@ class Replica:
 
     def stamp_ms(self) -> int:
         """The current log time, as the leader counts it."""
-        return self._timestamps.stamp_ms(self._state.machine.log_time_ms)
+        return self._timestamps.stamp_ms(self.applier.machine.log_time_ms)
 
     @property
     def applied_ms(self) -> int:
         """The log time of the last applied entry."""
-        return self._state.machine.log_time_ms
+        return self.applier.machine.log_time_ms
 
     def next_expiry_ms(self) -> int | None:
         """The log time at which the next session or record expires."""
-        return self._state.machine.next_expiry_ms()
+        return self.applier.machine.next_expiry_ms()
 
     def save_time(self) -> None:
         """A leader puts the present log time into the log, where it survives a restart."""
@@ -262,29 +262,29 @@ class Replica:
     @property
     def revision(self) -> int:
         """The version of the latest change."""
-        return self._state.machine.revision
+        return self.applier.machine.revision
 
     @property
     def history(self) -> ChangeHistory | None:
         """The latest changes that it has applied; ``None`` if the node keeps none."""
-        return self._state.machine.history
+        return self.applier.machine.history
 
     @property
     def transactions(self) -> Transactions:
         """As far as it has applied them."""
-        return self._state.machine.transactions
+        return self.applier.machine.transactions
 
     def stored(self, key: bytes) -> RecordTuple | None:
         """Also a record that has expired. Only for a key that a read has just found."""
-        return self._state.records.get(key)
+        return self.applier.state.records.get(key)
 
     def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
         """Of a write that it has applied."""
-        return self._state.machine.stored_answer(generation, session, seq)
+        return self.applier.machine.stored_answer(generation, session, seq)
 
     @property
     def applied_index(self) -> int:
-        return self._state.machine.applied_index
+        return self.applier.machine.applied_index
 
     @property
     def must_save_now(self) -> bool:
@@ -341,12 +341,12 @@ class Replica:
             else:  # another entry has replaced it, but there may be one before it
                 first = max(self.applied_index + 1, log.first_index)
                 self._generation_entry = _latest_generation(log.entries(first, log.last_index))
-        return self._state.machine.generation
+        return self.applier.machine.generation
 
     @property
     def applied_generation(self) -> int:
         """The version of the partition's membership, as far as this replica has applied it."""
-        return self._state.machine.generation
+        return self.applier.machine.generation
 
     @property
     def learner_log_bytes(self) -> int:
@@ -355,12 +355,12 @@ class Replica:
 
     @property
     def key_count(self) -> int:
-        return self._state.machine.key_count
+        return self.applier.machine.key_count
 
     @property
     def data_bytes(self) -> int:
         """The sum over all keys and values."""
-        return self._state.machine.data_bytes
+        return self.applier.machine.data_bytes
 
     # -- time and messages ----------------------------------------------------------------------
 
@@ -422,7 +422,7 @@ class Replica:
         would stop, also after a restart. The decoded commands are kept until the entries are
         committed, so that each is decoded only once.
         """
-        decoded: list[_DecodedEntry] = []
+        decoded: list[DecodedEntry] = []
         generation_entry = None
         for entry in request.entries:
             command = _decode_received(entry)
@@ -435,7 +435,7 @@ class Replica:
             # The log has grown by exactly these entries. In other, rare cases they are decoded
             # again later.
             for each in decoded:
-                self._uncommitted[each[0].index] = each
+                self.applier.uncommitted[each[0].index] = each
         elif self._log.last_index < last_index:
             self._proposals.log_truncated()
         if generation_entry is not None:
@@ -495,7 +495,7 @@ class Replica:
     @property
     def data_version(self) -> int:
         """Where the store has the data of this replica."""
-        return self._state.data_version
+        return self.applier.state.data_version
 
     @property
     def is_installing(self) -> bool:
@@ -534,9 +534,10 @@ class Replica:
         """
         self._reads.end_round()
         ready = self.raft.ready() if self.raft.has_ready() else None
-        last_installed = self._snapshot_install.collect(batch, ready, self._state)
+        last_installed = self._snapshot_install.collect(batch, ready, self.applier.state)
         if last_installed is not None:
-            self._discard_state(last_installed)
+            self.applier.discard()
+            self._persistence.log_replaced(last_installed)
         if ready is not None:
             self._collect_ready(ready, batch)
         self._persistence.add_log_start(batch)
@@ -547,18 +548,6 @@ class Replica:
         # No receipt for a Ready that saves nothing: its number would also confirm earlier ones,
         # which may still be on their way to the disk.
         return None
-
-    def collect_changes(self, batch: Batch) -> BatchReceipt | None:
-        """Put into *batch* the changes of applied entries. Returns as `collect_writes`.
-
-        This is never urgent, because the log has these changes too.
-        """
-        if not self.unsaved_bytes:
-            return None
-        self.unsaved_bytes = 0
-        changes, number = self._state.take_batch()
-        batch.extend(changes)
-        return BatchReceipt(state=number, applied=self.applied_index)
 
     def raise_watermark(self) -> Watermark:
         """How far this replica is. That is saved in a file beside the store (S7)."""
@@ -579,31 +568,13 @@ class Replica:
             # A Ready with a new commit index only is not saved: the state will have that index.
             self._persistence.add_entries(ready, batch)
             if self.prefetcher is not None and self.prefetcher.ticks_left:
-                self._prefetch(self.prefetcher, ready.entries)
-        for entry in ready.committed:
-            decoded = self._uncommitted.pop(entry.index, None)
-            if decoded is None or decoded[0] is not entry:  # proposed here, or replaced since
-                decoded = entry, _decode(entry)
-            self._to_apply.append(decoded)
+                self.applier.prefetch(self.prefetcher, ready.entries)
+        if ready.committed:
+            self.applier.add_committed(ready.committed)
         for read in ready.reads:
             self._reads.confirm(read)
         for context in ready.reads_lost:
             self._reads.fail(context)
-
-    def _prefetch(self, prefetcher: Prefetcher, entries: Sequence[Entry]) -> None:
-        for entry in entries:
-            decoded = self._uncommitted.get(entry.index)
-            if decoded is None or decoded[0] is not entry:
-                decoded = self._uncommitted[entry.index] = entry, _decode(entry)
-            if isinstance(command := decoded[1], SinglePut):
-                prefetcher.want(self._state.records, command.key)
-
-    def _discard_state(self, last_written: int) -> None:
-        """A snapshot replaces log and state: discard everything that belongs to the old ones."""
-        self.unsaved_bytes = 0
-        self._uncommitted.clear()
-        self._to_apply.clear()
-        self._persistence.log_replaced(last_written)
 
     def batch_written(self, receipt: BatchReceipt) -> None:
         """The batch with this receipt is in the store, and durable if the receipt asks for that."""
@@ -613,106 +584,11 @@ class Replica:
             self._snapshot_install.mark_durable()
             self._on_change(self)
         if receipt.state is not None:
-            self._state.committed(receipt.state)
+            self.applier.state.committed(receipt.state)
             self._persistence.state_saved(receipt.applied)
             if self._persistence.compact(receipt.applied):
                 self._on_change(self)
         self._report_ready()
-
-    # -- applying -------------------------------------------------------------------------------
-
-    def apply(self) -> MissingRecords | None:
-        """Apply committed entries, then answer reads.
-
-        Returns the records that must be read from the store before it can go on; ``None`` if it has
-        finished.
-        """
-        if self._snapshot_install.is_switching:
-            return MissingRecords(is_state=True) if self._snapshot_install.is_durable else None
-        machine, records = self._state.machine, self._state.records
-        to_apply = self._to_apply
-        while to_apply:
-            entry, command = to_apply[0]
-            if isinstance(command, SinglePut):
-                if records.is_missing(command.key, self._is_blind(command)):
-                    break
-            elif command is not None and records.missing(machine.needed_keys(command)):
-                break
-            to_apply.popleft()
-            self._carry_out(entry, command)
-        # Also if entries are left: there may always be some that wait for the disk.
-        missing = self._answer_reads()
-        if not self._to_apply:
-            return missing
-        return MissingRecords((*self._missing_keys(), *(missing.keys if missing else ())))
-
-    def _is_blind(self, put: SinglePut) -> bool:
-        """Whether nothing reads the record that *put* replaces."""
-        return put.ttl_ms != KEEP_TTL and put.key not in self.parked_reads.by_key
-
-    def _missing_keys(self) -> tuple[bytes, ...]:
-        """The records that the next commands need.
-
-        A fetch is a trip to another thread and back. One for each command would limit a partition
-        to some hundred writes a second.
-        """
-        machine, records = self._state.machine, self._state.records
-        found: dict[bytes, None] = {}
-        for _, command in islice(self._to_apply, COMMANDS_PER_FETCH):
-            if isinstance(command, SinglePut):
-                if records.is_missing(command.key, self._is_blind(command)):
-                    found[command.key] = None
-            elif command is not None:
-                found.update(dict.fromkeys(records.missing(machine.needed_keys(command))))
-            if len(found) >= COMMANDS_PER_FETCH:
-                break
-        return tuple(found)
-
-    def _carry_out(self, entry: Entry, command: Command | SinglePut | None) -> None:
-        machine, parked = self._state.machine, self.parked_reads
-        answer: Answer | None = None
-        woken_keys: list[bytes] | None = None
-        if command is None:
-            machine.skip(entry.index)
-        else:
-            if parked.by_key:
-                woken_keys = parked.keys_of(command, machine)
-            answer = machine.apply_command(entry.index, command)
-            self._state.note(entry.index, command)
-        self.unsaved_bytes += ENTRY_OVERHEAD_BYTES + len(entry.data)
-        self.raft.applied(entry.index)
-        if self.lock_waits.waiting and isinstance(command, (Decide, Resolve)):
-            self.lock_waits.wake(machine.transactions.intents)
-        if self._proposals.waiting:
-            self._proposals.applied(entry, answer)
-        if woken_keys:
-            parked.wake(woken_keys, machine, self.stamp_ms)
-
-    def _answer_reads(self) -> MissingRecords | None:
-        return self._reads.answer(self._state)
-
-    def fetch(self, engine: Engine, needed: MissingRecords) -> FetchedRecords:
-        """Read the missing records, on a thread."""
-        records = self._state.records
-        if needed.is_state:
-            cache_bytes_max = records.cache_bytes_max
-            return load_state(self.group, engine, engine.get_cached, cache_bytes_max)
-        return records.fetch(engine, needed.keys)
-
-    def add_fetched(self, found: FetchedRecords) -> None:
-        """It was read: `apply` may go on."""
-        if isinstance(found, dict):
-            self._state.records.add_fetched(found)
-            return
-        assert found is not None, "the state was installed just now"
-        if not self._snapshot_install.is_durable:
-            return  # the state was loaded before
-        found.machine.history = self.history
-        if self.history is not None:
-            self.history.restart(found.machine.revision)
-        self._state = found
-        self._snapshot_install.state_loaded()
-        self._persistence.state_saved(found.machine.applied_index)
 
     # -- the end --------------------------------------------------------------------------------
 
@@ -743,13 +619,8 @@ def _latest_generation(entries: Sequence[Entry]) -> tuple[Entry, int] | None:
     return None
 
 
-def _decode(entry: Entry) -> Command | SinglePut | None:
-    """The command in an entry; ``None`` if the entry belongs to Raft itself."""
-    return decode_entry(entry.data) if entry.kind is _DATA else None
-
-
 def _decode_received(entry: Entry) -> Command | SinglePut | None:
-    """`_decode` for an entry from another node.
+    """The command in an entry from another node; ``None`` if the entry belongs to Raft itself.
 
     :raises InvalidMessage: when it cannot be decoded.
     """

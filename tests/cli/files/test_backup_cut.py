@@ -27,8 +27,8 @@ from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import DiskFull, KvtwistError, Overloaded, Refused, Unavailable
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.partitions import reader
+from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests.backup_server import PIN_IDLE_SECONDS_MAX, BackupServer
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.pauses import PAUSE_SECONDS_MAX
@@ -398,19 +398,19 @@ class LostNodeTests(TransferCase):
     def total_with_lagging_followers(self):
         """They have applied `Prepare`, but not `Resolve`. At cluster version 3, they then have the
         right ``latest``."""
-        apply, is_lagging = Replica.apply, [True]
+        apply, is_lagging = Applier.apply, [True]
 
-        def until_resolve(replica):
-            entries = replica._to_apply
-            if replica.leads or not is_lagging:
-                return apply(replica)
+        def until_resolve(applier):
+            entries = applier._to_apply
+            if applier._raft.leader == applier._raft.replica or not is_lagging:
+                return apply(applier)
             ready = [*takewhile(lambda each: not isinstance(each[1], Resolve), entries)]
-            replica._to_apply = deque(ready)
-            missing = apply(replica)
-            replica._to_apply.extend([*entries][len(ready) :])
+            applier._to_apply = deque(ready)
+            missing = apply(applier)
+            applier._to_apply.extend([*entries][len(ready) :])
             return missing
 
-        self.patch(Replica, "apply", until_resolve)
+        self.patch(Applier, "apply", until_resolve)
         others = [Increment(each) for each in ACCOUNTS[1:]]
         self.result(self.client.transaction(Increment(ACCOUNTS[0], -len(others)), *others))
         self.cluster.run(0.5)

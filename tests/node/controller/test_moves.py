@@ -330,7 +330,7 @@ class NewReplicaTests(MoveCase):
         """A stopped replica is replaced by a new one on the same member, without a restart."""
         name = self.row().members[2]
         replica = self.replica(name)
-        self.patch(replica, "apply", lambda: 1 // 0)
+        self.patch(replica.applier, "apply", lambda: 1 // 0)
         self.put("key-1", "value")
         self.cluster.run(0.2)
         for at in range(20):

@@ -121,7 +121,7 @@ class SessionTests(DurableCase):
         """The number of sessions on each node."""
         return {
             number: sum(
-                replica._state.machine.session_count
+                replica.applier.state.machine.session_count
                 for replica in self.replicas(number).all().values()
             )
             for number in self.cluster.nodes

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import StoreFailed
 from kvtwist.node.limits import Limits
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.applier import Applier
 from kvtwist.storage import prefetch
 from kvtwist.storage.engine import NOT_CACHED
 from kvtwist.storage.states import new_state
@@ -25,7 +25,7 @@ class ColdDiskTests(DurableCase):
         """Returns what counts the fetches for which a replica waits."""
         self.cluster.run(2.0)
         self.cluster.disks[1].cold = 1.0
-        patch = mock.patch.object(Replica, "fetch", autospec=True, side_effect=Replica.fetch)
+        patch = mock.patch.object(Applier, "fetch", autospec=True, side_effect=Applier.fetch)
         return self.started(patch)
 
     def started(self, patch):

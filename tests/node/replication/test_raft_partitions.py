@@ -281,7 +281,7 @@ class DiskTests(DurableCase):
         def broken(_: Batch) -> None:
             raise ValueError("a count below 0")
 
-        self.patch(self.replicas().replica(group), "collect_changes", broken)
+        self.patch(self.replicas().replica(group).applier, "collect_changes", broken)
         return group
 
     def test_changes_that_cannot_be_taken_stop_one_partition(self) -> None:
@@ -312,7 +312,7 @@ class DiskTests(DurableCase):
         def failing() -> None:
             raise StoreFailed("Input/output error")
 
-        self.patch(replica, "apply", failing)
+        self.patch(replica.applier, "apply", failing)
         self.assertIsInstance(self.outcome(self.client.put("k", "2")), OutcomeUnknown)
         self.assertIn("Input/output error", str(self.cluster.fatal_errors["node-1"]))
 

@@ -16,9 +16,10 @@ from kvtwist.core.state.answers import Answer, SessionOpened
 from kvtwist.core.state.commands import OpenSession
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.errors import DiskFull, KvtwistError
+from kvtwist.node.replication.applier import COMMANDS_PER_FETCH
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.reads import READS_PER_FETCH
-from kvtwist.node.replication.replica import COMMANDS_PER_FETCH, Replica
+from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.layout import ENTRY
 from kvtwist.wire.amp.boxes import ANSWER, ERROR_CODE, VALUE_BYTES_MAX, Box
 from kvtwist.wire.request_id import pack_request_id
@@ -158,7 +159,7 @@ class SameAnswersTests(SynchronousTestCase):
         node.answers()
         node.cluster.go_cold(1)
         replica = node.replica_of(b"a")
-        with mock.patch.object(replica, "fetch", wraps=replica.fetch) as fetch:
+        with mock.patch.object(replica.applier, "fetch", wraps=replica.applier.fetch) as fetch:
             node.send(*puts)
             self.assertEqual(len(node.answers()), len(puts))
         self.assertEqual([len(call.args[1].keys) for call in fetch.mock_calls], [len(puts)])

@@ -117,7 +117,7 @@ class ReplicaTests(StaleCase):
         one."""
         self.put("key", "value")
         stopped = self.followers()[0]
-        self.patch(self.replica(stopped), "apply", lambda: 1 // 0)
+        self.patch(self.replica(stopped).applier, "apply", lambda: 1 // 0)
         self.put("key", "new")
         self.cluster.run(0.2)
         self.assertTrue(self.flushLoggedErrors(ZeroDivisionError))

@@ -26,8 +26,7 @@ from kvtwist.errors import (
 from kvtwist.node.partitions import reader
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.partitions.reader import DURATION_SECONDS_MAX, PIECE_BYTES_MAX
-from kvtwist.node.replication import compaction
-from kvtwist.node.replication import replica as replica_module
+from kvtwist.node.replication import applier, compaction
 from kvtwist.node.snapshots import receiver, sender
 from kvtwist.node.snapshots.receiver import IDLE_SECONDS_MAX, INCOMING_MAX
 from kvtwist.node.snapshots.sender import OUTGOING_MAX
@@ -139,7 +138,7 @@ class CatchUpTests(SnapshotCase):
         keys = [b"changed", b"removed", b"written again"]
         self.group.put(*[(key, b"before") for key in keys])
         self.group.run(0.5)
-        records = self.group.replica(3)._state.records
+        records = self.group.replica(3).applier.state.records
         self.assertEqual(records.missing(keys), [])
         records.forget_fetched()
         self.group.cuts |= {(3, other) for other in (1, 2)} | {(other, 3) for other in (1, 2)}
@@ -151,7 +150,7 @@ class CatchUpTests(SnapshotCase):
         self.group.cuts.clear()
         self.group.run(3.0)
         self.assertGreater(len(self.group.pieces(to=3)), 1)
-        self.assertIsNot(self.group.replica(3)._state.records, records)
+        self.assertIsNot(self.group.replica(3).applier.state.records, records)
         self.assertTrue(self.group.replica(self.group.leader()).hand_over(3))
         self.group.run(1.0)
         self.assertEqual(self.group.leader(), 3)
@@ -234,7 +233,7 @@ class CatchUpTests(SnapshotCase):
         self.group.run_until(lambda: self.group.replica(3)._snapshot_install.is_switching)
         early = DeferredReader(b"before")
         self.group.replica(3)._reads.confirmed.append((0, [early]))
-        self.assertIsNone(self.group.replica(3).apply())  # nothing is loaded that is not durable
+        self.assertIsNone(self.group.replica(3).applier.apply())  # it loads only what is durable
         self.assertNoResult(early)
         read = self.group.replica(3).read(b"key-59")
         seen: list[Any] = []
@@ -771,7 +770,7 @@ class TransferTests(SnapshotCase):
     def test_entries_that_are_being_applied(self) -> None:
         """Entries that wait for the disk when the snapshot arrives are not applied to the new
         state, which contains them."""
-        self.patch(replica_module, "COMMANDS_PER_FETCH", 1)  # so that the disk is busy for long
+        self.patch(applier, "COMMANDS_PER_FETCH", 1)  # so that the disk is busy for long
         transfer = self.offer()
         for number, piece in enumerate(self.stream[:-1]):
             self.piece(transfer, number, piece, False)
@@ -788,7 +787,7 @@ class TransferTests(SnapshotCase):
         self.group.run(5.0)
         self.assertEqual(ended, [{}])
         self.assertEqual(replica.applied_index, self.index + 3)
-        keys = [key for key, _ in replica._state.records.items()]
+        keys = [key for key, _ in replica.applier.state.records.items()]
         self.assertEqual(sum(key.endswith(b"other-%d" % (self.index + 1)) for key in keys), 1)
         self.assertEqual(sum(b"other" in key for key in keys), 3)
         self.assertEqual(replica.key_count, len(keys))
@@ -796,7 +795,7 @@ class TransferTests(SnapshotCase):
     def go_cold(self) -> None:
         """Empty the caches, so that the node reads each record from its disk."""
         self.group.disks[3].cold = 1.0
-        forget(self.group.replica(3)._state.records)
+        forget(self.group.replica(3).applier.state.records)
 
     def begin_last(self, transfer: int) -> list[Any]:
         """Send all pieces, and wait for all but the last one. Returns the pending answer to
@@ -900,7 +899,7 @@ class TransferTests(SnapshotCase):
         def install_and_change(
             message: InstallSnapshot, incoming: SnapshotWriter
         ) -> Deferred[bool]:
-            replica.unsaved_bytes, replica._persistence._log_start = 1, base
+            replica.applier.unsaved_bytes, replica._persistence._log_start = 1, base
             self.node.replicas._unsaved[GROUP] = replica
             return install(message, incoming)
 
@@ -1151,7 +1150,7 @@ class RandomTests(SnapshotCase):
         self.assert_same(*self.group.nodes)
         for group, keys in acknowledged.items():
             for number in self.group.nodes:
-                records = self.group.replica(number, group)._state.records
+                records = self.group.replica(number, group).applier.state.records
                 found = {key for key, _ in records.items()}
                 self.assertLessEqual(keys, found)
         offers = sum(call[2] is commands.OfferSnapshot for call in self.group.calls)

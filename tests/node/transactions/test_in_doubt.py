@@ -291,9 +291,9 @@ class ContentionTests(TransactionCase):
         node = self.cluster._machines[self.cluster.leader("b").name].node
         replica = partitions_of(node).replicas.replica(group_of(OTHER))
         (intent,) = replica.transactions.intents.values()
-        self.assertEqual(replica._state.records.missing([b"b"]), [])
+        self.assertEqual(replica.applier.state.records.missing([b"b"]), [])
         waits = [
-            _must_wait(DeferredReader(b"b"), index, replica._state)
+            _must_wait(DeferredReader(b"b"), index, replica.applier.state)
             for index in (intent.vote - 1, intent.vote)
         ]
         self.assertEqual(waits, [False, True])

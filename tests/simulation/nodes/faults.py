@@ -81,7 +81,7 @@ class Nemesis:
         self._away: list[SupervisedMachine] = []
         self._is_over = False
         self._cuts = 0
-        self._breaking: list[tuple[Replica, str]] = []
+        self._breaking: list[tuple[object, str]] = []
         self._aims: dict[str, bool] = {}
         self._on_removal: Callable[[str], None] | None = None
         self._full: tuple[SupervisedMachine, Disk] | None = None
@@ -593,8 +593,10 @@ class Nemesis:
         def breaks(*_: object) -> None:
             raise Breakdown(f"planted in {point}")
 
-        setattr(replica, point, breaks)
-        self._breaking.append((replica, point))
+        part = replica if hasattr(replica, point) else replica.applier
+        assert hasattr(part, point)
+        setattr(part, point, breaks)
+        self._breaking.append((part, point))
         self._inspector.will_stop(replica)
         return replica
 
@@ -672,8 +674,8 @@ class Nemesis:
         """End all faults. Stopped nodes restart, and frozen ones continue. A disk stays full if
         each group has a majority without it."""
         self._is_over = True
-        for replica, point in self._breaking:
-            replica.__dict__.pop(point, None)
+        for part, point in self._breaking:
+            part.__dict__.pop(point, None)
         self._network.cuts = self._network.walls = frozenset()
         if self._full is not None:
             machine, disk = self._full

@@ -66,6 +66,7 @@ class Inspector:
         self.ledger = ledger
         self.trace = trace
         self._names: dict[Replica, str] = {}
+        self._owners: dict[object, Replica] = {}
         self._present: dict[str, dict[int, Replica]] = {}
         self._asked: dict[ReadCallback, int] = {}
         self._answer: object = None
@@ -101,6 +102,10 @@ class Inspector:
     def name_of(self, replica: Replica) -> str:
         return self._names[replica]
 
+    def replica_of(self, part: object) -> Replica:
+        """The one that has this `Applier` or `Reads`."""
+        return self._owners[part]
+
     def leading(self) -> list[Replica]:
         """The replicas on running nodes that believe to lead a partition."""
         return [
@@ -123,6 +128,7 @@ class Inspector:
     def started(self, name: str, replica: Replica) -> None:
         """A replica was created from the data on its disk. Only the map creates one (M7)."""
         self._names[replica] = name
+        self._owners[replica.applier] = self._owners[replica._reads] = replica
         if self._is_old_copy(name):
             return
         self._present.setdefault(name, {})[replica.group] = replica
@@ -492,7 +498,7 @@ class Inspector:
     def same_digest(self, name: str, replica: Replica) -> None:
         """Compare the whole state of a replica with others at the same index."""
         group, index = self.ledger.group(replica.group), replica.applied_index
-        digest = replica._state.machine.digest()
+        digest = replica.applier.state.machine.digest()
         if group.digests.setdefault(index, digest) != digest:
             self.wrong("same_state_everywhere", f"{name}: group {replica.group} at {index}")
 

@@ -294,5 +294,5 @@ def groups_in(view: EngineView, kinds: Iterable[bytes] = GROUP_KINDS) -> set[int
 
 def state_of(replica: Replica) -> tuple[int, ...]:
     """Some numbers about a state machine that cost little time."""
-    machine = replica._state.machine
+    machine = replica.applier.state.machine
     return (machine.revision, machine.log_time_ms, machine.key_count, machine.data_bytes)

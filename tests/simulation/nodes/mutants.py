@@ -44,6 +44,7 @@ from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.replication import host
+from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.compaction import Compaction
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.persistence import ReplicaPersistence
@@ -406,14 +407,14 @@ def recent_outlives_a_snapshot(patch: Patch) -> None:
     """The record cache keeps old records after a snapshot (R13)."""
 
     def made(before: Any) -> Any:
-        def add_fetched(self: Replica, found: Any) -> None:
-            recent = self._state.records._cache
+        def add_fetched(self: Applier, found: Any) -> None:
+            recent = self.state.records._cache
             before(self, found)
-            self._state.records._cache = recent
+            self.state.records._cache = recent
 
         return add_fetched
 
-    patch.replace(Replica, "add_fetched", made)
+    patch.replace(Applier, "add_fetched", made)
 
 
 @mutant
@@ -727,9 +728,7 @@ def sessions_left_behind(patch: Patch) -> None:
 @mutant
 def stock_client_sees_generation(patch: Patch) -> None:
     """A leader writes with the generation that it has applied, although its log has a later one."""
-    patch.replace(
-        Replica, "generation", instead(property(lambda self: self._state.machine.generation))
-    )
+    patch.replace(Replica, "generation", instead(property(lambda self: self.applied_generation)))
 
 
 @mutant

@@ -35,7 +35,9 @@ class AccidentTests(RunCase):
         self.assertGreater(counts["fault: disk_full"], 0)
 
     def test_a_quick_reelection(self):
-        counts = self.counts(3, "client_crash", once=("reelection",), partitions=1, chaos_seconds=5.0)
+        counts = self.counts(
+            3, "client_crash", once=("reelection",), partitions=1, chaos_seconds=5.0
+        )
         self.assertEqual(counts["fault: reelection"], 1)
 
     def test_a_disk_that_stays_slow(self):

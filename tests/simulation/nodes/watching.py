@@ -18,8 +18,10 @@ from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.partitions.callbacks import ReadCallback
+from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from tests.simulation.nodes.invariants import Inspector
@@ -243,11 +245,12 @@ def _watch_messages(patch: Patch, inspector: Inspector) -> None:
 
 def _watch_applying(patch: Patch, inspector: Inspector) -> None:
     def made_carry_out(before: Any) -> Any:
-        def _carry_out(self: Replica, entry: Entry, command: Any) -> None:
-            inspector.applying(self, entry)
-            revision = self.revision
+        def _carry_out(self: Applier, entry: Entry, command: Any) -> None:
+            replica = inspector.replica_of(self)
+            inspector.applying(replica, entry)
+            revision = replica.revision
             before(self, entry, command)
-            inspector.applied(self, entry, command, revision)
+            inspector.applied(replica, entry, command, revision)
 
         return _carry_out
 
@@ -260,17 +263,17 @@ def _watch_applying(patch: Patch, inspector: Inspector) -> None:
         return apply_command
 
     def made_have_fetched(before: Any) -> Any:
-        def add_fetched(self: Replica, found: Any) -> None:
-            state = self._state
+        def add_fetched(self: Applier, found: Any) -> None:
+            state = self.state
             before(self, found)
-            if self._state is not state:
-                inspector.installed(self)
+            if self.state is not state:
+                inspector.installed(inspector.replica_of(self))
 
         return add_fetched
 
-    patch.replace(Replica, "_carry_out", made_carry_out)
+    patch.replace(Applier, "_carry_out", made_carry_out)
     patch.replace(StateMachine, "apply_command", made_machine)
-    patch.replace(Replica, "add_fetched", made_have_fetched)
+    patch.replace(Applier, "add_fetched", made_have_fetched)
 
 
 def _watch_reads(patch: Patch, inspector: Inspector) -> None:
@@ -282,11 +285,11 @@ def _watch_reads(patch: Patch, inspector: Inspector) -> None:
         return submit_read
 
     def made_answer(before: Any) -> Any:
-        def _answer_reads(self: Replica) -> Any:
-            inspector.reading(self)
-            return before(self)
+        def answer(self: Reads, state: Any) -> Any:
+            inspector.reading(inspector.replica_of(self))
+            return before(self, state)
 
-        return _answer_reads
+        return answer
 
     patch.replace(Replica, "submit_read", made_submit_read)
-    patch.replace(Replica, "_answer_reads", made_answer)
+    patch.replace(Reads, "answer", made_answer)

@@ -15,6 +15,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.membership.versions import MemberVersions
+from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.transactions import recovery
 from kvtwist.node.transactions.participant import Participants
@@ -75,8 +76,9 @@ class Saboteur(Nemesis):
             return propose
 
         def made_carry_out(before: Any) -> Any:
-            def _carry_out(replica: Replica, entry: Any, command: Any) -> None:
-                before(replica, entry, command)
+            def _carry_out(applier: Applier, entry: Any, command: Any) -> None:
+                before(applier, entry, command)
+                replica = self._inspector.replica_of(applier)
                 if replica.leads:
                     self._reached(self._inspector.name_of(replica), command, "applied")
 
@@ -104,7 +106,7 @@ class Saboteur(Nemesis):
             patch.replace(MemberVersions, "has", self._made_has)
             patch.replace(Participants, "propose", made_propose)
             patch.replace(Participants, "_send", made_send)
-            patch.replace(Replica, "_carry_out", made_carry_out)
+            patch.replace(Applier, "_carry_out", made_carry_out)
             yield
         finally:
             patch.undo()
