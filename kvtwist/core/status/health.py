@@ -46,6 +46,7 @@ from kvtwist.core.words import names
 
 BEHIND: Final = "is behind"
 NEEDS_SNAPSHOT: Final = "needs a snapshot, which is on its way"
+OUTRUN: Final = "cannot catch up: raise kvcli cluster set rate, or write less"
 UNHEARD: Final = "does not answer its leader"
 UNCONFIRMED: Final = "has not confirmed its log to its leader yet"
 STALL_CAUSES: Final = "a disk hangs, or an older release cannot read the entries"
@@ -446,16 +447,24 @@ def _replica_problem(
         return ReplicaProblem(name, NO_LINK)
     if progress is None or leader is None:
         return None  # the leader itself; or the leader is absent, which is a problem already
+    if problem := _lag_problem(name, progress, health.lag or 0):
+        return problem
+    if health.status is None:  # its leader hears it, but knows nothing of its disk and links
+        return _absence(health, unreachable)
+    agrees = _follows(health.status, leader)
+    return None if progress.has_caught_up and agrees else ReplicaProblem(name, UNCONFIRMED)
+
+
+def _lag_problem(name: str, progress: FollowerProgress, lag: int) -> ReplicaProblem | None:
+    if progress.outdated_snapshots >= OUTDATED_SNAPSHOTS_MAX:
+        return ReplicaProblem(name, OUTRUN)
     if progress.sending is SendMode.SNAPSHOT:
         return ReplicaProblem(name, NEEDS_SNAPSHOT)
     if progress.is_stalled:
         return ReplicaProblem(name, STALLED)
     if progress.is_behind:
-        return ReplicaProblem(name, BEHIND, health.lag or 0)
-    if health.status is None:  # its leader hears it, but knows nothing of its disk and links
-        return _absence(health, unreachable)
-    agrees = _follows(health.status, leader)
-    return None if progress.has_caught_up and agrees else ReplicaProblem(name, UNCONFIRMED)
+        return ReplicaProblem(name, BEHIND, lag)
+    return None
 
 
 def _follows(status: ReplicaStatus, leader: ReplicaStatus) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from kvtwist.core.status.health import NEEDS_SNAPSHOT, STALLED, Verdict
+from kvtwist.core.status.health import NEEDS_SNAPSHOT, OUTRUN, STALLED, Verdict
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.words import names
 
@@ -33,7 +33,7 @@ def blame_low_disks(verdict: Verdict, low: Mapping[str, tuple[int, int]]) -> Ver
             return replace(verdict, trouble=f"its commit index is stuck: {'; '.join(causes)}")
     problems = (
         replace(each, why=LACKS_ENTRIES)
-        if each.member in low and each.why in (STALLED, NEEDS_SNAPSHOT)
+        if each.member in low and each.why in (STALLED, NEEDS_SNAPSHOT, OUTRUN)
         else each
         for each in verdict.replica_problems
     )

@@ -26,7 +26,7 @@ class FollowerProgress:
     :ivar sending: how the leader sends entries to it.
     :ivar has_caught_up: whether it has all entries that the leader had a second ago.
     :ivar snapshot_index: the index of the snapshot that is being sent to it; 0 if there is none.
-    :ivar outdated_snapshots: how many snapshots in a row were out of date when they arrived.
+    :ivar outdated_snapshots: how many snapshots in a row it has got without catching up.
     :ivar stalled_ms: for how long it has answered, lacked entries, and accepted none.
     """
 

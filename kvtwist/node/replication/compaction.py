@@ -12,9 +12,10 @@ A leader also keeps entries longer than that:
 No follower can stop compaction for ever. When the log reaches some multiple of its limit, its
 entries are dropped anyway (R14).
 
-A learner gets a copy of the whole partition, which takes long if the partition is large. If the log
-dropped entries meanwhile, the next copy would begin, and the one after that. So the logs may grow
-much longer for learners. All groups of a node share one limit for this.
+A snapshot is a copy of the whole partition, which takes long if the partition is large. If the log
+dropped entries meanwhile, the next copy would begin, and the one after that. So a log may grow much
+longer for a learner, and for a voter from the start of its snapshot until it has caught up. All
+groups of a node share one limit for this.
 """
 
 from __future__ import annotations
@@ -33,8 +34,10 @@ LOW_LOG_BYTES_MAX: Final = 16 << 10
 """The limit on a low disk, where the values in old entries must not outlast their deletion."""
 HELD_LOG_FACTOR = 32
 """For followers the log may grow to so many times its limit."""
-LEARNER_LOGS_BYTES_MAX: Final = 256 << 20
-"""For learners, the logs of all groups of a node may grow to so many bytes together."""
+CATCH_UP_LOGS_BYTES_MAX = 256 << 20
+"""For learners and snapshots, the logs of a node may grow to so many bytes together."""
+CUT_ENTRIES_MAX = 1 << 15
+"""Dropping a million entries at once would stop the reactor for an election timeout."""
 INACTIVE_TICKS = 40
 """The log keeps no entries for a follower that has sent nothing for so long."""
 _CUTS_PER_LIMIT = 8
@@ -45,19 +48,23 @@ write."""
 class Compaction:
     """The compaction of one replica's log.
 
-    :param learner_logs_bytes: returns the sum of `learner_log_bytes` over all replicas of the node.
+    :param catch_up_logs_bytes: returns the sum of `catch_up_log_bytes` over the whole node.
 
+    :ivar catching_up: the followers that have not caught up since a snapshot for them began.
+    :ivar is_long: whether the last cut has left more than any other follower could hold.
     :ivar is_disk_low: see `kvtwist.storage.space`.
     :ivar standing_back: followers that answer, but must not get the entries that they lack.
     """
 
-    def __init__(self, raft: Raft, learner_logs_bytes: Callable[[], int]) -> None:
+    def __init__(self, raft: Raft, catch_up_logs_bytes: Callable[[], int]) -> None:
         self._raft = raft
-        self._learner_logs_bytes = learner_logs_bytes
+        self._catch_up_logs_bytes = catch_up_logs_bytes
         self._log_bytes = 0
         self._ticks = 0
         self._last_message_tick: dict[int, int] = {}
         self._held: dict[int, int] = {}
+        self.catching_up: set[int] = set()
+        self.is_long = False
         self.is_disk_low = False
         self.standing_back: Collection[int] = ()
         self.measure()
@@ -73,10 +80,13 @@ class Compaction:
         self._log_bytes += total_bytes(entries)
 
     @property
-    def learner_log_bytes(self) -> int:
-        """The size of the log if this replica leads a group with learners, else 0."""
-        raft = self._raft
-        return self._log_bytes if raft.progress() and raft.configuration.learners else 0
+    def catch_up_log_bytes(self) -> int:
+        """The size of the log if it may grow for a learner or a snapshot, else 0."""
+        return self._log_bytes if self._raft.progress() and self._copies() else 0
+
+    def _copies(self) -> tuple[int, ...]:
+        """The replicas for which the log may grow to `CATCH_UP_LOGS_BYTES_MAX`."""
+        return (*self._raft.configuration.learners, *self.catching_up)
 
     # -- the followers that need entries --------------------------------------------------------
 
@@ -84,6 +94,13 @@ class Compaction:
         """Time does not count while the group is quiescent, because then nobody sends messages."""
         if not self._raft.is_quiescent:
             self._ticks += 1
+        if self.catching_up:
+            self.catching_up &= {
+                replica
+                for replica, progress in self._raft.progress().items()
+                if progress.sending is not SendMode.REPLICATE
+                or not self._raft.has_caught_up(replica)
+            }
 
     def message_received(self, replica: int) -> None:
         """*replica* has sent a message."""
@@ -92,6 +109,7 @@ class Compaction:
     def hold(self, replica: int, index: int) -> None:
         """A snapshot up to *index* is on its way to *replica*: keep the entries after it."""
         self._held[replica] = index
+        self.catching_up.add(replica)
 
     def release(self, replica: int) -> None:
         """No snapshot is on its way to *replica* any more."""
@@ -105,7 +123,9 @@ class Compaction:
                 continue
             index = self._held.get(replica)
             if index is not None:
-                needed_index = min(needed_index, max(index, progress.match))
+                index = max(index, progress.match)
+                if index >= self._raft.log.compacted_index:  # else its snapshot is outdated anyway
+                    needed_index = min(needed_index, index)
             elif progress.sending is not SendMode.SNAPSHOT and self._is_active(replica):
                 needed_index = min(needed_index, progress.match)
         return needed_index
@@ -126,8 +146,10 @@ class Compaction:
         if self.standing_back:
             bytes_max = 0  # only a snapshot can shrink its data, and entries would preclude one
         if log.last_index - log.compacted_index <= LOG_ENTRIES_MAX and self._log_bytes <= bytes_max:
+            self.is_long = False
             return None
         index, left_bytes = self._find_cut(saved, bytes_max)
+        self.is_long = self._exceeds(log.last_index - index, left_bytes, HELD_LOG_FACTOR)
         forgotten, forgotten_bytes = index - log.compacted_index, self._log_bytes - left_bytes
         if not forgotten or not (
             forgotten > LOG_ENTRIES_MAX // _CUTS_PER_LIMIT
@@ -143,10 +165,10 @@ class Compaction:
         """The last entry to drop, and the bytes that are left then."""
         log = self._raft.log
         index, size_bytes = log.compacted_index, self._log_bytes
-        configuration = self._raft.configuration
-        if configuration.learners and self._learner_logs_bytes() <= LEARNER_LOGS_BYTES_MAX:
-            saved = min(saved, self._needed_index(configuration.learners))
-        needed_index = min(saved, self._needed_index(configuration.replicas))
+        saved, copies = min(saved, index + CUT_ENTRIES_MAX), self._copies()
+        if copies and self._catch_up_logs_bytes() <= CATCH_UP_LOGS_BYTES_MAX:
+            saved = min(saved, self._needed_index(copies))
+        needed_index = min(saved, self._needed_index(self._raft.configuration.replicas))
         is_held = not self._exceeds(log.last_index - index, size_bytes, HELD_LOG_FACTOR)
         for entry in log.entries(index + 1, needed_index if is_held else saved):
             count = log.last_index - index

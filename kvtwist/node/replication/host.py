@@ -401,7 +401,7 @@ class ReplicaHost:
             on_change,
             self._send,
             self._snapshot_sender.request,
-            self.replicas.learner_logs_bytes,
+            self.replicas.catch_up_logs_bytes,
             partial(self._refusal, id),
         )
         replica.on_transactions = self.on_transactions

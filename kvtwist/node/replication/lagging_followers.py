@@ -20,11 +20,9 @@ from kvtwist.node.replication.compaction import Compaction
 class _Snapshot(NamedTuple):
     """The latest snapshot for a follower.
 
-    :ivar term: of the leader that has sent it.
     :ivar outdated_before: see `LaggingFollowers.outdated_snapshots`.
     """
 
-    term: int
     last_index: int
     outdated_before: int
 
@@ -60,6 +58,8 @@ class LaggingFollowers:
     def hold(self, to: int, index: int | None = None) -> None:
         """Keep all log entries after *index* for replica *to*. Default: all that are in the log
         now."""
+        if to not in self._compaction.catching_up:
+            self._latest.pop(to, None)
         self._compaction.hold(to, self._raft.log.compacted_index if index is None else index)
 
     def release(self, to: int) -> None:
@@ -88,22 +88,19 @@ class LaggingFollowers:
     def _remember(self, to: int, index: int) -> None:
         followers, outdated = self._raft.progress(), self.outdated_snapshots(to)
         before = self._latest.get(to)
-        if before is not None and followers[to].match == before.last_index:
-            outdated += 1  # the follower has that snapshot, and got no entry after it
+        if before is not None and followers[to].match >= before.last_index:
+            outdated += 1  # the follower has that snapshot, and needs another one
         self._latest = {id: each for id, each in self._latest.items() if id in followers}
-        self._latest[to] = _Snapshot(self._raft.term, index, outdated)
+        self._latest[to] = _Snapshot(index, outdated)
 
     def outdated_snapshots(self, to: int) -> int:
-        """How many snapshots in a row reached *to* after the log had dropped the next entries.
+        """How many snapshots have reached *to* in vain since it was last up to date.
 
-        Then clients write faster than the snapshots travel. It is 0 again when the follower can
-        go on with the log.
+        The log dropped entries that it needed, during the transfer or while it replayed them.
         """
-        latest, progress = self._latest.get(to), self._raft.progress().get(to)
-        if latest is None or progress is None or latest.term != self._raft.term:
-            return 0
-        has_gone_on = progress.match > latest.last_index or progress.match == self._raft.last_index
-        return 0 if has_gone_on else latest.outdated_before
+        latest = self._latest.get(to)
+        is_behind = to in self._compaction.catching_up
+        return latest.outdated_before if latest is not None and is_behind else 0
 
     def snapshot_sent(self, to: int, delivered: bool) -> None:
         self._raft.snapshot_sent(to, delivered)

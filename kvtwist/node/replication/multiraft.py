@@ -219,9 +219,9 @@ class MultiRaft:
         """The running replicas, by group. Do not change it."""
         return self._replicas
 
-    def learner_logs_bytes(self) -> int:
-        """The size of all logs that may have to grow for learners."""
-        return sum(replica.learner_log_bytes for replica in self._replicas.values())
+    def catch_up_logs_bytes(self) -> int:
+        """The size of all logs that may have to grow for learners and snapshots."""
+        return sum(replica.catch_up_log_bytes for replica in self._replicas.values())
 
     def stopped(self) -> Mapping[int, Replica]:
         """The replicas that have stopped because of an error, by group. Do not change it."""

@@ -92,7 +92,7 @@ class Replica:
     :param on_change: called when the replica may have work for `MultiRaft`.
     :param send: sends a message to another replica.
     :param on_snapshot_needed: called with the id of a replica that needs a snapshot.
-    :param learner_logs_bytes: returns the sum of `learner_log_bytes` over all replicas of the node.
+    :param catch_up_logs_bytes: returns the sum of `catch_up_log_bytes` over the whole node.
     :param refusal: why the cluster version, or the room on the disks, does not allow a command.
 
     :ivar followers: the leader's view of followers that need a snapshot.
@@ -113,7 +113,7 @@ class Replica:
         on_change: Callable[[Replica], None],
         send: Callable[[int, Message], None],
         on_snapshot_needed: Callable[[LaggingFollowers, int], None],
-        learner_logs_bytes: Callable[[], int],
+        catch_up_logs_bytes: Callable[[], int],
         refusal: Callable[[Command | SinglePut], KvtwistError | None] = lambda _: None,
     ) -> None:
         self.group = group
@@ -123,7 +123,7 @@ class Replica:
         self._send = send
         self._refusal = refusal
         self._on_snapshot_needed = on_snapshot_needed
-        self._compaction = Compaction(raft, learner_logs_bytes)
+        self._compaction = Compaction(raft, catch_up_logs_bytes)
         self._snapshot_install = SnapshotInstall(raft)
         self.followers = LaggingFollowers(group, raft, self._compaction, lambda: on_change(self))
         self._persistence = ReplicaPersistence(
@@ -349,9 +349,9 @@ class Replica:
         return self.applier.machine.generation
 
     @property
-    def learner_log_bytes(self) -> int:
-        """The size of the log if this replica leads a group with learners, else 0."""
-        return self._compaction.learner_log_bytes
+    def catch_up_log_bytes(self) -> int:
+        """The size of the log if it may grow for a learner or a snapshot, else 0."""
+        return self._compaction.catch_up_log_bytes
 
     @property
     def key_count(self) -> int:
@@ -381,6 +381,8 @@ class Replica:
             self.parked_reads.end()
         if may_write:
             self._expiry.tick(number + self.group)
+            if self._compaction.is_long:  # it must shrink without further writes, too
+                self._compact()
         transactions = self.transactions
         if self.lock_queue.held:
             self.lock_queue.tick(transactions.intents)
@@ -449,8 +451,11 @@ class Replica:
         """Set these attributes of `Compaction`, and drop the entries that may go now."""
         compaction = self._compaction
         compaction.is_disk_low, compaction.standing_back = is_disk_low, standing_back
-        is_due = (is_disk_low or bool(standing_back)) and not self.is_installing
-        if is_due and self._persistence.compact(self._persistence.saved_index):
+        if is_disk_low or standing_back:
+            self._compact()
+
+    def _compact(self) -> None:
+        if not self.is_installing and self._persistence.compact(self._persistence.saved_index):
             self._on_change(self)
 
     # -- leadership -----------------------------------------------------------------------------

@@ -395,6 +395,7 @@ class EndlessCopyTests(MembersTestCase):
         self.cluster.run(RISE_SECONDS)  # a new map would undo `set_rate`
         shorten_logs(self, 4)
         self.patch(compaction, "HELD_LOG_FACTOR", 2)
+        self.patch(compaction, "CATCH_UP_LOGS_BYTES_MAX", 100_000)
         client = self.cluster.client()
         key = self.cluster.key_of(1)  # its leader stays the same
         writing = LoopingCall(client.put, key, bytes(10_000))
@@ -411,6 +412,7 @@ class EndlessCopyTests(MembersTestCase):
         (line,) = self.complaints()
         self.assertIn(f"partition {partition_of(key.encode(), 8)}: ", line)
         self.assertIn("node-3. Raise the rate with kvcli cluster set rate", line)
+        self.assertIn("node-3 cannot catch up: raise", " ".join(self.status(PEERS)))
         self.set_rate(1 << 20)
         self.cluster.run(5.0)
         self.assertEqual(self.complaints(), [])

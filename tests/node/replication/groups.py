@@ -196,7 +196,7 @@ class GroupNode:
         random = self.group.timeout_factors[self.number]
         raft = Raft(self.number, self.group.settings, restored, lambda: random, start_count)
         last, seconds = raft.last_index, self.host.seconds
-        logs_bytes = self.replicas.learner_logs_bytes
+        logs_bytes = self.replicas.catch_up_logs_bytes
         replica = Replica(
             group, raft, state, last, seconds, changed, self._send, self._wanted, logs_bytes
         )
@@ -243,9 +243,11 @@ class Group:
     :ivar calls: all commands that were sent: from, to, command, arguments.
     """
 
-    def __init__(self, size: int = 3, groups: int = 1) -> None:
+    def __init__(
+        self, size: int = 3, groups: int = 1, settings: RaftSettings | None = None
+    ) -> None:
         self.network = Network()
-        self.settings = RaftSettings()
+        self.settings = settings or RaftSettings()
         self.configuration = Configuration(tuple(range(1, size + 1)))
         self.groups = tuple(range(2, 2 + groups))
         self.disks = {number: SteadyDisk() for number in range(1, size + 1)}

@@ -454,7 +454,7 @@ class LogTests(SnapshotCase):
 
     def test_learners_share_a_limit(self) -> None:
         """Entries are not kept for learners if the logs of a node are too large already."""
-        self.patch(compaction, "LEARNER_LOGS_BYTES_MAX", 1000)
+        self.patch(compaction, "CATCH_UP_LOGS_BYTES_MAX", 1000)
         self.assertGreater(self.copy_to_learner(), 1)
 
 

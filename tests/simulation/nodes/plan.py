@@ -76,6 +76,7 @@ class Plan:
     :ivar look_ticks: how often a node looks at the map, and at the groups that it leads.
     :ivar log_entries_max: a longer log is compacted.
     :ivar log_held_times: how many times longer a log can be because of slow replicas.
+    :ivar catch_up_bytes: the logs of a node may grow so far for snapshots, while faults last.
     :ivar snapshot_piece_bytes: the size of the pieces in which snapshots are sent and written.
     :ivar session_idle_ms: the idle time of the clients' sessions.
     :ivar quiesce_ticks: an idle group becomes quiescent after this time; 0 means never.
@@ -138,6 +139,7 @@ class Plan:
     save_ticks: int = 4
     backlog_writes: int = 64
     prefers_leaders: bool = False
+    catch_up_bytes: int = 256 << 20
     once: tuple[str, ...] = ()
 
 
@@ -200,6 +202,7 @@ def draw(seed: int) -> Plan:
         save_ticks=random.choice((4, 4, 8)),
         backlog_writes=random.choice((2, 64, 64)),
         prefers_leaders=random.random() < 0.3,
+        catch_up_bytes=random.choice((1000, 256 << 20)),
     )
     if plan.replicas == 1:
         partitions = random.choice((plan.partitions, 8))  # the fault needs two groups on a disk

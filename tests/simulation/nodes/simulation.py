@@ -48,7 +48,7 @@ from tests.simulation.nodes.slow_reads import slow_reads
 from tests.simulation.nodes.status_check import StatusCheck
 from tests.simulation.nodes.stock import StockProcess
 from tests.simulation.nodes.supervised import SupervisedMachine, address_of
-from tests.simulation.nodes.surroundings import lowered
+from tests.simulation.nodes.surroundings import lowered, outrun_snapshots
 from tests.simulation.nodes.watcher import Watcher
 from tests.simulation.nodes.watching import watched
 from tests.simulation.nodes.world import World
@@ -200,7 +200,8 @@ class Simulation:
         try:
             with watched(self.inspector), lowered(self.plan), delays, self._listening():
                 self._founding()
-                self._chaos()
+                with planted(partial(outrun_snapshots, self.plan)):
+                    self._chaos()
                 if lost := self._lost_groups():
                     self._salvage(lost)
                 else:

@@ -44,6 +44,11 @@ def _name(numbers: Iterator[int]) -> bytes:
     return b"lock %d" % next(numbers)
 
 
+def outrun_snapshots(plan: Plan, patch: Patch) -> None:
+    """Writes may outrun snapshots. Not after the faults, when each move must end under load."""
+    patch.replace(compaction, "CATCH_UP_LOGS_BYTES_MAX", instead(plan.catch_up_bytes))
+
+
 @contextmanager
 def lowered(plan: Plan) -> Iterator[None]:
     """A context in which the limits of nodes are those of the plan (X3)."""
