@@ -73,9 +73,7 @@ class Controller:
         self._is_running = False
         self._follower = MapFollower(cluster, peers, storage, host, revocations, on_fatal_error)
         follow = self._follower.follow
-        self._reconfiguration = Reconfiguration(
-            liveness, events, lambda group: cluster.founded().candidates(group)
-        )
+        self._reconfiguration = Reconfiguration(liveness, events, host.facts)
         self._gossip = MapGossip(cluster, peers, follow, liveness.receive)
         self._meta_group = MetaGroup(
             cluster, lambda: self._replicas.all().get(META), follow, on_fatal_error, self._seen
@@ -131,7 +129,7 @@ class Controller:
             reports = self._gossip.reports.items()
             disks = {name: each.disk for name, each in reports if each.disk is not None}
             self._host.compare_disks(self._cluster.founded(), disks)
-            self._host.balance_leaders(self._cluster.founded(), self._reconfiguration.changing)
+            self._host.balance_leaders(self._reconfiguration.changing)
             self._host.note_stalls(number)
             self._gossip.report(self._report())
         self._reconfiguration.tick()

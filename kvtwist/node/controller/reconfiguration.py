@@ -14,22 +14,33 @@ leader changes votes only after `TRUST_TICKS`, and keeps the group awake until i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.controller.reconfiguration import HandOverFirst, WaitFor, next_step
+from kvtwist.core.controller.succession import STABLE_TICKS, Facts, successors
 from kvtwist.core.state.commands import SetGeneration
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.leader_balancer import STABLE_TICKS, Liveness
 from kvtwist.node.replication.replica import Replica
 
 TRUST_TICKS: Final = 20
 """Two election timeouts. After that a leader knows which replicas answer."""
 HAND_OVER_TICKS: Final = 20
 """The pause between two attempts to hand over a group. Meanwhile it accepts writes."""
+
+
+class Liveness(Protocol):
+    """Which members are alive: `kvtwist.node.membership.liveness.NodeLiveness`."""
+
+    def alive_ticks(self, name: str) -> int:
+        """For how long *name* has been alive without a pause; 0 if it is silent, or not willing to
+        lead."""
+
+    def is_alive(self, name: str) -> bool:
+        """Whether *name* is not silent."""
 
 
 @dataclass(slots=True)
@@ -51,8 +62,6 @@ class _Work:
 class Reconfiguration:
     """The groups of one node that differ from their rows.
 
-    :param candidates: who should lead a group, the best first.
-
     :ivar reached: pairs of a group and a generation. The group has committed a configuration that
         equals its row of this generation, and the controller does not know that yet.
     :ivar voters: pairs of a group whose replicas change, and the id of a voter that it has now.
@@ -62,9 +71,9 @@ class Reconfiguration:
         self,
         liveness: Liveness,
         events: NodeEvents,
-        candidates: Callable[[Group], Sequence[str]],
+        facts: Callable[[Group, Replica], Facts],
     ) -> None:
-        self._candidates = candidates
+        self._facts = facts
         self._liveness = liveness
         self._events = events
         self._tick = 0
@@ -148,15 +157,13 @@ class Reconfiguration:
         }
 
     def _hand_over(self, work: _Work, step: HandOverFirst) -> None:
-        """Hand over to the best candidate. Unless it is distant, any other leader would soon hand
-        over to it, and each time the group accepts no writes for a moment."""
+        """Only to the best successor. Any other would soon hand over to it, and each time the
+        group accepts no writes for a moment."""
         if self._tick < work.hand_over_tick:
             return
         group, replica = work.group, work.replica
-        best = filter(None, map(group.replica_of, self._candidates(group)))
-        for follower in (*best, *replica.closest_followers()):
-            name = group.member_of(follower) or ""
-            if follower in step.to and self._liveness.alive_ticks(name):
+        for name, follower in successors(group, self._facts(group, replica), "move"):
+            if follower in step.to:
                 work.hand_over_tick = self._tick + HAND_OVER_TICKS
                 if replica.hand_over(follower):
                     self._events.leadership_handed_over(group.id, name, "move")

@@ -7,7 +7,7 @@ This module starts and ends them, hands their leaderships over, and reports on t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -17,6 +17,7 @@ from twisted.protocols import amp
 
 from kvtwist.core.cluster.groups import META, Group, partition_of_group, replicas_at
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.succession import Cause, Facts
 from kvtwist.core.raft import Message
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.raft.quorum import majority
@@ -99,7 +100,9 @@ class ReplicaHost:
         self._liveness = liveness
         self._witness = witness
         self._versions = versions
-        self.leader_balancer = LeaderBalancer(name, liveness, events, transport.round_trips)
+        self.leader_balancer = LeaderBalancer(self.facts, events)
+        self._write_batch = write_batch
+        self._topology: Topology
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
         self._snapshot_receiver.check_size = self._check_snapshot_size
@@ -139,6 +142,7 @@ class ReplicaHost:
         :raises StorageError: when the store is damaged.
         """
         self.groups = self._events.groups = topology.groups
+        self._topology = topology
         self.replicas.start(self._recovery.load(topology))
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
         self._snapshot_sender.start()
@@ -262,26 +266,34 @@ class ReplicaHost:
             if replica.leads:
                 yield self.groups[id], replica
 
-    def balance_leaders(self, topology: Topology, changing: Container[int]) -> None:
+    def facts(self, group: Group, replica: Replica) -> Facts:
+        """For the choice of the leader after *replica*."""
+        names = [each.member for each in group.replicas if each.member]
+        return Facts(
+            self._name,
+            self._topology.candidates(group),
+            replica.closest_followers(),
+            {name: self._liveness.alive_ticks(name) for name in names},
+            {name: self._transport.round_trips(name) for name in names},
+            self.disk_speeds.slow_members,
+        )
+
+    def balance_leaders(self, changing: Iterable[int]) -> None:
         """Hand leaderships to their owners, except in groups whose replicas are *changing*.
 
         With a full disk, hand them to anyone: at the first attempt nobody may have been able.
         """
         self._save_space()
         if self._transport.is_willing:
-            slow, led = self.disk_speeds.slow_members, self.led_groups()
-            if self._name in slow:
-                self.leader_balancer.balance(led, topology.candidates, slow)
-            else:
-                sync_ms = self.disk_speeds.commit_sync_ms
-                settled = (
-                    (group, replica)
-                    for group, replica in led
-                    if group.id not in changing and sync_ms.get(group.id, 0) < BALANCED_SYNC_MS_MAX
-                )
-                self.leader_balancer.balance(settled, topology.candidates, slow)
+            syncs = self.disk_speeds.commit_sync_ms.items()
+            busy = {*changing, *(id for id, ms in syncs if ms >= BALANCED_SYNC_MS_MAX)}
+            self.leader_balancer.balance(self.led_groups(), busy)
         elif self._store.condition is StoreCondition.FULL or self._space.is_exhausted:
             self.leader_balancer.hand_over_all(self.led_groups(), "disk")
+        failed = [(self.groups[id], self.replicas.replica(id)) for id in self.replicas.leaderless]
+        self.leader_balancer.ask_for_elections(failed)
+        if failed:
+            self._write_batch.run(self._transport.flush)
 
     def compare_disks(self, topology: Topology, reported: Mapping[str, DiskSpeed]) -> None:
         """:param reported: by the other members."""
@@ -325,7 +337,7 @@ class ReplicaHost:
             if group.replica_of(name):
                 replica.save_time()
 
-    def _hand_over_all(self, cause: str) -> None:
+    def _hand_over_all(self, cause: Cause) -> None:
         """This node cannot write, or is stopping: have other nodes lead (S2)."""
         self._transport.is_willing = False
         self._transport.send_pulses()
@@ -383,6 +395,7 @@ class ReplicaHost:
     def work_with(self, topology: Topology, added: Iterable[int] = ()) -> None:
         """The disk has this map, and the data of the replicas *added*."""
         self.groups = self._events.groups = topology.groups
+        self._topology = topology
         self._recovery.follow(topology, added)
         self._room.keep_only(member.name for member in topology.members)
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second

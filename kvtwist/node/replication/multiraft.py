@@ -70,7 +70,6 @@ from kvtwist.errors import (
 )
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords
-from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
@@ -132,6 +131,7 @@ class MultiRaft:
     :param on_tick: called at each tick, with its number.
     :param on_fatal_error: called once, when the store has failed and the node must stop.
 
+    :ivar leaderless: the groups whose leader has stopped here, until a later term is heard of.
     :ivar invalid_message_count: messages that were dropped, because they break the rules of
         Raft.
     """
@@ -159,7 +159,7 @@ class MultiRaft:
         self._on_fatal_error: Callable[[KvtwistError], None] | None = on_fatal_error
         self._replicas: dict[int, Replica] = {}
         self._stopped: dict[int, Replica] = {}
-        self._leaderless: set[int] = set()  # groups whose leader has stopped here
+        self.leaderless: set[int] = set()
         self._changed: dict[int, Replica] = {}
         self._unsaved: dict[int, Replica] = {}
         self._fetching: set[Replica] = set()
@@ -202,7 +202,7 @@ class MultiRaft:
         self._is_save_due = True
         self._commit()
         for group in groups:
-            self._leaderless.discard(group)
+            self.leaderless.discard(group)
             self._stopped.pop(group, None)
             replica = self._replicas.pop(group, None)
             if replica is not None:
@@ -235,8 +235,8 @@ class MultiRaft:
         """
         replica = self._replicas.get(group)
         if replica is None:
-            if group in self._leaderless and message.term > self._stopped[group].raft.term:
-                self._leaderless.discard(group)
+            if group in self.leaderless and message.term > self._stopped[group].raft.term:
+                self.leaderless.discard(group)
             return
         try:
             replica.step(message)
@@ -281,8 +281,6 @@ class MultiRaft:
         self._lineages.collect(self._batch)
         self._commit()
         self._on_tick(self._ticks)
-        if self._leaderless and self._ticks % BALANCE_TICKS == 0:
-            self._ask_for_elections()
 
     def _due_watermarks(self) -> dict[int, Watermark]:
         """The watermarks of newly committed entries, at most once a second (S7)."""
@@ -500,22 +498,11 @@ class MultiRaft:
         del self._replicas[group]
         self._stopped[group] = replica
         if replica.leads:
-            self._leaderless.add(group)
+            self.leaderless.add(group)
         reason = str(error) if isinstance(error, KvtwistError) else repr(error)
         reason = ascii(reason)[1:-1][:REASON_CHARACTERS_MAX]  # printable, and in one line
         self._events.replica_stopped(group, reason)
         replica.give_up(Unavailable(f"the replica has stopped: {reason}"))
-
-    def _ask_for_elections(self) -> None:
-        """For groups whose leader has stopped here, ask other replicas to elect a new leader.
-
-        Followers of a quiescent group expect no heartbeats, so they notice only when the whole node
-        is silent. This node asks them again and again, until a message of a later term shows that
-        an election has begun.
-        """
-        for group in self._leaderless:
-            self._stopped[group].ask_for_election(self._ticks // BALANCE_TICKS)
-        self._write_batch.run(self._transport.flush)
 
     # -- failures of the store ------------------------------------------------------------------
 

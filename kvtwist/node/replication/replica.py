@@ -485,15 +485,9 @@ class Replica:
         voters = [each for each in self.raft.configuration.voters if each in match]
         return sorted(voters, key=lambda each: (-match[each], each))
 
-    def ask_for_election(self, attempt: int) -> None:
-        """This leader has stopped: ask another voter to start an election at once.
-
-        :param attempt: selects a different voter each time, because some may be gone too.
-        """
-        followers = self.closest_followers()
-        if followers:
-            follower = followers[attempt % len(followers)]
-            self._send(self.group, TimeoutNow(self.raft.replica, follower, self.raft.term))
+    def ask_for_election(self, to: int) -> None:
+        """This leader has stopped: ask the voter *to* to start an election at once."""
+        self._send(self.group, TimeoutNow(self.raft.replica, to, self.raft.term))
 
     # -- incoming snapshots: `kvtwist.node.snapshots.receiver.SnapshotTarget` -------------------
 

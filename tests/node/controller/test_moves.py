@@ -192,7 +192,7 @@ class MoveTests(MoveCase):
         node = self.cluster.nodes[int(row.owner[-1])]
         partitions: Any = partitions_of(node)
         work = Reconfiguration(
-            partitions._host._liveness, partitions._host._events, lambda group: (group.owner,)
+            partitions._host._liveness, partitions._host._events, partitions._host.facts
         )
         for generation in (2, 4):
             work.look([(replace(row, generation=generation), leader)])

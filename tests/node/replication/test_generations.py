@@ -7,6 +7,7 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.cluster.groups import first_group
+from kvtwist.core.controller.succession import Facts
 from kvtwist.core.raft import Entry, EntryKind, Remove
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import SetGeneration, encode
@@ -18,7 +19,7 @@ ROW = first_group(2, ["node-1", "node-2", "node-3", "node-4"])
 
 
 class EverybodyAlive:
-    """`kvtwist.node.replication.leader_balancer.Liveness`."""
+    """`kvtwist.node.controller.reconfiguration.Liveness`."""
 
     def is_alive(self, name: str) -> bool:
         return True
@@ -27,10 +28,15 @@ class EverybodyAlive:
         return 1000
 
 
+def facts_of(row, replica) -> Facts:
+    alive = dict.fromkeys(row.members, 1000)
+    return Facts("node-1", [row.owner], replica.closest_followers(), alive, {}, ())
+
+
 def reconfiguration_of(group: Group) -> Reconfiguration:
     events = NodeEvents(group.network.clock, "node-1", lambda: group.network.clock.now)
     events.groups = {ROW.id: ROW}
-    return Reconfiguration(EverybodyAlive(), events, lambda group: (group.owner,))
+    return Reconfiguration(EverybodyAlive(), events, facts_of)
 
 
 class GenerationTests(SynchronousTestCase):

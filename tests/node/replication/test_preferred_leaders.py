@@ -8,12 +8,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster import meta
 from kvtwist.core.cluster.cluster_version import Support
 from kvtwist.core.controller.members import prefer_leaders
+from kvtwist.core.controller.succession import Facts
 from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.notes import notes
 from kvtwist.errors import Refused
 from kvtwist.node.controller.reconfiguration import Reconfiguration
 from tests.cluster import ip_of
 from tests.durable import DurableCase
+from tests.inside import partitions_of
 
 
 class PreferredLeaderTests(DurableCase):
@@ -81,6 +83,13 @@ class PreferredLeaderTests(DurableCase):
         self.result(self.cluster.nodes[1].stopService())
         self.assertEqual({*self.leaders()}, {"node-3"})
 
+    def test_a_leader_that_stops_passes_over_a_slow_disk(self):
+        self.prefer("node:node-1")
+        self.leaders()
+        partitions_of(self.cluster.nodes[1])._host.disk_speeds.slow_members = {"node-2"}
+        self.result(self.cluster.nodes[1].stopService())
+        self.assertEqual(partitions_of(self.cluster.nodes[3])._host.node_status().leads, 4)
+
     def test_status_names_the_distance(self):
         def said():
             self.leaders()
@@ -142,10 +151,11 @@ class LeavingLeaderTests(SynchronousTestCase):
     def test_it_hands_over_to_the_preferred_member(self):
         """Through the owner, the group would pause twice."""
         names = {1: "leaving", 2: "owner", 3: "preferred"}
-        ids = {name: id for id, name in names.items()}
-        group = Mock(owner="owner", member_of=names.get, replica_of=ids.get)
+        group = Mock(members=("owner", "preferred"), member_of=names.get)
         work = Mock(group=group, hand_over_tick=0)
-        work.replica.closest_followers.return_value = [2, 3]
-        changing = Reconfiguration(Mock(), Mock(), lambda _: ("preferred", "owner"))
+        facts = Facts(
+            "leaving", ("preferred", "owner"), [2, 3], {"owner": 1, "preferred": 1}, {}, ()
+        )
+        changing = Reconfiguration(Mock(), Mock(), lambda *_: facts)
         changing._hand_over(work, Mock(to=(2, 3)))
         work.replica.hand_over.assert_called_once_with(3)

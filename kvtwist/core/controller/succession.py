@@ -1,0 +1,103 @@
+"""Who should lead a group next, whatever makes its leader hand over.
+
+Members with slow disks come last, before them distant ones, and before those the replicas that must
+go. The cause decides who is eligible, and the order among equals::
+
+    cause       the leader               eligible voters                     among equals
+    owner       is not the best one      better, stable, fast and near       preference
+    slow        has a slow disk          wanted, stable and fast             preference
+    move        must leave the group     wanted and willing                  preference
+    stopping    is on a node that stops  willing                             the longest log
+    disk        cannot write             willing                             the longest log
+    failed      has stopped by an error  all; the unwilling after the rest   the longest log
+
+Without need, a leadership only moves up the order of preference, so never in a circle. Nor does it
+go to a *distant* member while the leader has a majority nearby. Each majority of that member would
+include one of those, so not even a client beside it would gain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Final, Literal, TypeAlias
+
+from kvtwist.core.cluster.groups import Group
+from kvtwist.core.raft.quorum import majority
+
+STABLE_TICKS: Final = 40
+"""A stable member has been alive and willing for so long."""
+DISTANT_SECONDS: Final = 0.05
+DISTANT_FACTOR: Final = 10
+"""A distant member has a longer round trip than that, and so many times that of a majority."""
+
+Cause: TypeAlias = Literal["owner", "slow", "move", "stopping", "disk", "failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What the leader of a group knows. All strings are names of members.
+
+    :ivar candidates: who should lead by the map, the best first.
+    :ivar followers: the ids of the other voters, the longest log first.
+    :ivar alive_ticks: for how long each has been alive; 0 if it is silent, or unwilling to lead.
+    :ivar round_trips: the seconds of the last pings to each, the oldest first.
+    :ivar slow: those with slow disks.
+    """
+
+    leader: str
+    candidates: Sequence[str]
+    followers: Sequence[int]
+    alive_ticks: Mapping[str, int]
+    round_trips: Mapping[str, Sequence[float]]
+    slow: Container[str]
+
+
+def successors(group: Group, facts: Facts, cause: Cause) -> list[tuple[str, int]]:
+    """The members that may take over, each with the id of its replica, the best first."""
+    found = _eligible(group, facts, cause)
+    distant = {name for name in found if _is_distant(name, group, facts)}
+
+    def drawbacks(name: str) -> tuple[bool, ...]:
+        is_leaving = name not in group.members
+        return not facts.alive_ticks.get(name), name in facts.slow, name in distant, is_leaving
+
+    ranked = sorted(found, key=drawbacks)
+    return [(name, found[name]) for name in ranked if cause != "owner" or name not in distant]
+
+
+def too_distant(group: Group, facts: Facts) -> list[str]:
+    """The members that would be better leaders, but for their distance."""
+    return [name for name in _eligible(group, facts, "owner") if _is_distant(name, group, facts)]
+
+
+def _eligible(group: Group, facts: Facts, cause: Cause) -> dict[str, int]:
+    """In their order among equals."""
+    voters = {name: id for id in facts.followers if (name := group.member_of(id))}
+    names, ticks_min = [*voters], int(cause != "failed")
+    if cause == "owner":
+        names = [*takewhile(facts.leader.__ne__, facts.candidates)]
+    elif cause in ("slow", "move"):
+        names = [*facts.candidates, *group.members]
+    if cause in ("owner", "slow"):  # this leader can also stay
+        names, ticks_min = [name for name in names if name not in facts.slow], STABLE_TICKS
+    return {
+        name: voters[name]
+        for name in names
+        if name in voters and facts.alive_ticks.get(name, 0) >= ticks_min
+    }
+
+
+def _is_distant(name: str, group: Group, facts: Facts) -> bool:
+    """Its last ping counts, and the best of each other member: a mistake must only delay a
+    handover, because none is taken back. If its own pings have risen too, the leader may have
+    moved, and the others must also be near by their last three.
+    """
+    pings = facts.round_trips.get(name) or [0.0]
+    seconds = pings[-1]
+    others = [facts.round_trips.get(each, ()) for each in group.members if each != name]
+    near = [each for each in others if each and DISTANT_FACTOR * min(each) < seconds]
+    if 2 * min(pings) < min(pings[-3:]):
+        near = [each for each in near if 2 * min(each[-3:]) < seconds]
+    return seconds > DISTANT_SECONDS and len(near) + 1 >= majority(len(group.members))
