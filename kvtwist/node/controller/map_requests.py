@@ -83,7 +83,10 @@ class MapRequests:
             name = names.pop(0)
             try:
                 return await self._ask(name, arguments, deadline, name not in guides)
-            except Refused:
+            except Refused as error:
+                if may_be_done:
+                    why = f"the change may have been made, and cannot be repeated: {error}"
+                    raise OutcomeUnknown(why) from error
                 raise
             except NotLeader as error:
                 trouble = error

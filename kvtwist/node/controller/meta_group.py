@@ -174,7 +174,14 @@ class MetaGroup:
                 del self._requests[done]
                 done.callback(None)
 
-        return writing.addCallback(answered)
+        def lost(failure: Failure) -> Failure:
+            # If it stayed, a later refusal would say that nothing was done.
+            if failure.check(OutcomeUnknown) and done in self._requests:
+                del self._requests[done]
+                done.errback(failure)
+            return failure
+
+        return writing.addCallbacks(answered, lost)
 
     def _fail_requests(self) -> None:
         """Another node is the controller now. It may have the maps that these requests led to."""

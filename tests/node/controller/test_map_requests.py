@@ -8,8 +8,9 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller import members
 from kvtwist.core.controller.seen import Seen
-from kvtwist.errors import ConfigurationError, OutcomeUnknown, Unavailable
+from kvtwist.errors import ConfigurationError, OutcomeUnknown, Refused, Unavailable
 from kvtwist.node.controller.map_requests import MapRequests
 from kvtwist.wire.commands import ChangeMap
 from tests.cluster import ip_of
@@ -52,6 +53,24 @@ class MapRequestTests(DurableCase):
         self.cluster.run(5.0)
         with self.assertRaises(Unavailable):
             self.pause(self.second)
+
+    def test_a_refusal_after_an_unknown_attempt(self) -> None:
+        """A change can become impossible after it was written, as when another member is lost."""
+        node, pause = self.cluster.nodes[self.controller], members.pause
+        lose = replicas_of(node).all()[META].lose_proposals
+
+        def only_once(topology: Topology) -> Topology:
+            if topology.is_paused:
+                raise Refused("not any more")
+            host = self.cluster.network.host(ip_of(self.controller))
+            host.callLater(0, lose, OutcomeUnknown("the leader was deposed"))
+            return pause(topology)
+
+        self.patch(members, "pause", only_once)
+        address = self.cluster.addresses[self.first - 1]
+        with self.assertRaisesRegex(OutcomeUnknown, "not any more"):
+            self.result(self.client.ask(address, ChangeMap, {"change": "pause", "subjects": []}))
+        self.assertTrue(node.cluster.founded().is_paused)
 
     def test_a_faulty_request(self) -> None:
         """A request that causes an error fails alone. The next ones are carried out."""
