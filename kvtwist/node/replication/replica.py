@@ -339,8 +339,7 @@ class Replica:
             elif log.has(entry.index, entry.term):
                 return generation
             else:  # another entry has replaced it, but there may be one before it
-                first = max(self.applied_index + 1, log.first_index)
-                self._generation_entry = _latest_generation(log.entries(first, log.last_index))
+                self._find_generation()
         return self.applier.machine.generation
 
     @property
@@ -425,11 +424,11 @@ class Replica:
         committed, so that each is decoded only once.
         """
         decoded: list[DecodedEntry] = []
-        generation_entry = None
+        has_generation = False
         for entry in request.entries:
             command = _decode_received(entry)
             if isinstance(command, SetGeneration):
-                generation_entry = entry, command.new_generation
+                has_generation = True
             decoded.append((entry, command))
         last_index = self._log.last_index
         self.raft.step(request)
@@ -440,8 +439,13 @@ class Replica:
                 self.applier.uncommitted[each[0].index] = each
         elif self._log.last_index < last_index:
             self._proposals.log_truncated()
-        if generation_entry is not None:
-            self._generation_entry = generation_entry
+        if has_generation:  # the request may be late or rejected, so only the log counts
+            self._find_generation()
+
+    def _find_generation(self) -> None:
+        log = self._log
+        first = max(self.applied_index + 1, log.first_index)
+        self._generation_entry = _latest_generation(log.entries(first, log.last_index))
 
     def _report_ready(self) -> None:
         if self.raft.has_ready():

@@ -100,3 +100,16 @@ class GenerationTests(SynchronousTestCase):
         later = (Entry(last + 2, term + 1, EntryKind.NOOP),)
         replica.step(AppendRequest(other, follower, term + 1, last + 1, term, later, last))
         self.assertEqual((replica.applied_generation, replica.generation), (1, 2))
+
+    def test_a_late_append(self) -> None:
+        """A duplicate or an old leader's message hides no later change in the log."""
+        replica = Group().replica(3)
+        last, term = replica.raft.last_index, replica.raft.term
+        entries = tuple(
+            Entry(last + at, term, EntryKind.DATA, encode(SetGeneration(0, at, at + 1)))
+            for at in (1, 2)
+        )
+        replica.step(AppendRequest(2, 3, term + 1, last, term, entries, last))
+        for sender, its_term in (2, term + 1), (1, term):
+            replica.step(AppendRequest(sender, 3, its_term, last, term, entries[:1], last))
+            self.assertEqual(replica.generation, 3)
