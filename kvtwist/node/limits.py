@@ -47,7 +47,9 @@ class Limits:
         32 << 20, "Bytes of answers that a peer has not read. Over it, the connection is closed."
     )
     tell_bytes_unsent_max: int = _setting(
-        4 << 20, "Bytes of Raft messages that a peer has not read. Over it, new ones are dropped."
+        4 << 20,
+        "Bytes of Raft messages that a peer has not read. Over it, large entries wait, and other "
+        "messages are dropped.",
     )
     held_bytes_max: int = _setting(
         0,

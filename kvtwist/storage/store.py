@@ -127,6 +127,7 @@ class Store:
         self.fixed_sync_seconds = 0.0
         self._sync_began: float | None = None
         self._sync_bytes = 0
+        self._largest_commit_bytes = 0
         self._sync_seconds = self._sync_squares = self._ended_seconds = 0.0
 
     def on_failed(self, notify: Callable[[StorageError], None]) -> None:
@@ -204,6 +205,8 @@ class Store:
         self._reclaimer.note_commit(batch.size_bytes, batch.deletes_range)
         self._sync_began = self._reactor.seconds() if sync else None
         self._sync_bytes = batch.size_bytes
+        if self._sync_bytes > self._largest_commit_bytes:
+            self._largest_commit_bytes = self._sync_bytes
         committed = self._writer.do(lambda: self._commit(batch, sync, watermarks))
         self._unmeasured_bytes += batch.size_bytes
         if self._unmeasured_bytes >= SPACE_BYTES and self.space.capacity_bytes:
@@ -234,6 +237,12 @@ class Store:
         if running > self._ended_seconds:
             return running
         return self._ended_seconds if total else None
+
+    def take_commit_bytes(self) -> int:
+        """The size of the largest commit that has been running since the last call."""
+        largest = self._largest_commit_bytes
+        self._largest_commit_bytes = self._sync_bytes if self._committing else 0
+        return largest
 
     def _committed(self, result: Failure | None, waiting: list[Deferred[None]]) -> None:
         self._committing = False

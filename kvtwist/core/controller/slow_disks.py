@@ -20,6 +20,9 @@ SYNC_MS_MAX: Final = 5000
 SLOW_MS: Final = 100
 SLOW_FACTOR: Final = 4
 """A disk is slow if its syncs take `SLOW_MS`, and so many times those of the others."""
+USUAL_COMMIT_BYTES: Final = 1 << 20
+BYTES_PER_MS_MIN: Final = 10_000
+"""A larger commit gets time for the rest at this rate. The others may not have that value yet."""
 SLOW_AFTER_SECONDS: Final = 1.5
 """Long enough for the others to report that their disks have become slow, too."""
 WELL_AFTER_SECONDS: Final = 10.0
@@ -40,8 +43,12 @@ class DiskJudge:
         self._relapses = 0
         self._changed_at = -WELL_AFTER_SECONDS_MAX
 
-    def measured(self, now: float, sync_ms: int, others_ms: Collection[int]) -> None:
-        """:param others_ms: what the members that are alive have reported."""
+    def measured(
+        self, now: float, sync_ms: int, others_ms: Collection[int], commit_bytes: int = 0
+    ) -> None:
+        """:param others_ms: what the members that are alive have reported.
+        :param commit_bytes: of the largest commit in this measurement.
+        """
         before_ms = self.sync_ms
         self.sync_ms = min(sync_ms, SYNC_MS_MAX) if sync_ms >= SYNC_MS_MIN else 0
         limit_ms = max(SLOW_MS, SLOW_FACTOR * median_low(others_ms or [SYNC_MS_MAX]))
@@ -49,6 +56,7 @@ class DiskJudge:
             is_changing = min(before_ms, self.sync_ms) < limit_ms / 2  # any disk has outliers
             seconds = backoff(self._relapses, WELL_AFTER_SECONDS, WELL_AFTER_SECONDS_MAX)
         else:
+            limit_ms += max(0, commit_bytes - USUAL_COMMIT_BYTES) // BYTES_PER_MS_MIN
             is_changing, seconds = self.sync_ms >= limit_ms, SLOW_AFTER_SECONDS
         if not is_changing:
             self._changing_since = None

@@ -13,6 +13,9 @@ to entries of the log, so it costs no copy. Raft's limit of entries in flight bo
 Rule 3. A large append is not repeated until the replica has rejected something. An empty append
 after its last entry takes the place of the copy: it has the same answer if the first one arrived,
 and is rejected otherwise.
+
+Rule 4. To encode a huge append delays the heartbeats of all groups. So it waits for a tick, and
+does not add to the turn that writes it, or to the copies for the other members.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from kvtwist.wire.codecs.raft_codec import ENVELOPE_BYTES_MAX, PAYLOAD_BYTES_MAX
 
 LARGE_BYTES: Final = 64 << 10
 """Messages with more bytes of entries use the bulk link, so that no pulse waits for them."""
+HUGE_BYTES: Final = 6 << 20
 BULK_TICKS: Final = 20
 _HEADER_BYTES_MAX: Final = 128
 
@@ -78,10 +82,13 @@ class _Stream:
 
 
 class BulkLane:
-    """:ivar streams: by group and replica, the next in turn first. Their appends belong here."""
+    """:ivar streams: by group and replica, the next in turn first. Their appends belong here.
+    :ivar may_send_huge: allows one append of over `HUGE_BYTES`, which resets it.
+    """
 
     def __init__(self) -> None:
         self.streams: dict[tuple[int, int], _Stream] = {}
+        self.may_send_huge = False
         self._in_fragments: _Stream | None = None
 
     def add(self, group: int, message: AppendRequest) -> None:
@@ -109,14 +116,18 @@ class BulkLane:
         if not sends_fragments:
             self._in_fragments = None
         items: list[Item] = []
-        payload_bytes = 0
+        payload_bytes, is_reserved = 0, False
         for key, stream in [*self.streams.items()]:
             if not stream.waiting or stream is self._in_fragments:
                 continue
             message = stream.first()
             size_bytes = total_bytes(message.entries) + _HEADER_BYTES_MAX
             needs_fragments = size_bytes > PAYLOAD_BYTES_MAX
-            if needs_fragments and sends_fragments:
+            is_huge = size_bytes > HUGE_BYTES
+            if needs_fragments and (sends_fragments or is_reserved):
+                continue
+            if is_huge and not self.may_send_huge:
+                is_reserved = True  # or the fragments of others would always be in its way
                 continue
             payload_bytes += size_bytes
             if items and payload_bytes > PAYLOAD_BYTES_MAX:
@@ -129,6 +140,7 @@ class BulkLane:
             self.streams[key] = self.streams.pop(key)
             if needs_fragments:
                 self._in_fragments = stream
+                self.may_send_huge &= not is_huge
         return items
 
     def tick(self) -> None:

@@ -66,7 +66,7 @@ class DiskSpeeds:
         others_ms = [min(each.sync_ms, SYNC_MS_MAX) for each in others.values()]
         if (seconds := self._store.take_sync_seconds()) is not None:
             self._measured_at = now
-            judge.measured(now, round(seconds * 1000), others_ms)
+            judge.measured(now, round(seconds * 1000), others_ms, self._store.take_commit_bytes())
             self._fixed_ms = min(judge.sync_ms, round(self._store.fixed_sync_seconds * 1000))
         elif (judge.sync_ms or was_slow) and now - self._measured_at >= PROBE_SECONDS:
             self._store.write(Batch()).addErrback(lambda failure: failure.trap(KvtwistError))

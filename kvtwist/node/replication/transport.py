@@ -413,11 +413,18 @@ class RaftTransport:
         self._send_due_pulses(PULSE_SECONDS)
         if self._tick % NEWS_TICKS == 0:
             self._send_news()
-        for peer in self._peers.values():
-            if peer.lane.streams:
-                peer.lane.tick()
-                self._send_bulk(peer)
+        if busy := [peer for peer in self._peers.values() if peer.lane.streams]:
+            self._tick_lanes(busy)
         self._liveness.tick()
+
+    def _tick_lanes(self, peers: list[_Peer]) -> None:
+        """One of them may send a huge append. They take turns."""
+        first, may_send_huge = self._tick % len(peers), True
+        for peer in peers[first:] + peers[:first]:
+            peer.lane.tick()
+            peer.lane.may_send_huge = may_send_huge
+            self._send_bulk(peer)
+            may_send_huge, peer.lane.may_send_huge = peer.lane.may_send_huge, False
 
     def _send_due_pulses(self, after_seconds: float) -> None:
         """Send a pulse to each member, if *after_seconds* have passed since the last ones.

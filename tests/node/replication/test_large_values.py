@@ -5,6 +5,7 @@ from twisted.internet.defer import gatherResults
 from kvtwist.wire.commands import Put
 from tests.cluster import ip_of
 from tests.durable import DurableCase
+from tests.inside import partitions_of
 
 MIB = 1 << 20
 
@@ -90,6 +91,14 @@ class LargeValueTests(DurableCase):
         self.cluster.start_node(3)
         self.cluster.disks[3].slow_seconds = 0.4
         self.assert_calm(16 * MIB)
+
+    def test_a_busy_disk_is_not_slow(self):
+        """It writes 20 MB a second. Its node stays the leader."""
+        disk = self.cluster.disks[1]
+        store = partitions_of(self.cluster.nodes[1])._store
+        disk._writer.takes_seconds = lambda: 0.002 + store._sync_bytes / 20e6
+        self.result(self.begin(self.keys[:2], 16 * MIB))
+        self.assert_calm(32 * MIB)
 
     def test_a_lost_connection(self):
         writing = self.begin(self.keys[:2], 16 * MIB)

@@ -21,7 +21,7 @@ from kvtwist.core.swim.members import SILENT_TICKS
 from kvtwist.errors import MalformedRequest
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
-from kvtwist.node.replication.bulk_lane import BULK_TICKS, LARGE_BYTES
+from kvtwist.node.replication.bulk_lane import BULK_TICKS, HUGE_BYTES, LARGE_BYTES
 from kvtwist.node.replication.transport import (
     HOSTS_MAX,
     LARGE_BOX_CONNECTIONS_MAX,
@@ -334,6 +334,14 @@ class SendingTests(TransportCase):
         self.assertEqual(
             self.bulk().items[1][1], AppendRequest(self.me, self.other, 1, 1, 1, (), 0)
         )
+
+    def test_one_huge_append_for_each_tick(self) -> None:
+        for to in {each.id for each in self.group.replicas} - {self.me}:
+            self.transport.send(self.group.id, append(self.group.id, to, self.me, HUGE_BYTES))
+        for count in range(3):
+            self.transport.flush()
+            self.assertEqual(sum(len(each.told) for each in self.peers.bulks.values()), count)
+            self.transport.tick()
 
     def test_repetitions_do_not_pile_up(self) -> None:
         connection = self.bulk().connection
