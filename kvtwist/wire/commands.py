@@ -1198,6 +1198,7 @@ class RaftMessages(amp.Command):
     * ``lineages`` (optional): as in `Hello`, but only the sender's own, or those that have changed.
     * ``room`` (optional, in empty boxes): the bytes that the sender's disk has for new writes. 0
       means that its free space is under its reserve.
+    * ``busy`` (optional, in empty boxes): the sender handles a huge value, so pulses may be late.
 
     If one byte is wrong, or the kind of one message is unknown, the receiver refuses all messages
     of the box. The connection stays open.
@@ -1209,6 +1210,7 @@ class RaftMessages(amp.Command):
         (b"willing", amp.Boolean(optional=True)),
         (b"lineages", Blob(optional=True)),
         (b"room", Natural(optional=True)),
+        (b"busy", amp.Boolean(optional=True)),
     ]
     response: ClassVar[_Pairs] = []
     errors: ClassVar[_Errors] = {}

@@ -226,7 +226,7 @@ class CommandTests(SynchronousTestCase):
                 "CloseBackup": ["backup"],
                 "ReadPolicy": [],
                 "BackupDone": ["key_count"],
-                "RaftMessages": ["cluster", "messages", "willing", "lineages", "room"],
+                "RaftMessages": ["cluster", "messages", "willing", "lineages", "room", "busy"],
                 "OfferSnapshot": [
                     "group", "sender", "to", "term", "index", "snapshot_term", "configuration",
                     "data_bytes",

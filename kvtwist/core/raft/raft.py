@@ -299,6 +299,16 @@ class Raft:
             wait_ticks = min(1 + TURN_TICKS * turn, base) + state.disk_ticks // 2 * min(turn, 2)
             state.timeout_ticks = state.elapsed_ticks + wait_ticks
 
+    def excuse(self, replica: int) -> None:
+        """The node of *replica* is late for a known reason: neither replace it as the leader, nor
+        step down for lack of its answer. This confirms no read and extends no lease."""
+        state = self._state
+        if state.leading is None:
+            if state.leader == replica:
+                state.elapsed_ticks = 0
+        elif replica in state.leading.progress:
+            state.leading.progress[replica].is_active = True
+
     def wake(self) -> None:
         """End the quiescence of the group, if this replica is its leader, and restart its idle
         time. So a group does not become quiescent while this is called regularly.

@@ -110,6 +110,7 @@ class ReplicaHost:
         self._room = Room(name, store.space, liveness, self.led_groups, seconds)
         self._is_saving_space = self._is_stopping = False
         transport.on_room = self._room.note
+        transport.on_excused = self._excuse
         store.on_space(self._space_measured)
         store.on_failed(lambda error: events.add("disk", condition="failed", reason=str(error)))
         self.replicas = MultiRaft(
@@ -164,6 +165,11 @@ class ReplicaHost:
     def is_alive(self, name: str) -> bool:
         """Whether *name* has sent a message within an election timeout."""
         return name == self._name or self._liveness.is_alive(name)
+
+    def _excuse(self, name: str) -> None:
+        for group, replica in self.replicas.all().items():
+            if (theirs := self.groups[group].replica_of(name)) is not None:
+                replica.raft.excuse(theirs)
 
     def stop_reason(self, group: int) -> str:
         """Why this node's replica of *group* has stopped."""

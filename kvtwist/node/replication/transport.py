@@ -33,6 +33,7 @@ from twisted.logger import Logger
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.raft import Message
+from kvtwist.core.raft.log import total_bytes
 from kvtwist.core.raft.messages import AppendRequest, AppendResponse
 from kvtwist.errors import MalformedRequest, Unavailable
 from kvtwist.node.events import NodeEvents
@@ -40,7 +41,8 @@ from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.replication.bulk_lane import BulkLane, is_large
+from kvtwist.node.replication.bulk_lane import HUGE_BYTES, BulkLane, is_large
+from kvtwist.node.replication.grace import Grace
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -77,6 +79,7 @@ class _Peer:
     small: list[tuple[int, Message]] = field(default_factory=list)
     lane: BulkLane = field(default_factory=BulkLane)
     failed_dials: int = 0
+    pulse_tick: int = 0
     connections: list[Connection] = field(default_factory=list)
     hosts: set[str] = field(default_factory=set)
 
@@ -91,6 +94,8 @@ class RaftTransport:
         it is stopping.
     :ivar room_bytes: of this node's disk, for its pulses (`kvtwist.node.replication.room`).
     :ivar on_room: called with the name and the room of a member, at each of its pulses.
+    :ivar on_excused: called at each tick with the name of a member that counts as heard
+        (`kvtwist.node.replication.grace`).
     :ivar has_unsent: whether messages wait for `flush`.
     :ivar has_tried_all: whether this node has tried to reach each member since its start.
     :ivar dropped_message_count: messages for a replica that is not here, or from one that the
@@ -125,6 +130,8 @@ class RaftTransport:
         self.is_willing = True
         self.room_bytes: int | None = None
         self.on_room: Callable[[str, int | None], None] = lambda name, room_bytes: None
+        self.on_excused: Callable[[str], None] = lambda name: None
+        self._grace = Grace()
         self.has_unsent = False
         self.dropped_message_count = 0
 
@@ -209,6 +216,8 @@ class RaftTransport:
             is_large(message) or (streams and (group, message.to) in streams)
         ):
             peer.lane.add(group, message)
+            if total_bytes(message.entries) > HUGE_BYTES:
+                self._note_huge_value()
         else:
             peer.small.append((group, message))
 
@@ -245,6 +254,8 @@ class RaftTransport:
                 "lineages": news or self._witness.own or None,
                 "room": None if items else self.room_bytes,
             }
+            if not items and self._grace.is_busy(self._tick):
+                arguments["busy"] = True
             if not link.send_one_way(RaftMessages, arguments):
                 self._events.dropped("over tell_bytes_unsent_max")
 
@@ -273,14 +284,24 @@ class RaftTransport:
             return {}
         peer = self._peers[name]
         self._message_received(peer, arguments["willing"])
-        if not arguments["messages"]:  # a pulse: send ours at the same moment
-            self.on_room(name, arguments.get("room"))
-            self._send_due_pulses(PULSE_SECONDS / 2)
-            return {}
-        if not self.has_tried_all:
-            return {}  # the sender repeats them when this node has become willing
+        if not arguments["messages"]:
+            self._pulse_received(peer, arguments)
+        elif self.has_tried_all:  # otherwise the sender repeats them when this node is willing
+            self._deliver(peer, name, arguments["messages"])
+        return {}
+
+    def _pulse_received(self, peer: _Peer, arguments: Arguments) -> None:
+        peer.pulse_tick = self._tick
+        if arguments.get("busy"):
+            self._grace.note_busy_member(self._tick)
+        self.on_room(peer.member.name, arguments.get("room"))
+        self._send_due_pulses(PULSE_SECONDS / 2)  # ours leave at the same moment
+
+    def _deliver(self, peer: _Peer, name: str, payload: bytes) -> None:
+        if len(payload) > HUGE_BYTES:
+            self._note_huge_value()
         groups, me, streams = self._groups, self._name, peer.lane.streams
-        for id, message in read_messages(arguments["messages"]):
+        for id, message in read_messages(payload):
             group = groups.get(id)
             if (
                 group is not None
@@ -292,7 +313,6 @@ class RaftTransport:
                 self._on_message(id, message)
             else:
                 self.dropped_message_count += 1  # as a replica moves, this is normal
-        return {}
 
     def _accepts(self, connection: Connection, lineages: bytes | None = None) -> bool:
         assert connection.handshake is not None
@@ -415,7 +435,18 @@ class RaftTransport:
             self._send_news()
         if busy := [peer for peer in self._peers.values() if peer.lane.streams]:
             self._tick_lanes(busy)
+        for name, peer in self._peers.items():
+            is_excused = self._grace.excuses(self._tick, peer.pulse_tick)
+            if is_excused and self._liveness.is_alive(name) and self.has_link_to(name):
+                self._liveness.heard(name, None)
+                self.on_excused(name)
         self._liveness.tick()
+
+    def _note_huge_value(self) -> None:
+        was_busy = self._grace.is_busy(self._tick)
+        self._grace.note_value(self._tick)
+        if not was_busy:
+            self.send_pulses()
 
     def _tick_lanes(self, peers: list[_Peer]) -> None:
         """One of them may send a huge append. They take turns."""

@@ -285,6 +285,7 @@ def _read_messages(stream: bytes, at: int) -> Request | None:
         "willing": is_willing,
         "lineages": lineages,
         "room": None,
+        "busy": None,
     }
     return RAFT, None, arguments, len(messages), end + 2
 

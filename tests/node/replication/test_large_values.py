@@ -100,6 +100,35 @@ class LargeValueTests(DurableCase):
         self.result(self.begin(self.keys[:2], 16 * MIB))
         self.assert_calm(32 * MIB)
 
+    def stall(self, numbers, seconds):
+        self.result(self.client.put(self.other, "ends its quiescence"))
+        hosts = [self.network.host(ip_of(number)) for number in numbers]
+        for host in hosts:
+            host.freeze()
+        self.cluster.run(seconds)
+        for host in hosts:
+            host.thaw()
+        self.cluster.run(0.2)
+
+    def test_nodes_that_are_short_of_cpu(self):
+        """First the leader stands still, then both followers."""
+        writing = self.begin(self.keys[:1], 16 * MIB)
+        while self.sent_bytes < MIB:
+            self.cluster.run(0.01)
+        self.stall([1], 1.2)
+        self.stall([2, 3], 1.2)
+        self.result(writing)
+        self.assert_calm(16 * MIB)
+        self.stall([1], 1.2)  # without a value, that is a failure
+        self.assertNotEqual(self.terms_now(), self.terms)
+
+    def test_a_frozen_leader_is_still_replaced(self):
+        self.result(self.begin(self.keys[:1], 16 * MIB))
+        self.network.host(ip_of(1)).freeze()
+        self.cluster.run(1.8)
+        led = [id for at in (2, 3) for id, each in self.replicas(at).all().items() if each.leads]
+        self.assertEqual(sorted(led), sorted(self.terms))
+
     def test_a_lost_connection(self):
         writing = self.begin(self.keys[:2], 16 * MIB)
         while self.sent_bytes < 4 * MIB:
