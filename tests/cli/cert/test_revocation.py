@@ -156,6 +156,7 @@ class EnforcementTests(RevocationCase):
     def test_the_own_certificate(self):
         self.note(self.certificates.directory / "anna.pem")
         self.assertEqual(self.revoke("anna"), 0)
+        self.assertFalse(self.accepts(3, self.certificates.directory / "anna.pem"))
 
     def test_a_successor_needs_to_be_meant(self):
         """Also if another admin has revoked, so that the list here has no mark."""
