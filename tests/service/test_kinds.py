@@ -20,6 +20,7 @@ GetBootstrapState   ok                  ok                  ok
 DescribeTopology    ok                  ok                  ok
 GetEpoch            ok                  ok                  ok
 ReadTopology        ok                  UnknownCommand      Refused
+ReadPolicy          ok                  UnknownCommand      UnknownCommand
 ChangeMap           ok                  UnknownCommand      Refused
 Status              ok                  ok                  ok
 DescribeReplicas    ok                  ok                  ok

@@ -89,6 +89,7 @@ class SecurityEventTests(SynchronousTestCase):
         self.assertEqual(
             self.timeline(self.admin),
             [
+                "node-1 has forbidden 2 requests from client web: ReadPolicy.",
                 "node-1 has forbidden 1 request from client web: SurveyTransactions.",
                 "node-1 has a request from client nightly: backup.",
                 "A backup of 1 key is complete.",
