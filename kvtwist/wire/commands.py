@@ -776,6 +776,8 @@ class GetMany(amp.Command):
     * ``ttls``: the ``ttl_ms`` of each key, or 0. If no key expires, the whole list is left out.
     * ``errors``: missing if the key has no error. Otherwise the code of an AMP error, a zero byte,
       and its description. If no key has an error, the whole list is left out.
+    * ``answered_by``: for one key of each forwarded partition, the name of the member that has
+      answered. If there is none, the whole list is left out.
 
     An answer has at most 1 MiB of values, except that the first value may be longer. The keys
     beyond this limit have the error ``OVERLOADED``. Ask for them again.
@@ -788,6 +790,7 @@ class GetMany(amp.Command):
         (b"values", Blobs()),
         (b"errors", Blobs(optional=True)),
         (b"ttls", Numbers(optional=True)),
+        (b"answered_by", Blobs(optional=True)),
     ]
     errors: ClassVar[_Errors] = _DATA_ERRORS
 
@@ -834,7 +837,7 @@ class PutMany(amp.Command):
 
     ``values`` has a value for each key. ``request_ids`` (optional) has the ``request_id`` of each
     key, 32 bytes each, without anything between them. ``ttl_ms`` is for all keys. The answer has
-    ``versions`` and ``errors`` as in `GetMany`. The version is 0 if the key has an error.
+    ``versions``, ``errors`` and ``answered_by`` as in `GetMany`. A key with an error has version 0.
     """
 
     makeArguments: ClassVar[Any] = classmethod(_make_arguments)
@@ -848,6 +851,7 @@ class PutMany(amp.Command):
     response: ClassVar[_Pairs] = [
         (b"versions", Numbers()),
         (b"errors", Blobs(optional=True)),
+        (b"answered_by", Blobs(optional=True)),
     ]
     errors: ClassVar[_Errors] = _WRITE_ERRORS
 

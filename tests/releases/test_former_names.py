@@ -124,7 +124,8 @@ class WireTests(DurableCase):
             answers = []
             for number in (1, 2, 3):
                 sent = self.connect(number)._sendBoxCommand(command.commandName, amp.Box(box))
-                answers.append({**self.result(sent), b"leader": None, b"_answer": None})
+                of_the_way = dict.fromkeys((b"leader", b"answered_by", b"_answer"))
+                answers.append({**self.result(sent), **of_the_way})
             self.assertEqual(answers, answers[:1] * 3, command)
 
     def test_keywords_of_stock_amp(self):

@@ -287,13 +287,13 @@ class CommandTests(SynchronousTestCase):
                 "WoundTransaction": ["leader?"],
                 "ReadTransactions": ["open", "leader?"],
                 "OpenSession": ["session", "generation", "leader?"],
-                "GetMany": ["versions", "values", "errors?", "ttls?"],
+                "GetMany": ["versions", "values", "errors?", "ttls?", "answered_by?"],
                 "ObserveKeys": [
                     "values", "numbers", "is_atomic",
                     "errors?",
                 ],
-                "PutMany": ["versions", "errors?"],
-                "DeleteMany": ["versions", "errors?"],
+                "PutMany": ["versions", "errors?", "answered_by?"],
+                "DeleteMany": ["versions", "errors?", "answered_by?"],
                 "Scan": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
                 "ScanReverse": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
                 "Watch": [

@@ -68,17 +68,19 @@ class KeyResults:
     :ivar values: what was read.
     :ivar ttls: the time that is left (ms), by position, for the keys that expire.
     :ivar errors: by position.
+    :ivar leaders: by position, the member that has answered a forwarded key.
     :ivar pending: positions of the keys that this node is working on.
     :ivar done: fires when no key is pending.
     """
 
-    __slots__ = ("done", "errors", "pending", "ttls", "values", "versions")
+    __slots__ = ("done", "errors", "leaders", "pending", "ttls", "values", "versions")
 
     def __init__(self, count: int) -> None:
         self.versions = [0] * count
         self.values: list[bytes | None] = [None] * count
         self.ttls: dict[int, int] = {}
         self.errors: dict[int, KvtwistError] = {}
+        self.leaders: dict[int, bytes] = {}
         self.pending: set[int] = set()
         self.done: Deferred[Arguments] = Deferred()
 
@@ -147,6 +149,8 @@ class KeyResults:
             for position, error in self.errors.items():
                 packed[position] = pack_error(error)
             answer["errors"] = packed
+        if self.leaders:
+            answer["answered_by"] = [self.leaders.get(at) for at in range(len(self.versions))]
         return answer
 
     def _limit_size(self) -> None:
@@ -435,6 +439,8 @@ class BulkRequests:
                 command, subset, leader, partitions.values(), deadline
             )
             results.add_forwarded(positions, answer)
+            served = {number: at for at, number in partitions.items() if at not in results.errors}
+            results.leaders.update(dict.fromkeys(served.values(), leader.name.encode()))
         except ValueError as error:
             invalid = OutcomeUnknown(f"the answer of {leader.name} is invalid: {error}")
             results.errors.update(dict.fromkeys(positions, invalid))

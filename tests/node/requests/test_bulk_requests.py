@@ -177,7 +177,7 @@ class AnswerTests(BatchTestCase):
 
     def test_nothing(self) -> None:
         """An empty list of keys is answered with an empty list."""
-        nothing = {"versions": (), "errors": None}
+        nothing = {"versions": (), "errors": None, "answered_by": None}
         self.assertEqual(self.get(), nothing | {"values": [], "ttls": None})
         self.assertEqual(self.put(), nothing)
 
