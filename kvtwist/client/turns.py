@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, TypeVar
 
-from twisted.internet.defer import DeferredLock
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.errors import Unavailable
+from kvtwist.semaphore import Semaphore
 
 _Result = TypeVar("_Result")
 
@@ -22,13 +22,13 @@ class Turns:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._locks: dict[Hashable, DeferredLock] = {}
+        self._locks: dict[Hashable, Semaphore] = {}
 
     async def run(
         self, keys: Hashable, wait_seconds: float, work: Callable[[], Awaitable[_Result]]
     ) -> _Result:
         """:raises Unavailable: when earlier work on *keys* takes more than *wait_seconds*."""
-        lock = self._locks.setdefault(keys, DeferredLock())
+        lock = self._locks.setdefault(keys, Semaphore(1))
         turn = lock.acquire()
         try:
             await (turn if turn.called else turn.addTimeout(wait_seconds, self._reactor))
@@ -40,13 +40,6 @@ class Turns:
         try:
             return await work()
         finally:
-            if lock.waiting:  # later, because a long queue that fails would overflow the stack
-                self._reactor.callLater(0, self._release, keys)
-            else:
-                self._release(keys)
-
-    def _release(self, keys: Hashable) -> None:
-        lock = self._locks[keys]
-        if not lock.waiting:
-            del self._locks[keys]
-        lock.release()
+            lock.release()
+            if lock.tokens and self._locks.get(keys) is lock:
+                del self._locks[keys]
