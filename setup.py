@@ -46,7 +46,7 @@ COMPILED = {
     "replica room snapshot_install transport",
     "node/observing": "partitions request",
     "client": "results",
-    "client/sending": "bulk_sender runner sessions window",
+    "client/sending": "retries runner sessions window",
 }
 """By folder. Compiled classes cannot extend Twisted's classes, and Python classes cannot extend
 compiled ones. So classes that touch Twisted are not compiled."""

@@ -20,12 +20,11 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kvtwist.api.records import Record
-from kvtwist.client.sending.leaders import LeaderGuesses
-from kvtwist.client.sending.links import Links
+from kvtwist.client.sending.bulk_request import many_failed
 from kvtwist.client.sending.rounds import Round
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.core.state.steps import BYTES_MAX
-from kvtwist.errors import DifferentTags, KvtwistError, ManyFailed, TooLarge
+from kvtwist.errors import DifferentTags, KvtwistError, TooLarge
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 
@@ -43,8 +42,6 @@ class AtomicReads:
     an earlier one."""
 
     runner: RequestRunner
-    leaders: LeaderGuesses
-    links: Links
     random: Callable[[], float]
 
     async def read(
@@ -63,19 +60,15 @@ class AtomicReads:
         """:raises ManyFailed: when some keys cannot be read. The others are of one moment."""
         found, errors = await self._rounds(dict.fromkeys(keys), (), seconds, RESERVE_PART * seconds)
         records = {key: record_of(found[key]) for key in keys if key in found}
-        for key, error in errors.items():
-            raise ManyFailed(
-                f"{len(errors)} of {len(keys)} keys failed, the first {key!r}: {error}",
-                results=records,
-                errors=errors,
-            )
+        if errors:
+            raise many_failed(records, errors)
         return records
 
     async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
         """One round: each key at a moment of its own, and maybe without its value."""
-        deadline = self.runner.windows.seconds() + seconds
-        only = Round(self.runner, self.leaders, self.links, (), None, deadline, {})
-        await only.run(keys)
+        deadline = self.runner.seconds() + seconds
+        only = Round(self.runner, keys, (), None, deadline, {})
+        await only.run()
         _raise_any(only.final_errors(seconds))
         return only.found
 
@@ -86,7 +79,7 @@ class AtomicReads:
         seconds: float,
         reserve_seconds: float,
     ) -> tuple[Observations, dict[bytes, KvtwistError]]:
-        now, keys = self.runner.windows.seconds, [*dict.fromkeys((*wanted, *checked))]
+        now, keys = self.runner.seconds, [*dict.fromkeys((*wanted, *checked))]
         began = now()
         deadline = began + seconds
         before: Round | None = None
@@ -96,12 +89,12 @@ class AtomicReads:
             end = deadline - min(reserve_seconds, left_seconds / 2)
             if "hold" in options:
                 options["waited_ms"] = max(0, int(1000 * (now() - began)))
-            latest = Round(self.runner, self.leaders, self.links, wanted, before, end, options)
-            await latest.run(keys)
+            latest = Round(self.runner, keys, wanted, before, end, options)
+            await latest.run()
             self._check_cluster(keys)
             found = latest.found
             _check_size([each for key, each in found.items() if key in wanted])
-            if latest.errors:
+            if latest.last_errors:
                 is_disturbed = number > PLAIN_ROUNDS and left_seconds < seconds / 2
                 errors |= latest.final_errors(seconds, DISTURBED if is_disturbed else "")
                 if not reserve_seconds:
@@ -125,7 +118,7 @@ class AtomicReads:
 
     def _check_cluster(self, keys: Sequence[bytes]) -> None:
         """In memory nothing can make writers wait, so they could starve the read."""
-        partition_map = self.leaders.partition_map
+        partition_map = self.runner.leaders.maps.current
         if (
             partition_map is not None
             and not partition_map.settings.durable
@@ -137,7 +130,7 @@ class AtomicReads:
             )
 
     def _are_apart(self, keys: Sequence[bytes]) -> bool:
-        partition_map = self.leaders.partition_map
+        partition_map = self.runner.leaders.maps.current
         return partition_map is not None and len({*map(partition_map.partition_of, keys)}) > 1
 
 

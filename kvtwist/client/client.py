@@ -18,7 +18,6 @@ import math
 import os
 import random
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -49,7 +48,6 @@ from kvtwist.api.operations import (
     checked_version,
 )
 from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
-from kvtwist.client import results
 from kvtwist.client.atomic_reads import AtomicReads
 from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.cursor import Position, read_cursor
@@ -60,14 +58,10 @@ from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
-from kvtwist.client.sending.bulk_sender import BulkSender
-from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.node_calls import NodeCalls
-from kvtwist.client.sending.runner import (
-    ATTEMPT_SECONDS,
-    RequestRunner,
-)
+from kvtwist.client.sending.retries import ATTEMPT_SECONDS
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
@@ -84,8 +78,6 @@ from kvtwist.core.deprecated import former_keywords
 from kvtwist.core.state.outcomes import Counted
 from kvtwist.errors import (
     ConfigurationError,
-    KvtwistError,
-    Unavailable,
     VersionMismatch,
 )
 from kvtwist.recipes.context import Context
@@ -186,18 +178,15 @@ class Client(Recipes):
             _tls(cert, insecure),
             insecure,
         )
-        self._leaders = LeaderGuesses(reactor, self._links, seconds)
-        self._runner = RequestRunner(
-            reactor, self._links, self._leaders, seconds, random, self._timeout_seconds
-        )
-        self._calls = NodeCalls(self._links, self._leaders, self._runner, seconds)
+        self._runner = RequestRunner(reactor, self._links, random, self._timeout_seconds)
+        self._calls = NodeCalls(self._runner)
         self._pages = ScanPages(self._calls.read_page, seconds)
-        reads = AtomicReads(self._runner, self._leaders, self._links, random)
+        reads = AtomicReads(self._runner, random)
         self._transactions = Transactions(
             self._runner, self._calls, reads, self._timeout_seconds, self._locks
         )
         self._turns = Turns(reactor)
-        self._waits = KeyWaits(self._runner, self._leaders, self._links, seconds)
+        self._waits = KeyWaits(self._runner, self._calls)
         self._origin: Client | None = None  # of a view: it must not count as dropped
         self._followers: list[Follower] = []
         connect_anew = partial(
@@ -568,8 +557,7 @@ class Client(Recipes):
         if self._locks and ttl_seconds is None and (own := self._locks.keys() & columns[0]):
             return fail(endless_lock(min(own).removeprefix(self._prefix)))
         common: Values = {"ttl_ms": checked_ttl(ttl_seconds)}
-        request = BulkRequest(commands.PutMany, keys, columns, results.versions, common)
-        return self._send_bulk(request, commands.Put)
+        return self._send_bulk(commands.PutMany, keys, columns, common)
 
     def delete_many(self, keys: Iterable[KeyOrText]) -> Deferred[dict[KeyOrText, bool]]:
         """Remove many keys. Returns for each of them whether it existed.
@@ -578,9 +566,7 @@ class Client(Recipes):
         as `get_many` does.
         """
         unique_keys = _unique_keys("delete", keys)
-        columns = (self._whole(unique_keys),)
-        request = BulkRequest(commands.DeleteMany, unique_keys, columns, results.deletions, {})
-        return self._send_bulk(request, commands.Delete)
+        return self._send_bulk(commands.DeleteMany, unique_keys, (self._whole(unique_keys),), {})
 
     def delete_prefix(self, prefix: bytes | str) -> Deferred[int]:
         """Remove all keys that begin with *prefix*, which must not be empty. Returns their number.
@@ -669,13 +655,7 @@ class Client(Recipes):
             continued.
         """
         cluster = WatchedCluster(
-            self._calls.watch,
-            lambda key: self._runner.request(commands.Get, {"key": key}, self._timeout_seconds),
-            self._find_leaders,
-            self._seconds,
-            self._timeout_seconds,
-            self._reactor,
-            self._prefix,
+            self._runner, self._calls, self._timeout_seconds, self._reactor, self._prefix, self
         )
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         position = Position() if after is None else read_cursor(after)
@@ -755,7 +735,7 @@ class Client(Recipes):
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
-        return self._started(self._runner.topology(self._timeout_seconds))
+        return self._runner.topology(self._timeout_seconds, is_fresh=True).addBoth(self._ended)
 
     def status(self, address: str | Address) -> Deferred[Values]:
         """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
@@ -851,22 +831,22 @@ class Client(Recipes):
         self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None
     ) -> Deferred[dict[KeyOrText, Record | None]]:
         columns, common = (self._whole(keys),), {"consistency": consistency}
-        request = BulkRequest(commands.GetMany, keys, columns, results.records, common)
-        return self._send_bulk(request, commands.Get, deadline)
+        return self._send_bulk(commands.GetMany, keys, columns, common, deadline)
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
 
     def _send_bulk(
         self,
-        request: BulkRequest[KeyOrText, _Result],
-        single_command: type[commands.DataCommand],
+        command: type[amp.Command],
+        keys: Sequence[KeyOrText],
+        columns: tuple[Sequence[bytes], ...],
+        common: Values,
         deadline: float | None = None,
-    ) -> Deferred[dict[KeyOrText, _Result]]:
-        sender = BulkSender(
-            request, single_command, self._runner, self._leaders, self._timeout_seconds, deadline
-        )
-        return self._started(sender.outcome())
+    ) -> Deferred[dict[KeyOrText, Any]]:
+        seconds = self._timeout_seconds
+        request = BulkRequest(self._runner, command, keys, columns, common, seconds, deadline)
+        return self._started(request.outcome())
 
     def _started(self, work: Coroutine[Any, Any, _Result]) -> Deferred[_Result]:
         return Deferred.fromCoroutine(self._kept_open(work))
@@ -880,24 +860,11 @@ class Client(Recipes):
         return result
 
     async def _scan(self, wanted: ScanArguments, position: Position) -> AsyncGenerator[Item, None]:
-        partition_map = self._leaders.partition_map or await self._runner.topology(
-            self._timeout_seconds
-        )
+        partition_map = await self._runner.topology(self._timeout_seconds)
         hidden = len(self._prefix)
         read_page = partial(self._pages.read, self._timeout_seconds)
         async for item in scan(wanted, partition_map, read_page, position):
             yield Item(item.key[hidden:], *item[1:]) if hidden else item
-
-    async def _find_leaders(self, attempt: int) -> PartitionMap:
-        """The partition map. After a failed attempt, wait a little and look for a later one."""
-        leaders = self._leaders
-        if attempt:
-            await self._runner.pause(attempt - 1, math.inf)
-            with suppress(KvtwistError):  # the next attempt asks another node
-                await leaders.look_now()
-        if self._links.is_stopped:
-            raise Unavailable(self._links.why_stopped)
-        return leaders.partition_map or await self._runner.topology(self._timeout_seconds)
 
 
 def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:

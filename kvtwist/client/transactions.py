@@ -24,7 +24,8 @@ from kvtwist.client.prefixes import stripped
 from kvtwist.client.results import batch_error
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.request import Request
-from kvtwist.client.sending.runner import ATTEMPT_SECONDS, SENT_BYTES_PER_MS, RequestRunner
+from kvtwist.client.sending.retries import ATTEMPT_SECONDS, work_seconds
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.core.cluster.cluster_version import FIRST_VERSION, SINCE, Support, blockers
 from kvtwist.core.ring import tag
@@ -39,8 +40,6 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.batches import check_tags
 
-PART_MS: Final = 1
-"""An attempt of a transaction gets this much more time for each operation and condition."""
 FIRST_ATTEMPT_PART: Final = 0.4
 FIRST_ATTEMPT_SECONDS_MAX: Final = 2.0
 """Across partitions, attempts begin at that part of the timeout, up to this. Unlike a single entry,
@@ -138,7 +137,7 @@ class Transactions:
     async def _read(
         self, arguments: Values, deadline: float | None
     ) -> tuple[TransactionResult, ...]:
-        conditions, now = arguments["conditions"], self.runner.windows.seconds()
+        conditions, now = arguments["conditions"], self.runner.seconds()
         keys = [each.key for each in arguments["operations"]]
         seconds = self.timeout_seconds if deadline is None else max(0.0, deadline - now)
         try:
@@ -175,15 +174,15 @@ class Transactions:
 
     def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
         runner, seconds = self.runner, self.timeout_seconds
-        end = runner.windows.seconds() + seconds if deadline is None else deadline
+        end = runner.seconds() + seconds if deadline is None else deadline
         attempts = WriteAttempts(runner.sessions)
         request = Request(runner, commands.Transaction, arguments, end, seconds, attempts)
         conditions, operations = arguments["conditions"], arguments["operations"]
-        more_ms = PART_MS * (len(conditions) + len(operations))
+        key_count = len(conditions) + len(operations)
+        request.work_seconds = work_seconds(key_count, size_bytes(conditions, operations))
         if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
             first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
-            more_ms += max(0, int(1000 * (first_seconds - ATTEMPT_SECONDS)))
-        request.size_bytes = size_bytes(conditions, operations) + more_ms * SENT_BYTES_PER_MS
+            request.work_seconds += max(0.0, first_seconds - ATTEMPT_SECONDS)
         return runner.run(request).addErrback(self._explain, end)
 
     def _explain(self, failure: Failure, deadline: float) -> Deferred[Any]:
@@ -192,7 +191,7 @@ class Transactions:
 
     async def _name_old_members(self, deadline: float) -> NoReturn:
         """A node of an old release cannot say why it refuses, so ask each member what it runs."""
-        members = (await self.runner.topology(self.timeout_seconds, deadline)).members
+        members = (await self.runner.topology(deadline - self.runner.seconds(), True)).members
         asking = [self.calls.ask(m.address, commands.Status, {}, ATTEMPT_SECONDS) for m in members]
         answers = await DeferredList(map(Deferred.fromCoroutine, asking), consumeErrors=True)
         supports = {

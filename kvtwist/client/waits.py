@@ -10,23 +10,21 @@ for this client, for example because it has too many, the client reads the key a
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from kvtwist.api.records import Record
 from kvtwist.client.results import result_of
-from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, ParkedCall
-from kvtwist.client.sending.leaders import LeaderGuesses
-from kvtwist.client.sending.links import Links
-from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner, whole_ms
+from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS
+from kvtwist.client.sending.node_calls import NodeCalls
+from kvtwist.client.sending.retries import GRACE_SECONDS, whole_ms
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.core.text import quoted
-from kvtwist.errors import KvtwistError, NotLeader, Overloaded, Unavailable
+from kvtwist.errors import KvtwistError, Overloaded, Unavailable
 from kvtwist.wire import commands
-from kvtwist.wire.amp.codec import Values, codec_of
+from kvtwist.wire.amp.codec import Values
 
 PARKED_SECONDS: Final = 30.0
-"""How long one request waits on a node. If the node freezes, the pings of the connection notice it
-earlier (`kvtwist.wire.connection.link`)."""
+"""How long one request waits on a node. If the node freezes, it is recalled earlier."""
 EARLY_SECONDS: Final = 1.0
 """A request that ends earlier without a change was refused. The next one comes after a pause."""
 
@@ -35,22 +33,12 @@ REFUSALS_MAX: Final = 5
 
 
 class KeyWaits:
-    """The waits of one client.
+    """The waits of one client."""
 
-    :param seconds: the clock for deadlines.
-    """
-
-    def __init__(
-        self,
-        runner: RequestRunner,
-        leaders: LeaderGuesses,
-        links: Links,
-        seconds: Callable[[], float],
-    ) -> None:
+    def __init__(self, runner: RequestRunner, calls: NodeCalls) -> None:
         self._runner = runner
-        self._links = links
-        self._leaders = leaders
-        self._seconds = seconds
+        self._calls = calls
+        self._links, self._leaders, self._seconds = runner.links, runner.leaders, runner.seconds
 
     async def wait(
         self, prefix: bytes, name: bytes, version: int, wait_seconds: float, timeout_seconds: float
@@ -97,25 +85,22 @@ class KeyWaits:
         self, key: bytes, known: Record | None, end_seconds: float
     ) -> Record | None:
         """The next record of *key*; or *known*, if the leader reports no change."""
-        _, link = self._leaders.connected(key, False)
-        seconds = min(PARKED_SECONDS, end_seconds - self._seconds())
-        if link is None or seconds <= 0:
+        partition = self._leaders.locate(key)
+        link, seconds = partition.leader, min(PARKED_SECONDS, end_seconds - self._seconds())
+        if seconds <= 0:
             return known
         version = _version(known)
         arguments: Values = {"key": key, "version": version, "timeout_ms": whole_ms(seconds)}
         try:
             left_seconds = end_seconds - self._seconds()
             seconds = min(seconds + PARKED_ANSWER_SECONDS, left_seconds + GRACE_SECONDS)
-            call = ParkedCall(codec_of(commands.Wait), self._seconds() + seconds, seconds)
-            call.send_on(link, arguments)
-            answer = await call
+            numbers = (partition.number,)
+            answer = await self._calls.send(link, commands.Wait, arguments, seconds, numbers)
             if answer["version"] == version:
                 return known
             record: Record | None = result_of(commands.Get, arguments, answer)
         except KvtwistError as error:
-            if isinstance(error, NotLeader):
-                self._leaders.set_leader(key, error.leader, False)
-            self._runner.reconsider_leader(key, link, error)
+            self._leaders.learn(partition, link, error)
             return known
         return record
 

@@ -19,7 +19,7 @@ error. The program can then go on with the same watch.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -28,25 +28,22 @@ from typing import Any, Final, NamedTuple, Self
 from twisted.internet.defer import Deferred, DeferredQueue
 from twisted.python.failure import Failure
 
-from kvtwist.api.records import Change, Record
+from kvtwist.api.records import Change
 from kvtwist.client.cursor import Position, short_id
 from kvtwist.client.scan import partitions_of
 from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, is_crowded
-from kvtwist.client.sending.runner import (
-    ATTEMPT_SECONDS,
-    RETRY_DELAY_SECONDS,
-    RETRY_DELAY_SECONDS_MAX,
-    kvtwist_error,
-    whole_ms,
-)
+from kvtwist.client.sending.links import kvtwist_error
+from kvtwist.client.sending.node_calls import NodeCalls
+from kvtwist.client.sending.retries import ATTEMPT_SECONDS, pause_seconds, whole_ms
+from kvtwist.client.sending.route import Route
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.core.address import Address
-from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, fills_page
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.commands import STALE
+from kvtwist.wire.commands import STALE, Get
 
 WAIT_SECONDS: Final = 30.0
 """For so long a node waits for the next change before it answers."""
@@ -59,22 +56,17 @@ KINDS: Final = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
 class WatchedCluster(NamedTuple):
     """What a watch needs of the client.
 
-    :ivar ask: sends a `Watch` to a node. Its last argument is the timeout in seconds.
-    :ivar read: reads a key.
-    :ivar find_leaders: returns the partition map. With a number above 0 it waits a little, longer
-        each time, and asks for a later map.
-    :ivar seconds: the clock for deadlines.
     :ivar timeout_seconds: for so long the watch looks for a leader.
     :ivar hidden: begins each key, and the program does not see it.
+    :ivar client: must not count as dropped while the watch exists.
     """
 
-    ask: Callable[[Address, Values, float], Deferred[Values]]
-    read: Callable[[bytes], Deferred[Record | None]]
-    find_leaders: Callable[[int], Coroutine[Any, Any, PartitionMap]]
-    seconds: Callable[[], float]
+    runner: RequestRunner
+    calls: NodeCalls
     timeout_seconds: float
     reactor: Any
     hidden: bytes
+    client: object
 
 
 @dataclass(slots=True)
@@ -89,6 +81,12 @@ class _Trouble:
     deadline: float
     attempts: int = 0
     paused_seconds: float = 0.0
+
+    def has_waited(self, seconds: float) -> None:
+        """For so long a node may have led it. If that was long, the next failure is a new one."""
+        self.deadline += seconds
+        if seconds >= ANSWER_SECONDS:
+            self.attempts, self.paused_seconds = 0, 0.0
 
 
 class _Parked(NamedTuple):
@@ -116,7 +114,8 @@ class Watch(AsyncIterator[Change]):
         self._wait_seconds = wait_seconds
         self._position = position
         self._cluster = cluster
-        self._map: PartitionMap | None = None
+        self._leaders, self._seconds = cluster.runner.leaders, cluster.runner.seconds
+        self._has_begun = False
         self._idle: dict[int, None] = {}  # an ordered set: the partitions without a request
         self._troubles: dict[int, _Trouble] = {}
         self._changes: deque[tuple[int, int, bytes, bytes | None]] = deque()
@@ -159,13 +158,13 @@ class Watch(AsyncIterator[Change]):
             on.
         :raises TimeoutError: when none has come in the time to wait. The same.
         """
-        away_seconds = self._cluster.seconds() - self._returned_seconds
+        away_seconds = self._seconds() - self._returned_seconds
         for trouble in self._troubles.values():
             trouble.deadline += away_seconds  # the watch has done nothing since then
         try:
             return await self._next()
         finally:
-            self._returned_seconds = self._cluster.seconds()
+            self._returned_seconds = self._seconds()
 
     async def aclose(self) -> None:
         """End the watch. Nothing of it is left in the client."""
@@ -175,7 +174,7 @@ class Watch(AsyncIterator[Change]):
         self._results.put(lambda: None)
 
     async def _next(self) -> Change:
-        end_seconds = self._cluster.seconds() + self._wait_seconds
+        end_seconds = self._seconds() + self._wait_seconds
         await self.__aenter__()
         while not self._is_closed:
             if not self._changes:
@@ -187,8 +186,8 @@ class Watch(AsyncIterator[Change]):
     async def _step(self, end_seconds: float) -> None:
         """Send what is due, and handle one result."""
         cluster = self._cluster
-        if self._map is None:
-            self._begin(await cluster.find_leaders(0))
+        if not self._has_begun:
+            self._begin(await cluster.runner.topology(cluster.timeout_seconds))
         elif self._reached:
             self._position.revisions.update(self._reached)
             self._reached = {}
@@ -196,7 +195,7 @@ class Watch(AsyncIterator[Change]):
             self._ask_leaders()
             waiting = self._results.get()
             if end_seconds < inf:
-                seconds = max(0.0, end_seconds - cluster.seconds())
+                seconds = max(0.0, end_seconds - self._seconds())
                 waiting.addTimeout(seconds, cluster.reactor, self._timed_out)
             try:
                 (await waiting)()
@@ -218,7 +217,7 @@ class Watch(AsyncIterator[Change]):
                 raise ValueError("the cursor is from a watch or a scan of other keys")
             position.revisions = {number: position.revisions[number] for number in numbers}
         position.begin(partition_map.cluster_id, numbers)
-        self._map = partition_map
+        self._has_begun = True
         self._idle = dict.fromkeys(numbers)
 
     async def _take_change(self) -> Change | None:
@@ -228,12 +227,12 @@ class Watch(AsyncIterator[Change]):
         """
         version, kind, key, value = self._changes[0]
         if value is None:
-            record = await self._cluster.read(key)
+            cluster = self._cluster
+            record = await cluster.runner.request(Get, {"key": key}, cluster.timeout_seconds)
             if record is not None and record.version == version:
                 value = record.value
         self._changes.popleft()
-        assert self._map is not None
-        self._position.revisions[self._map.partition_of(key)] = version
+        self._position.revisions[self._leaders.locate(key).number] = version
         key = key.removeprefix(self._cluster.hidden)
         return None if value is None else Change(KINDS[kind], key, value, version)
 
@@ -246,23 +245,24 @@ class Watch(AsyncIterator[Change]):
         changes: its cursor would not be complete.
         """
         revisions, is_complete = self._position.revisions, self._position.is_complete
-        by_address: defaultdict[Address, list[int]] = defaultdict(list)
+        by_leader: defaultdict[Route, list[int]] = defaultdict(list)
         for number in tuple(self._idle):
             if (source := self._sources.pop(number, None)) is not None:
                 del self._idle[number]
                 asking = Deferred.fromCoroutine(self._ask_follower(source, number))
                 self._work(asking, partial(self._source_answered, number))
             elif is_complete or number not in revisions:
-                by_address[self._address(number)].append(number)
+                by_leader[self._leaders.partitions[number].leader].append(number)
                 del self._idle[number]
-        for address, numbers in by_address.items():
+        for leader, numbers in by_leader.items():
+            address = leader.address
             numbers += self._withdraw(address)
             known = [revisions[number] for number in numbers] if is_complete else None
             seconds = WAIT_SECONDS if is_complete else ATTEMPT_SECONDS
             asking = self._ask(address, numbers, known, seconds)
             if is_complete:
-                self._parked[address] = _Parked(asking, numbers, self._cluster.seconds())
-            self._work(asking, partial(self._answered, address, numbers, is_complete))
+                self._parked[address] = _Parked(asking, numbers, self._seconds())
+            self._work(asking, partial(self._answered, leader, numbers, is_complete))
 
     def _withdraw(self, address: Address) -> Sequence[int]:
         """Cancel the request that waits at *address*, if one does. Returns its partitions."""
@@ -272,7 +272,7 @@ class Watch(AsyncIterator[Change]):
         del self._working[parked.asking]
         parked.asking.cancel()
         for number in self._troubles.keys() & parked.numbers:
-            self._troubles[number].deadline += self._cluster.seconds() - parked.began
+            self._troubles[number].has_waited(self._seconds() - parked.began)
         return parked.numbers
 
     def _ask(
@@ -286,21 +286,12 @@ class Watch(AsyncIterator[Change]):
             **more,
         }
         late_seconds = PARKED_ANSWER_SECONDS if seconds == WAIT_SECONDS else ANSWER_SECONDS
-        return self._cluster.ask(address, arguments, seconds + late_seconds)
-
-    def _address(self, number: int) -> Address:
-        """The node that probably leads a partition. After a failure, the map may be wrong: then
-        each replica gets its turn."""
-        assert self._map is not None
-        trouble, replicas = self._troubles.get(number), self._map.replicas[number]
-        if trouble is None or trouble.attempts % 2:
-            return self._map.leader_address(number)
-        return replicas[trouble.attempts // 2 % len(replicas)].address
+        return self._cluster.calls.watch(address, arguments, seconds + late_seconds)
 
     def _work(self, work: Deferred[Any], handle: Callable[[Any, float], None]) -> None:
         """When *work* has ended, and the program waits for a change, call *handle* with the result
         and the seconds that the work has taken."""
-        began = self._cluster.seconds()
+        began = self._seconds()
         self._working[work] = None
 
         def ended(result: Any) -> None:
@@ -308,13 +299,13 @@ class Watch(AsyncIterator[Change]):
                 return  # it was withdrawn
             del self._working[work]
             if not self._is_closed:
-                self._results.put(partial(handle, result, self._cluster.seconds() - began))
+                self._results.put(partial(handle, result, self._seconds() - began))
 
         work.addBoth(ended)
 
     def _answered(
         self,
-        address: Address,
+        asked: Route,
         numbers: Sequence[int],
         was_waiting: bool,
         answer: Values | Failure,
@@ -329,18 +320,18 @@ class Watch(AsyncIterator[Change]):
                 for other in [*self._parked]:  # other watches may need their places
                     self._idle.update(dict.fromkeys(self._withdraw(other)))
                 raise error
-            self._look_for_leaders(numbers, error, waited_seconds)
+            self._look_for_leaders(numbers, error, asked, waited_seconds)
             return
         reached = self._take(answer, numbers)
         forgotten = [number for number in numbers if number in answer["forgotten"]]
         for number in forgotten:
             del self._idle[number]
-            asking = Deferred.fromCoroutine(self._ask_others(address, number))
+            asking = Deferred.fromCoroutine(self._ask_others(asked.address, number))
             self._work(asking, partial(self._others_answered, number))
         not_led = [each for each in numbers if each not in reached and each not in forgotten]
         if not_led:
-            error = Unavailable(f"{address} does not lead partition {not_led[0]}")
-            self._look_for_leaders(not_led, error, waited_seconds, was_answered=True)
+            error = Unavailable(f"{asked.address} does not lead partition {not_led[0]}")
+            self._look_for_leaders(not_led, error, asked, waited_seconds, was_answered=True)
 
     def _take(self, answer: Values, numbers: Sequence[int]) -> dict[int, int]:
         """Take the changes and the revisions in an answer. Returns the revisions.
@@ -361,6 +352,7 @@ class Watch(AsyncIterator[Change]):
         self,
         numbers: Sequence[int],
         error: KvtwistError,
+        asked: Route | None,
         waited_seconds: float,
         was_answered: bool = False,
     ) -> None:
@@ -370,19 +362,19 @@ class Watch(AsyncIterator[Change]):
         :param was_answered: then only the backoffs count. The rest of the time may have gone to
             thousands of other watches of this client.
         """
-        now, timeout_seconds = self._cluster.seconds(), self._cluster.timeout_seconds
+        now, timeout_seconds = self._seconds(), self._cluster.timeout_seconds
         is_over = False
         for number in numbers:
+            if asked is not None:
+                self._leaders.learn(self._leaders.partitions[number], asked, error)
             trouble = self._troubles.get(number)
             if trouble is None:
                 trouble = self._troubles[number] = _Trouble(now + timeout_seconds)
             else:
-                trouble.deadline += waited_seconds
+                trouble.has_waited(waited_seconds)
             is_hopeless = not was_answered or trouble.paused_seconds >= timeout_seconds
             is_over = is_over or (is_hopeless and trouble.deadline <= now)
-            trouble.paused_seconds += backoff(
-                trouble.attempts, RETRY_DELAY_SECONDS, RETRY_DELAY_SECONDS_MAX
-            )
+            trouble.paused_seconds += pause_seconds(trouble.attempts)
             trouble.attempts += 1
         if is_over:
             self._troubles.clear()
@@ -396,16 +388,15 @@ class Watch(AsyncIterator[Change]):
         for number in numbers:
             del self._idle[number]
         attempts = max(self._troubles[number].attempts for number in numbers)
-        looking = Deferred.fromCoroutine(self._cluster.find_leaders(attempts))
-        self._work(looking, partial(self._leaders_found, numbers))
+        pause = Deferred.fromCoroutine(self._cluster.calls.pause(attempts - 1, inf, error))
+        self._work(pause, partial(self._paused, numbers))
 
-    def _leaders_found(
-        self, numbers: Iterable[int], found: PartitionMap | Failure, _: float
-    ) -> None:
+    def _paused(self, numbers: Iterable[int], is_open: bool | Failure, _: float) -> None:
         self._idle.update(dict.fromkeys(numbers))
-        if isinstance(found, Failure):
-            raise kvtwist_error(found)
-        self._map = found
+        if isinstance(is_open, Failure):
+            is_open.raiseException()
+        if not is_open:
+            raise Unavailable(self._cluster.runner.links.why_stopped)
 
     # -- forgotten changes ----------------------------------------------------------------------
 
@@ -416,9 +407,8 @@ class Watch(AsyncIterator[Change]):
 
         :raises Compacted: when all replicas have forgotten them.
         """
-        assert self._map is not None
         revision, may_have_them = self._position.revisions[number], False
-        for member in self._map.replicas[number]:
+        for member in self._leaders.partitions[number].replicas:
             if member.address == leader:
                 continue
             try:
@@ -457,7 +447,7 @@ class Watch(AsyncIterator[Change]):
         if isinstance(answer, Failure):
             raise kvtwist_error(answer)
         if answer is None:
-            self._look_for_leaders([number], _compacted(), 0.0)
+            self._look_for_leaders([number], _compacted(), None, 0.0)
         else:
             self._take(answer, [number])
 

@@ -93,7 +93,7 @@ class ReadTests(AtomicReadCase):
         self.assertEqual(self.result(reading), (None, None))
 
     def test_a_redirect_waits_for_no_other_node(self):
-        self.client._leaders.set_leader(self.a, "node-3", False)
+        self.client._runner.set_leader(self.a, "node-3", False)
         self.stopped = {}
         reading = self.read(self.a, self.b)
         self.let_pass(self.a)

@@ -15,9 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client, Record
 from kvtwist.client.client import TIMEOUT_SECONDS
 from kvtwist.client.sending import window
-from kvtwist.client.sending.bulk_request import BOX_BYTES_MAX, BOX_KEYS_MAX
-from kvtwist.client.sending.bulk_sender import MANY_IN_FLIGHT
-from kvtwist.client.sending.runner import GRACE_SECONDS
+from kvtwist.client.sending.bulk_request import APART_KEYS_MAX, BOX_BYTES_MAX, BOX_KEYS_MAX
+from kvtwist.client.sending.retries import GRACE_SECONDS
 from kvtwist.errors import ManyFailed, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.node.limits import Limits
 from kvtwist.wire.commands import Delete, DeleteMany, Get, GetMany, Put, PutMany
@@ -288,10 +287,9 @@ class BoxTests(BulkTestCase):
         it."""
         self.cluster.network.host(ip_of(2)).freeze()
         client = self.cluster.client(1)
-        keys = self.keys_of(2, 3 * MANY_IN_FLIGHT)
-        self.failed(client.get_many(keys))
-        self.assertGreater(len(self.boxes), MANY_IN_FLIGHT)
-        self.assertLessEqual(self.most_under_way, MANY_IN_FLIGHT)
+        self.failed(client.get_many(self.keys_of(2, 3 * BOX_KEYS_MAX)))
+        self.assertGreater(len(self.boxes), 2)
+        self.assertEqual(self.most_under_way, 1)
 
 
 class TroubleTests(BulkTestCase):
@@ -507,7 +505,7 @@ class TroubleTests(BulkTestCase):
     def test_in_time(self) -> None:
         """The call ends by its deadline, even if a node does not answer for many keys."""
         self.cluster.network.host(ip_of(2)).freeze()
-        keys = self.keys_of(1) + self.keys_of(2, 2 * MANY_IN_FLIGHT)
+        keys = self.keys_of(1) + self.keys_of(2, 2 * APART_KEYS_MAX)
         calls: tuple[Callable[[], Deferred[Any]], ...] = (
             lambda: self.client.get_many(keys),
             lambda: self.client.put_many(dict.fromkeys(keys, "v")),
@@ -548,7 +546,7 @@ class TroubleTests(BulkTestCase):
             self.cluster.crash(number)
         client = self.cluster.client()
         started = self.cluster.network.clock.now
-        keys = [f"key-{number}" for number in range(2 * MANY_IN_FLIGHT)]
+        keys = [f"key-{number}" for number in range(2 * APART_KEYS_MAX)]
         error = self.failed(client.get_many(keys), 60.0)
         self.assertEqual({*error.errors}, {*keys})
         for each in error.errors.values():

@@ -78,7 +78,7 @@ class ExactlyOnceCase(DurableCase):
 
     def entry_of(self, key: str) -> Any:
         """The client's entry for the partition of this key."""
-        table = self.client._leaders.partition_map
+        table = self.client._runner.leaders.maps.current
         assert table is not None
         return self.client._runner.sessions.by_partition[table.partition_of(key.encode())]
 
@@ -171,7 +171,7 @@ class LostAnswerTests(ExactlyOnceCase):
         self.asked.clear()
         self.lose_answers()
         versions = self.result(self.client.put_many(wanted))
-        self.assertEqual((self.lost, self.asked["PutMany"], self.asked["Put"]), (1, 1, 20))
+        self.assertEqual((self.lost, self.asked["PutMany"], self.asked["Put"]), (1, 5, 0))
         found = self.result(self.client.get_many(wanted))
         self.assertEqual({key: record.version for key, record in found.items()}, versions)
         for key in wanted:
@@ -186,7 +186,7 @@ class LostAnswerTests(ExactlyOnceCase):
         keys = [f"key-{number}" for number in range(30)]
         self.lose_answers()
         deleted = self.result(self.client.delete_many(keys))
-        self.assertEqual((self.lost, self.asked["DeleteMany"], self.asked["Delete"]), (1, 1, 30))
+        self.assertEqual((self.lost, self.asked["DeleteMany"], self.asked["Delete"]), (1, 5, 0))
         self.assertEqual(deleted, {key: number < 20 for number, key in enumerate(keys)})
         self.assertEqual(self.result(self.client.get_many(keys)), dict.fromkeys(keys))
 

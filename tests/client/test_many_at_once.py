@@ -144,19 +144,19 @@ class ManyTests(ReachCase):
         """Each of its attempts takes as long as the timeout."""
         self.begin(parked=20, cluster=MemoryCluster(1, partitions=1))
         partitions, client = partitions_of(self.cluster.nodes[1]), self.client
-        changes, find_leaders, refusals = partitions.changes, client._find_leaders, [1] * 6
+        changes, pause, refusals = partitions.changes, client._calls.pause, [1] * 6
 
         def refuse_at_first(*arguments, **options):
             if refusals and refusals.pop():
                 raise Unavailable("it does not lead")
             return changes(*arguments, **options)
 
-        async def slowly(attempt):
-            await client._links.pause(5.0 * bool(attempt))
-            return await find_leaders(attempt)
+        async def slowly(*arguments):
+            await client._links.pause(5.0)
+            return await pause(*arguments)
 
         self.patch(partitions, "changes", refuse_at_first)
-        self.patch(client, "_find_leaders", slowly)
+        self.patch(client._calls, "pause", slowly)
         _, results = self.watch(1)
         self.cluster.run(32.0)
         self.assertEqual((refusals, results), ([], []))

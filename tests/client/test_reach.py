@@ -249,7 +249,7 @@ class LostMembersTests(ReachCase):
         self.assert_works(client)
         before = self.network.counts["connections"]
         self.network.delay_seconds = lambda *_: 0.1
-        self.assertRaises(NotDone, self.result, client._leaders.fetch_map(0.1))
+        self.assertRaises(NotDone, self.result, client.with_timeout(0.1).topology())
         self.cluster.run(2.0)
         self.assertEqual(self.network.counts["connections"], before)
 
@@ -257,13 +257,13 @@ class LostMembersTests(ReachCase):
         self.found(DurableCluster(3, 1))
         client = self.cluster.client()
         self.result(client.put_many(KEYS))
-        known = client._leaders.partition_map
-        leader = client._leaders.links[0].member
+        known = client._runner.leaders.maps.current
+        leader = client._runner.leaders.partitions[0].route.member
         other = next(each for each in known.members if each.name != leader)
-        client._leaders.answered(0, other)
+        client._runner.set_leader(b"", other.name, False)
         asked, ask = [], client._calls.ask
         client._calls.ask = lambda address, *rest: asked.append(address) or ask(address, *rest)
-        client._leaders.fetch_map = client._links.pause = None
+        client._runner.leaders.maps.fetch = client._links.pause = None
         self.assertEqual([self.scanned(client), self.scanned(client)], [KEYS, KEYS])
         self.assertEqual(asked, [other.address, *[known.member(leader).address] * 2])
 
@@ -334,7 +334,7 @@ class MoveTests(ReachCase):
         self.result(idle.put_many(KEYS))
         mirror = self.result(busy.mirror("k"))
         self.move(places)
-        known = {each.name: each.address.host for each in idle._leaders.partition_map.members}
+        known = {each.name: each.address.host for each in idle._runner.leaders.maps.current.members}
         self.assertEqual(known, {f"node-{at}": ip_of(places.get(at, at)) for at in (1, 2, 3)})
         for number, place in places.items():
             answer = self.result(idle.status(Address(ip_of(place), PORT)))
@@ -358,7 +358,7 @@ class MoveTests(ReachCase):
         self.found()
         client = self.cluster.client()
         self.assert_works(client)
-        client._links.on_ping = client._leaders.look_for_changes = lambda: None
+        client._links.on_ping = client._runner.leaders.maps.look_for_changes = lambda: None
         self.move({2: 3, 3: 2})
         answer = self.result(client.status(self.cluster.addresses[1]))
         self.assertEqual((answer["name"], answer["via"]), ("node-2", "10.0.0.3:8001"))
@@ -442,7 +442,7 @@ class MoveTests(ReachCase):
         self.result(client.put_many(KEYS))
         Balancer(self.network, (1,))
         self.result(client.status(other))
-        client._leaders.avoid(client._leaders.links[0])
+        client._runner.leaders.avoid(client._runner.leaders.partitions[0].route)
         self.network.crash(BALANCER_IP)
         self.cluster.run(2.0)
         self.assertEqual(self.result(client.get("k00")).value, b"v")

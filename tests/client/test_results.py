@@ -7,22 +7,19 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.api.records import Record
-from kvtwist.client.sending.leaders import LeaderGuesses
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.request import Request
-from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner, attempt_timeout_ms
+from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner
 from kvtwist.client.sending.sessions import ClientSession, WriteAttempts
-from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import (
     KvtwistError,
     NodeFault,
     NotANumber,
-    NotLeader,
     NotSent,
     OutcomeUnknown,
     SessionRefused,
@@ -115,29 +112,15 @@ class RequestTests(SynchronousTestCase):
 class RetryTests(SynchronousTestCase):
     """When the client sends a request again."""
 
-    def runner(self) -> tuple[RequestRunner, LeaderGuesses]:
+    def runner(self) -> RequestRunner:
         """A runner whose client knows no node."""
         clock = self.clock = Clock()
         links = Links(clock, (), lambda: 0.5, Timeouts(clock))
-        leaders = LeaderGuesses(clock, links, clock.seconds)
-        runner = RequestRunner(clock, links, leaders, clock.seconds, lambda: 0.5, SECONDS)
-        return runner, leaders
-
-    def test_another_owner(self) -> None:
-        """If the partition map is out of date, the client fetches a new one, and does not ask the
-        wrong node again."""
-        runner, leaders = self.runner()
-        for error, forgets in ((NotSent(), False), (NotLeader(), True)):
-            leaders.partition_map = table = cast("PartitionMap", object())
-            request = Request(runner, Get, {"key": b"k"}, SECONDS, SECONDS)
-            runner.failed(request, error)
-            self.assertIs(leaders.partition_map, None if forgets else table)
-            request.cancel()
-            self.failureResultOf(request, CancelledError)
+        return RequestRunner(clock, links, lambda: 0.5, SECONDS)
 
     def test_no_time_left(self) -> None:
         """A request whose time is up is never sent, even if its session is ready just then."""
-        runner, _ = self.runner()
+        runner = self.runner()
         sent: list[Request] = []
 
         class Listener:
@@ -154,7 +137,7 @@ class RetryTests(SynchronousTestCase):
     def test_how_long_an_attempt_may_take(self) -> None:
         """A write that is sent once may use all its time. For reads, and for writes in a session,
         an attempt is shorter, and the next one goes to another node."""
-        runner, _ = self.runner()
+        runner = self.runner()
         timeouts = list[tuple[float, int]]()
 
         class Listener:
@@ -179,15 +162,8 @@ class RetryTests(SynchronousTestCase):
             runner._send(request, link)
             self.assertEqual(timeouts.pop(), expected)
         for request_ids, expected in ((None, patient), (b"o" * 32, short)):
-            runner.call_once(link, PutMany, {"request_ids": request_ids}, SECONDS, 0.5)
+            runner.call_once(link, PutMany, {"request_ids": request_ids}, SECONDS, 0.5, ())
             self.assertEqual(timeouts.pop(), expected)
-
-    def test_what_is_large_has_more_time(self) -> None:
-        """An attempt with a large value gets more time, so that it can arrive over a slow
-        network."""
-        for attempt, timeout_ms in ((0, 500), (1, 1000), (2, 2000)):
-            self.assertEqual(attempt_timeout_ms(0, attempt), timeout_ms)
-            self.assertEqual(attempt_timeout_ms(2 << 20, attempt), timeout_ms + 2048)
 
     def test_rule(self) -> None:
         """C3: the rule says for each error whether a read, a write, and a write in a session may be

@@ -317,7 +317,7 @@ class LockedKeyTests(Case):
         """Each call ends with `KeyLocked`, and the client stays with the leaders."""
         self.waiting.cancel()
         self.failure(CancelledError, self.waiting)
-        leaders, wrong = self.client._leaders, []
+        leaders, wrong = self.client._runner.leaders, []
         self.patch(leaders, "_replace", lambda *_: wrong.append((seconds, name, "shunned")))
         for seconds in (0.2, 0.7, 2, 5):
             for name, call in self.calls(self.client.with_timeout(seconds)).items():

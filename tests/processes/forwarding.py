@@ -47,6 +47,13 @@ DONE_MIN = Counter({"put": 2, "large get": 2, "get": 10, "ping 1": 10, "ping 2":
 PAUSE_SECONDS = 0.02
 
 
+async def connected(link: Link) -> None:
+    """Wait for up to five seconds."""
+    for _ in range(5):
+        if link.connection is None:
+            await link.when_attempt_ended(1.0)
+
+
 class Load:
     """The requests and their results."""
 
@@ -63,7 +70,6 @@ class Load:
         """Send all kinds of requests at once, until the time is over and enough are done."""
         keys = await self._keys_of(self._nodes[1])
         small = keys.pop()
-        await self._link_to(0).when_connected(5.0)
         writers = [self._large(key, bytes([at]) * VALUE_BYTES) for at, key in enumerate(keys)]
         await self._call(self._link_to(0), "setup", Put, {"key": small, "value": b"small"})
         others = [
@@ -89,7 +95,7 @@ class Load:
 
     async def _keys_of(self, owner: Address) -> list[bytes]:
         link = self._link_to(0)
-        await link.when_connected(5.0)
+        await connected(link)
         table = read_topology(await link.call(DescribeTopology, {}, 5.0))
         keys = (b"key-%d" % number for number in range(1000))
         return [key for key in keys if table.leader_address(table.partition_of(key)) == owner][
@@ -128,8 +134,8 @@ class Load:
         seconds: float = REQUEST_TIMEOUT_MS / 1000,
     ) -> dict[str, Any] | None:
         try:
-            connection = await link.when_connected(5.0)
-            answer = await connection.call(command, arguments, seconds)
+            await connected(link)
+            answer = await link.call(command, arguments, seconds)
         except KvtwistError as error:
             self.failed.append(f"{name}: {error!r}")
             return None

@@ -1,247 +1,231 @@
-"""The state of one request for many keys: which keys go into which box, and their results.
+"""One `get_many`, `put_many` or `delete_many`: its boxes, its places in sessions, and its results.
 
-In: keys, and the answers of nodes. Out: the arguments of each box, and the result of the call. Here
-a key is known by its *index* in the call, which is faster than a dictionary of keys.
+A key that is too large for a box or an answer, or is locked, becomes a request of its own.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Any, Generic, TypeVar
+from bisect import bisect_right
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import accumulate
+from typing import Any, Final, Generic, TypeVar
 
+from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
-from kvtwist.client.sending.route import Route
-from kvtwist.client.sending.sessions import ClientSessions, WriteAttempts
-from kvtwist.core.ring import partitions_of
-from kvtwist.errors import KvtwistError, ManyFailed, OutcomeUnknown
+from kvtwist.client import results
+from kvtwist.client.sending.request import Request
+from kvtwist.client.sending.runner import RequestRunner
+from kvtwist.client.sending.scatter import Part, Scatter
+from kvtwist.client.sending.sessions import WriteAttempts
+from kvtwist.client.sending.window import weight_of
+from kvtwist.errors import KeyLocked, KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
+from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.codecs.error_codec import unpack_error
 from kvtwist.wire.retry_policy import is_retryable
 
-BOX_BYTES_MAX = 1 << 20
-BOX_KEYS_MAX = 1000
+BOX_BYTES_MAX: Final = 1 << 20
+BOX_KEYS_MAX: Final = 1000
 """Limits of one box, so that no box keeps a node busy for long."""
+APART_KEYS_MAX: Final = 128
+"""In the lane of one partition. There may be many such lanes because a node is overloaded."""
+
+_KINDS: Final[dict[Any, tuple[type[amp.Command], Callable[[Values], Sequence[Any]]]]] = {
+    commands.GetMany: (commands.Get, results.records),
+    commands.PutMany: (commands.Put, results.versions),
+    commands.DeleteMany: (commands.Delete, results.deletions),
+}
+"""The command for one key, and what reads the results in an answer, or raises `ValueError`."""
 
 _Key = TypeVar("_Key")
-_Result = TypeVar("_Result")
 
 
-_NO_RESULT: Any = object()
-"""Marks a key without a result. ``None`` is a result: the key does not exist."""
-
-
-class BulkRequest(Generic[_Key, _Result]):
-    """One call of `get_many`, `put_many` or `delete_many`.
-
-    :param command: the command for many keys.
-    :param keys: the keys that the caller has passed, without duplicates.
-    :param columns: the same keys as bytes and, for a write, the values.
-    :param results_of: reads the results from the answer to a box. Raises `ValueError` if it cannot.
+class BulkRequest(Scatter, Generic[_Key]):
+    """:param names: the keys as the caller has passed them, without duplicates.
+    :param columns: the same keys as bytes and, for a put, the values.
     :param common: the arguments that are the same for all keys.
-
-    :ivar write_attempts: by index, for each key that is written in a session.
-    :ivar last_errors: by index, for each key that the client may send again.
+    :param deadline: if this is a part of a call that has begun earlier.
     """
 
     def __init__(
         self,
+        runner: RequestRunner,
         command: type[amp.Command],
-        keys: Sequence[_Key],
+        names: Sequence[_Key],
         columns: tuple[Sequence[bytes], ...],
-        results_of: Callable[[Values], Sequence[_Result]],
         common: Values,
+        timeout_seconds: float,
+        deadline: float | None = None,
     ) -> None:
-        self.command = command
-        self._keys = keys
+        deadline = runner.seconds() + timeout_seconds if deadline is None else deadline
+        super().__init__(runner, command, columns[0], deadline)
+        self.is_stale = bool(common.get("consistency"))
+        self._single, self._results_of = _KINDS[command]
+        self._is_write = command in commands.WRITES
+        self._names = names
         self._columns = columns
-        self._results_of = results_of
-        self.common = common
-        self._results: list[_Result] = [_NO_RESULT] * len(keys)
-        self._errors: dict[int, KvtwistError] = {}
-        self._partitions: Sequence[int] = ()
-        self.write_attempts: dict[int, WriteAttempts] = {}
-        self.last_errors: dict[int, KvtwistError] = {}
+        self._common = common
+        self._timeout_seconds = timeout_seconds
+        self._size_bytes = sum(sum(map(len, column)) for column in columns)
+        self._results: dict[int, Any] = {}
+        self._final_errors: dict[int, KvtwistError] = {}
+        self._writes: dict[int, WriteAttempts] = {}
+        self._unfit: set[int] = set()  # for the answer to a box
 
-    # -- requests -----------------------------------------------------------------------------
-
-    def boxes(self, leaders: Sequence[Route]) -> Iterator[tuple[Route, list[int]]]:
-        """For each box, the link to a leader, and the indexes of keys that it leads.
-
-        Keys that are too large for a box are left out, and sent one by one later. So are all keys
-        if *leaders* is empty.
-
-        :param leaders: for each partition, the link to its leader.
-        """
-        if not leaders:
-            return
-        by_leader: defaultdict[Route, list[int]] = defaultdict(list)
-        self._partitions = partitions_of(self._columns[0], len(leaders))
-        for index, partition in enumerate(self._partitions):
-            by_leader[leaders[partition]].append(index)
-        fits_one = len(self._keys) <= BOX_KEYS_MAX and self._size_bytes() <= BOX_BYTES_MAX
-        for link, indexes in by_leader.items():
-            for box in [indexes] if fits_one else self._split(indexes):
-                yield link, box
-
-    def _size_bytes(self) -> int:
-        return sum(sum(map(len, column)) for column in self._columns)
-
-    def _split(self, indexes: list[int]) -> Iterator[list[int]]:
-        box: list[int] = []
-        room = BOX_BYTES_MAX
-        for index in indexes:
-            size = sum(len(column[index]) for column in self._columns)
-            if size > BOX_BYTES_MAX:
-                continue
-            if size > room or len(box) == BOX_KEYS_MAX:
-                yield box
-                box, room = [], BOX_BYTES_MAX
-            box.append(index)
-            room -= size
-        if box:
-            yield box
-
-    def arguments(self, indexes: Sequence[int]) -> Values:
-        columns = ([*map(column.__getitem__, indexes)] for column in self._columns)
-        arguments: Values = dict(zip(("keys", "values"), columns, strict=False)) | self.common
-        if indexes[0] in self.write_attempts:
-            arguments["request_ids"] = b"".join(
-                [self.write_attempts[index].request_id() or b"" for index in indexes]
-            )
-        return arguments
-
-    def value_bytes(self, indexes: Sequence[int]) -> int:
-        """The size of the values to write."""
-        return sum(sum(map(len, map(column.__getitem__, indexes))) for column in self._columns[1:])
-
-    def single_arguments(self, index: int) -> Values:
-        columns = (column[index] for column in self._columns)
-        return dict(zip(("key", "value"), columns, strict=False)) | self.common
-
-    # -- writes in sessions -------------------------------------------------------------------
-
-    def key_in_each(self, partitions: Collection[int], partition_count: int) -> dict[int, bytes]:
-        """By partition, one of this call's keys. Partitions without such a key are left out."""
-        numbers = partitions_of(self._columns[0], partition_count)
-        pairs = zip(numbers, self._columns[0], strict=True)
-        return {number: key for number, key in pairs if number in partitions}
-
-    async def begin_writes(
-        self, indexes: Sequence[int], sessions: ClientSessions, deadline: float
-    ) -> bool:
-        """Reserve a place in a session for each key of a box.
-
-        Returns ``False`` if that has failed. The keys are then sent one by one later.
-        """
-        by_partition: defaultdict[int, list[int]] = defaultdict(list)
-        for index in indexes:
-            by_partition[self._partitions[index]].append(index)
-        # A box may hold places in one partition while it waits for places in another one. All boxes
-        # reserve in the same order, so two boxes never wait for each other.
-        for partition in sorted(by_partition):
-            in_partition = by_partition[partition]
-            key = self._columns[0][in_partition[0]]
-            try:
-                reserved = await sessions.reserve(partition, key, len(in_partition), deadline)
-            except KvtwistError:
-                self._end_writes(indexes)
-                return False
-            if reserved is None:
-                self._end_writes(indexes)
-                return True
-            session, first = reserved
-            for seq, index in enumerate(in_partition, first):
-                self.write_attempts[index] = WriteAttempts(sessions, session, seq)
-        return True
-
-    def _end_writes(self, indexes: Iterable[int]) -> None:
-        for index in indexes:
-            if (write_attempts := self.write_attempts.pop(index, None)) is not None:
-                write_attempts.end()
-
-    def end(self) -> None:
-        """The call is over: free its places in sessions."""
-        for write_attempts in self.write_attempts.values():
-            write_attempts.end()
-
-    # -- results ------------------------------------------------------------------------------
-
-    def keys_at(self, indexes: Iterable[int]) -> list[bytes]:
-        return [self._columns[0][index] for index in indexes]
-
-    def answered(self, answer: Values, indexes: Sequence[int]) -> dict[int, KvtwistError]:
-        """Take in the answer to a box.
-
-        :returns: the errors of single keys, by index. Pass them to `failed`.
-        """
-        errors = answer["errors"]
-        try:
-            results = self._results_of(answer)
-            if not len(indexes) == len(results) == len(results if errors is None else errors):
-                raise ValueError("the numbers of keys and results in the answer differ")
-        except ValueError as error:
-            return dict.fromkeys(indexes, OutcomeUnknown(str(error)))
-        failed: dict[int, KvtwistError] = {}
-        for index, result in zip(indexes, results, strict=True):
-            self._results[index] = result
-        for index, packed in zip(indexes, errors or (), strict=False):
-            if packed is not None:
-                self._results[index] = _NO_RESULT
-                failed[index] = unpack_error(packed)
-        if self.write_attempts:
-            self._end_writes(index for index in indexes if self._results[index] is not _NO_RESULT)
-        return failed
-
-    def failed(self, indexes: Sequence[int], error: KvtwistError) -> None:
-        """Take in an error of these keys. It is final unless the client may send them again."""
-        for index in indexes:
-            write_attempts = self.write_attempts.get(index)
-            try:
-                if write_attempts is not None:
-                    write_attempts.classify_error(self.command, error)
-                elif not is_retryable(self.command, error):
-                    raise error
-                self.last_errors[index] = error
-            except KvtwistError as final:
-                self.failed_for_good((index,), final)
-
-    def failed_for_good(self, indexes: Sequence[int], error: KvtwistError) -> None:
-        """Take in the final error of these keys."""
-        self._errors.update(dict.fromkeys(indexes, error))
-
-    def single_answered(self, result: _Result, index: int) -> None:
-        self._results[index] = result
-
-    def unfinished(self, indexes: Iterable[int] | None = None) -> list[int]:
-        """The indexes of the keys that have neither a result nor a final error.
-
-        :param indexes: look only at these keys.
-        """
-        results, errors = self._results, self._errors
-        return [
-            index
-            for index in (range(len(results)) if indexes is None else indexes)
-            if results[index] is _NO_RESULT and index not in errors
-        ]
-
-    def outcome(self) -> dict[_Key, _Result]:
+    async def outcome(self) -> dict[_Key, Any]:
         """The results, in the order of the caller's keys.
 
         :raises ManyFailed: when a key has an error.
         """
-        if not self._errors:
-            return dict(zip(self._keys, self._results, strict=True))
-        errors = {self._keys[index]: self._errors[index] for index in sorted(self._errors)}
-        results = {
-            key: result
-            for key, result in zip(self._keys, self._results, strict=True)
-            if result is not _NO_RESULT
-        }
-        first, error = next(iter(errors.items()))
-        raise ManyFailed(
-            f"{len(errors)} of {len(self._keys)} keys failed, the first {first!r}: {error}",
-            results=results,
-            errors=errors,
+        try:
+            await self.run()
+        finally:
+            for attempts in [*self._writes.values()]:
+                attempts.end()
+        names, done = self._names, self._results
+        found = {name: done[at] for at, name in enumerate(names) if at in done}
+        if len(done) == len(names):
+            return found
+        errors = {name: self._error(at) for at, name in enumerate(names) if at not in done}
+        raise many_failed(found, errors)
+
+    def _error(self, index: int) -> KvtwistError:
+        return self._final_errors.get(index) or self.runner.final_error(
+            self.last_errors.get(index), self._timeout_seconds, self._writes.get(index)
         )
+
+    def fill(self, parts: list[Part], is_apart: bool) -> list[Part]:
+        """Each partition gets a share of the box, so that none uses up the room in its session."""
+        chosen = parts[:1] if is_apart else sorted(parts, key=lambda each: len(each.indexes))
+        del parts[: len(chosen)]
+        box, room, room_bytes = [], APART_KEYS_MAX if is_apart else BOX_KEYS_MAX, BOX_BYTES_MAX
+        for position, rest in enumerate(chosen):
+            count = -(-room // (len(chosen) - position))
+            if self._size_bytes > BOX_BYTES_MAX:
+                for index in rest.indexes[:count]:
+                    if self._size_of(index) > BOX_BYTES_MAX:
+                        rest.indexes.remove(index)
+                        self.begin(self._send_single(index))
+                sums = [0, *accumulate(map(self._size_of, rest.indexes[:count]))]
+                count = bisect_right(sums, room_bytes) - 1
+                room_bytes -= sums[count]
+            part = Part(rest.partition, rest.indexes[:count], rest.failures, rest.seconds)
+            del rest.indexes[:count]
+            if part.indexes:
+                if not self._has_seqs(part, rest):
+                    continue
+                box.append(part)
+                room -= len(part.indexes)
+            if rest.indexes:
+                parts.append(rest)
+        return box
+
+    def _size_of(self, index: int) -> int:
+        return sum([len(column[index]) for column in self._columns])
+
+    def _has_seqs(self, part: Part, rest: Part) -> bool:
+        """Whether the writes of *part* can be sent now. Otherwise both parts are queued later."""
+        sessions, writes = self.runner.sessions, self._writes
+        if not (self._is_write and sessions.are_used_for(self._single)):
+            return True
+        missing = [at for at in part.indexes if at not in writes or not writes[at].request_id()]
+        if not missing:
+            return True
+
+        async def reserve() -> None:
+            number, key = part.partition.number, self.keys[missing[0]]
+            session, first = await sessions.reserve(number, key, len(missing), self.deadline)
+            for seq, index in enumerate(missing, first):
+                writes[index] = WriteAttempts(sessions, session, seq)
+
+        async def queue_later() -> None:
+            try:
+                await reserving
+            except KvtwistError as error:
+                both = replace(part, indexes=part.indexes + rest.indexes)
+                await self.retry(both, dict.fromkeys(both.indexes, error))
+            else:  # as two, because keys that have seqs must never wait for more
+                self.queue([part, rest])
+
+        reserving = Deferred.fromCoroutine(reserve())
+        if reserving.called and reserving.result is None:
+            return True
+        self.begin(queue_later())
+        return False
+
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, int]:
+        columns = ([*map(column.__getitem__, indexes)] for column in self._columns)
+        arguments: Values = dict(zip(("keys", "values"), columns, strict=False)) | self._common
+        if self._writes:
+            ids = [self._writes[index].request_id() or b"" for index in indexes]
+            arguments["request_ids"] = b"".join(ids)
+        size_bytes = sum(map(len, arguments.get("values", ())))
+        return arguments, weight_of(len(indexes), size_bytes), size_bytes
+
+    def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
+        packed = answer["errors"]
+        try:
+            found = self._results_of(answer)
+            if not len(indexes) == len(found) == len(found if packed is None else packed):
+                raise ValueError("the numbers of keys and results in the answer differ")
+        except ValueError as error:
+            self._unfit.update(indexes)
+            raise OutcomeUnknown(str(error)) from error
+        for index, leader in zip(indexes, answer["answered_by"] or (), strict=False):
+            if leader:
+                name = leader.decode(errors="replace")
+                self.runner.set_leader(self.keys[index], name, self.is_stale)
+        self._results.update(zip(indexes, found, strict=True))
+        pairs = zip(indexes, packed or (), strict=False)
+        errors = {index: unpack_error(each) for index, each in pairs if each is not None}
+        for index, key_error in errors.items():
+            del self._results[index]
+            if isinstance(key_error, Overloaded) and not key_error.setting:
+                self._unfit.add(index)
+        for index in indexes if self._writes else ():
+            if index not in errors:
+                self._writes.pop(index).end()
+        return errors
+
+    def may_retry(self, index: int, error: KvtwistError) -> bool:
+        attempts = self._writes.get(index)
+        try:
+            if attempts is not None:
+                attempts.classify_error(self.command, error)
+            elif not is_retryable(self.command, error):
+                self._final_errors[index] = error
+                return False
+        except KvtwistError as final:
+            self._final_errors[index] = final.with_traceback(None)
+            self._writes.pop(index).end()
+            return False
+        if isinstance(error, KeyLocked):
+            self.begin(self._send_single(index, error))
+        elif index in self._unfit and not self._is_write:
+            self.begin(self._send_single(index))
+        else:
+            return True
+        return False
+
+    async def _send_single(self, index: int, locked: KeyLocked | None = None) -> None:
+        runner, attempts = self.runner, self._writes.pop(index, None)
+        if attempts is None and self._is_write:
+            attempts = WriteAttempts(runner.sessions)
+        columns = (column[index] for column in self._columns)
+        arguments = dict(zip(("key", "value"), columns, strict=False)) | self._common
+        seconds = self._timeout_seconds
+        request = Request(runner, self._single, arguments, self.deadline, seconds, attempts)
+        if locked is not None:
+            request.attempts, request.last_error = 1, locked
+        try:
+            self._results[index] = await runner.run(request)
+        except KvtwistError as error:
+            self._final_errors[index] = error
+
+
+def many_failed(found: Mapping[Any, Any], errors: Mapping[Any, KvtwistError]) -> ManyFailed:
+    first, error = next(iter(errors.items()))
+    text = f"{len(errors)} of {len(errors) + len(found)} keys failed, the first {first!r}: {error}"
+    return ManyFailed(text, results=found, errors=errors)

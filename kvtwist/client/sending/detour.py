@@ -1,7 +1,7 @@
 """Decides when the client has a tunnel to a member, and through which node.
 
-A tunnel begins when the member's address has failed, or has not accepted a connection within
-`HEAD_START_SECONDS`. It ends when the route has a better link, and its last request is answered.
+A tunnel begins when the member's address has failed, is quiet, or has not accepted a connection
+within `HEAD_START_SECONDS`. It ends when the route has a better link, and has no request left.
 
 Each attempt begins with a dry run on a connection that exists. So a dead member costs the other
 nodes no TLS handshakes, and no request waits for a tunnel that cannot come.
@@ -109,7 +109,7 @@ class Detour:
         if self._member or self.link is None:
             return
         connection = self.link.connection
-        if connection is not None and connection.has_calls:
+        if connection is not None and not connection.calls_in_flight.is_empty:
             self._after(LINGER_SECONDS, self._end_if_idle)
         else:
             self.stop()

@@ -1,284 +1,206 @@
-"""Guesses which node to ask for a key: the one that leads the key's partition.
+"""Guesses which node to ask for a partition. All calls share the guesses, and all correct them.
 
-The first guess comes from the partition map, which any node can send. If the map names no leader,
-the client asks the partition's owner, or the next replica if the owner is suspect. Three things
-correct a guess:
-
-* A node that forwards a request names the leader in its answer.
-* A node that cannot serve a partition may be cut off from the other nodes. The client then asks the
-  partition's next replica. All later requests begin with the new guess.
-* A node that does not answer at all may be frozen. The client then guesses another leader for all
-  partitions of this node.
+* A node names the leader: in its map, in an answer that it has forwarded, or in `NotLeader`.
+* A node cannot serve a partition. The client then asks the partition's next replica.
+* A node is silent. The client asks others for all its partitions, until it hears from it again.
 
 A stale read can go to any replica. The client draws one for each partition, and stays with it until
-one of the same three things happens. So a frozen node costs one wait, and a program rarely sees an
-older value than before.
+it fails. So a program rarely sees an older value than before.
 
-The map can change: a node that cannot be reached may have moved to another address, and partitions
-move to other nodes. Then the client fetches a new map in the background. An old map costs one more
-hop, and never gives a wrong answer. An idle client follows, too: it asks for the epoch once a
-second. So it knows the new members before the last of the old ones has left.
+Long polls, pages and large requests have long timeouts. If their node is silent or late, the client
+asks another one. It *recalls* them if that names a new leader, or a tunnel reaches the old one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any
+from dataclasses import dataclass
+from typing import Final
 
-from twisted.internet.defer import Deferred, TimeoutError
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred
 
 from kvtwist.client.sending.links import Links, log_if_bug
+from kvtwist.client.sending.maps import Maps
+from kvtwist.client.sending.retries import ATTEMPT_SECONDS, lesson_of
 from kvtwist.client.sending.route import Route
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.ring import partition_of
-from kvtwist.errors import NotSent, OutcomeUnknown, UnknownCommand
-from kvtwist.wire import commands
-from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.values import read_topology
+from kvtwist.errors import KvtwistError, NoAnswer
+from kvtwist.wire.connection.call import Call
+from kvtwist.wire.connection.link import Link
 
-LOOK_SECONDS = 1.0
-"""The client looks for another partition map at most this often."""
-MAP_SECONDS_MIN = 0.5
-"""A node has this long to send its map, even if the caller has less time left."""
-BLIND_LOOK_SECONDS = 10.0
-"""The same without a reason, if nodes are too old to tell their epoch."""
+UPLOAD_BYTES: Final = 256 << 10
+"""A ping can be stuck behind a request of this size, so that a healthy node seems silent. Such a
+request is recalled only from a node that does not lead."""
+
+
+@dataclass(slots=True, eq=False)
+class Partition:
+    """The guesses for one partition.
+
+    :ivar leader: for the commands that no node forwards. It leads to a member.
+    :ivar route: for the others: to the leader, or to any node if that one is out of reach.
+    :ivar replica: for stale reads; ``None`` before the first one.
+    :ivar is_doubtful: whether a guess has failed since the last answer to a box.
+    """
+
+    number: int
+    replicas: tuple[Member, ...]
+    leader: Route
+    route: Route
+    replica: Route | None = None
+    is_doubtful: bool = False
 
 
 class LeaderGuesses:
-    """Finds the node to ask.
+    """:ivar partitions: by number; empty before the first map."""
 
-    :param seconds: the clock for deadlines.
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._seconds = links.timeouts.seconds
+        self.partitions: list[Partition] = []
+        self.maps = Maps(links)
+        self.maps.listeners.append(self._follow)
+        links.check_calls = self._check_calls
 
-    :ivar partition_map: the last one that a node has sent; ``None`` before the first one.
-    :ivar links: for each partition, the link to the node that probably leads it.
-    :ivar replica_links: for each partition, the link for stale reads; empty before the first one.
-    :ivar on_partition_map: called with each new partition map.
-    """
+    def locate(self, key: bytes) -> Partition:
+        return self.partitions[partition_of(key, len(self.partitions))]
 
-    def __init__(self, reactor: Any, links: Links, seconds: Callable[[], float]) -> None:
-        self._reactor = reactor
-        self._all_links = links
-        self._seconds = seconds
-        self.partition_map: PartitionMap | None = None
-        self.links: list[Route] = []
-        self.replica_links: list[Route] = []
-        self.on_partition_map: Callable[[PartitionMap], None] = lambda partition_map: None
-        self._waiting_for_map: list[Deferred[PartitionMap]] = []
-        self._looking: list[Deferred[None]] = []
-        self._next_look_seconds = self._next_poll_seconds = 0.0
-        links.on_ping = self._poll
-
-    def links_for(self, is_stale: bool) -> list[Route]:
-        """For each partition, the link for a request; empty without a partition map."""
-        partition_map, links = self.partition_map, self._all_links
-        if not is_stale:
-            return self.links
-        if not self.replica_links and partition_map is not None and not links.is_stopped:
-            rows = map(partition_map.preferred_replicas, range(len(partition_map.replicas)))
-            drawn = map(links.draw, rows)
-            self.replica_links = [links.to(member.address) for member in drawn]
-        return self.replica_links
+    def guess(self, partition: Partition, is_stale: bool) -> Route:
+        """For a command that nodes forward."""
+        links, known = self._links, self.maps.current
+        if is_stale and partition.replica is None and known and not links.is_stopped:
+            member = links.draw(known.preferred_replicas(partition.number))
+            partition.replica = links.to(member.address)
+        return (is_stale and partition.replica) or partition.route
 
     def connected(self, key: bytes, is_stale: bool) -> tuple[int, Route | None]:
-        """The partition of *key*, and the link for the request, if that has a connection."""
-        links = self.links_for(True) if is_stale else self.links
-        if not links:
+        """The partition of *key*, and the guess for it, if that has a connection."""
+        partitions = self.partitions
+        if not partitions:
             return 0, None
-        partition = partition_of(key, len(links))
-        link = links[partition]
-        return partition, link if link.connection is not None else None
+        number = partition_of(key, len(partitions))
+        route = self.guess(partitions[number], True) if is_stale else partitions[number].route
+        return number, route if route.connection is not None else None
 
-    async def link_for(self, key: bytes, is_stale: bool, seconds: float) -> Route:
-        """The link for the next attempt with *key*. It has a connection.
+    async def reach(self, partition: Partition, is_stale: bool, seconds: float) -> Route:
+        """The route for the next attempt. It has a connection.
 
         :raises NotSent: when the client can reach no node within *seconds*.
         """
-        end = self._seconds() + seconds
-        partition_map = self.partition_map or await self.fetch_map(seconds)
-        link = self.links_for(is_stale)[partition_map.partition_of(key)]
-        if link.is_first_attempt:
-            await link.when_first_attempt_ended(max(0.0, end - self._seconds()))
-        if link.connection is None:
-            self.guess_next(key, link)
-            _, other = self.connected(key, is_stale)
-            return other or await self._all_links.any(max(0.0, end - self._seconds()))
-        return link
+        end, route = self._seconds() + seconds, self.guess(partition, is_stale)
+        await route.when_first_attempt_ended(seconds)
+        if route.connection is None:
+            self._replace(partition, route)
+            route = self.guess(partition, is_stale)
+        return route if route.connection else await self._links.any(end - self._seconds())
 
-    def guess_next(self, key: bytes, failed: Route) -> None:
-        """Guess the next replica: the node at *failed* could not serve the partition of *key*.
+    def learn(self, partition: Partition, asked: Route, error: KvtwistError) -> None:
+        """An attempt has failed. Of many that fail together, only the first changes a guess."""
+        lesson = lesson_of(error)
+        if lesson == "silent":
+            asked.link.silence.note()
+            self.avoid(asked)
+        elif lesson == "moved":
+            self.maps.look_for_changes()
+        elif lesson != "nothing" and not self.set_leader(partition, getattr(error, "leader", "")):
+            self._replace(partition, asked)
 
-        Connected nodes come first. After the last replica come the other nodes, which forward. Many
-        requests may fail at once, and only the first of them changes the guess.
-        """
-        if self.links:
-            self._replace(partition_of(key, len(self.links)), failed)
+    def avoid(self, route: Route) -> None:
+        for partition in self.partitions:
+            self._replace(partition, route)
 
-    def avoid(self, silent: Route) -> None:
-        """The node at *silent* has not answered a request, not even with an error. Guess another
-        one for all its partitions, so that only this request had to wait."""
-        for partition in range(len(self.links)):
-            self._replace(partition, silent)
+    def set_leader(self, partition: Partition, name: str, is_stale: bool = False) -> bool:
+        """A node has named the member that answers. Returns whether the client knows it."""
+        member = self.maps.current.member(name) if self.maps.current else None
+        if member is None or self._links.is_stopped:
+            return False
+        self._point(partition, self._links.to(member.address), is_stale)
+        return True
 
-    def _replace(self, partition: int, failed: Route) -> None:
-        for guesses in (self.links, self.replica_links):
-            if guesses and guesses[partition] is failed:
-                guesses[partition] = self._after(partition, failed)
-
-    def _after(self, partition: int, failed: Route) -> Route:
-        partition_map, links = self.partition_map, self._all_links
-        if partition_map is None or links.is_stopped:
-            return failed
-        if failed.connection is None:
-            self.look_for_changes()
-        replicas = [links.to(member.address) for member in partition_map.replicas[partition]]
-        order = [*dict.fromkeys([*replicas, *links.all(), failed])]  # it may have been dropped
-        index = order.index(failed)
-        others = [*order[index + 1 :], *order[:index]]
-        return min(others, key=_is_down, default=failed)
-
-    async def fetch_map(self, seconds: float) -> PartitionMap:
-        """Ask any node for the partition map.
-
-        All callers share one request. A new client may have thousands of callers at once: if each
-        of them asked, the client would be busy until all of them had timed out.
-
-        :raises NotDone: when no map arrives within *seconds*. The caller's request was not sent
-            yet, so this error is safe for a write, too.
-        """
-        waiting: Deferred[PartitionMap] = Deferred()
-        self._waiting_for_map.append(waiting)
-        if len(self._waiting_for_map) == 1:
-            Deferred.fromCoroutine(self._fetch_map(seconds)).addBoth(self._map_fetched)
-        try:
-            return await waiting.addTimeout(seconds, self._reactor)
-        except TimeoutError as error:
-            raise self._all_links.unreachable() from error
-
-    def _map_fetched(self, result: PartitionMap | Failure) -> None:
-        """Give all callers the map, or the error."""
-        callers, self._waiting_for_map = self._waiting_for_map, []
-        _give_to_all(callers, result)
-
-    async def _fetch_map(self, seconds: float) -> PartitionMap:
-        link = await self._all_links.any_link(seconds)
-        seconds = max(seconds, MAP_SECONDS_MIN)
-        try:
-            partition_map = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
-        except OutcomeUnknown as error:
-            link.disconnect("it did not answer")
-            raise NotSent(f"{link.address} did not send its partition map: {error}") from error
-        self._use(partition_map)
-        return partition_map
-
-    def _use(self, partition_map: PartitionMap) -> None:
-        self._all_links.set_cluster_id(partition_map.cluster_id)
-        addresses = map(partition_map.leader_address, range(len(partition_map.replicas)))
-        self.links = [self._all_links.to(address) for address in addresses]
-        self.replica_links = []
-        self.partition_map = partition_map
-        self.on_partition_map(partition_map)
-        self._all_links.follow(partition_map)
-
-    def _poll(self) -> None:
-        """Ask any node whether it has a later map."""
-        links, now = self._all_links, self._seconds()
-        if now < self._next_poll_seconds or not (connected := links.connected_links()):
+    def _point(self, partition: Partition, route: Route, is_stale: bool = False) -> None:
+        if not is_stale:
+            partition.leader = route
+        if route.link.silence.is_noted:
             return
-        self._next_poll_seconds = now + LOOK_SECONDS * 0.9  # pings are not exact
-        links.drop_unused()
-        links.redial_misled()
-        asking = links.draw(connected).call(commands.GetEpoch, {}, LOOK_SECONDS)
-        asking.addCallbacks(self._epoch_told, self._epoch_not_told).addErrback(log_if_bug)
+        if is_stale:
+            partition.replica = route
+        else:
+            partition.route = route
 
-    def _epoch_told(self, answer: Values) -> None:
-        links = self._all_links
-        known = links.followed.epoch if links.followed else 0
-        if answer["epoch"] > known or (answer["epoch"] and not links.reaches_a_member):
-            self.look_for_changes()
-
-    def _epoch_not_told(self, failure: Failure) -> None:
-        failure.trap(UnknownCommand)
-        if self._seconds() >= self._next_look_seconds + BLIND_LOOK_SECONDS:
-            self.look_for_changes()
-
-    def look_for_changes(self) -> None:
-        """Fetch the partition map in the background."""
-        if self._seconds() >= self._next_look_seconds:
-            self._next_look_seconds = self._seconds() + LOOK_SECONDS
-            self.look_now().addErrback(log_if_bug)
-
-    def look_now(self) -> Deferred[None]:
-        """Fetch the partition map, and keep the guesses unless the members have changed.
-
-        All callers share one request: a program can have a thousand watches. It fails with a
-        `KvtwistError` if the node does not send the map.
-        """
-        looking: Deferred[None] = Deferred()
-        self._looking.append(looking)
-        if len(self._looking) == 1:
-            Deferred.fromCoroutine(self._use_if_changed()).addBoth(self._looked)
-        return looking
-
-    def _looked(self, result: Failure | None) -> None:
-        callers, self._looking = self._looking, []
-        _give_to_all(callers, result)
-
-    async def _use_if_changed(self) -> None:
-        links = self._all_links
-        link = await links.any_link(LOOK_SECONDS)
-        found = read_topology(await link.call(commands.DescribeTopology, {}, LOOK_SECONDS))
-        known = self.partition_map
-        if known is None:  # no request has needed one, and the first may find another cluster
-            known = links.followed or found
-            is_later = found.cluster_id == known.cluster_id and found.epoch >= known.epoch
-            if is_later or not links.reaches_a_member:
-                links.follow(found)
-        elif found.epoch < known.epoch:
+    def _replace(self, partition: Partition, failed: Route) -> None:
+        links = self._links
+        if links.is_stopped or failed not in (partition.leader, partition.route, partition.replica):
             return
-        elif found.members != known.members:
-            self._use(found)
-        else:  # the guesses stay: they are better than those of a node that was cut off
-            self.partition_map = found
-            links.follow(found)
+        if failed.connection is None:  # it may have moved
+            self.maps.look_for_changes()
+        replicas = [links.to(member.address) for member in partition.replicas]
+        following = _after(failed, [*replicas, *links.all()])
+        partition.is_doubtful = True
+        if partition.leader is failed:
+            partition.leader = _after(failed, replicas)
+        if partition.route is failed:
+            partition.route = following
+        if partition.replica is failed:
+            partition.replica = following
 
-    async def wait_for_first_attempts(self, links: Iterable[Route], seconds: float) -> None:
-        """Wait until the first attempt to connect with each of *links* has ended, for *seconds* at
-        most."""
-        end = self._seconds() + seconds
-        for link in dict.fromkeys(links):
-            if link.is_first_attempt:
-                await link.when_first_attempt_ended(max(0.0, end - self._seconds()))
+    def _follow(self, found: PartitionMap) -> None:
+        """A node that is cut off knows no leaders. Then the guesses of unchanged rows stay."""
+        rows = [*enumerate(found.replicas)]
+        routes = [self._links.to(found.leader_address(number)) for number, _ in rows]
+        if not self.partitions:
+            self.partitions = [Partition(at, row, routes[at], routes[at]) for at, row in rows]
+        for partition, (number, row) in zip(self.partitions, rows, strict=True):
+            if row != partition.replicas:
+                partition.replicas, partition.replica = row, None
+            elif found.leaders[number] is None:
+                continue
+            self._point(partition, routes[number])
 
-    def forget(self) -> None:
-        """Drop the partition map, because it is out of date."""
-        self.partition_map = None
-        self.links = []
-        self.replica_links = []
+    def _stuck(self, link: Link) -> list[Call]:
+        calls, long_ago = link.calls(), self._seconds() - ATTEMPT_SECONDS
+        if link.silence.is_noted:
+            return calls
+        if self.maps.current is None or self.maps.current.engine:  # each gateway says that it leads
+            return []
+        prompt = (each for each in calls if not each.may_be_parked)
+        return [each for each in prompt if each.deadline - each.timeout_seconds < long_ago]
 
-    def set_leader(self, key: bytes, name: str, is_stale: bool) -> None:
-        """A node has forwarded a request for *key*, and this member has answered it."""
-        partition_map = self.partition_map
-        leader = partition_map.member(name) if partition_map is not None else None
-        if leader is not None and partition_map is not None:
-            self.answered(partition_map.partition_of(key), leader, is_stale)
+    def _check_calls(self, link: Link) -> None:
+        """Only the replicas of a partition know its leader. Any gateway will do."""
+        links, witnesses = self._links, dict[Link, None]()
+        for number in {number for call in self._stuck(link) for number in call.partitions}:
+            others = [each for each in links.connected_links() if _is_other(each, link)]
+            replicas = [links.to(each.address).link for each in self.partitions[number].replicas]
+            asked = [each for each in replicas if each in others] or others
+            if asked and witnesses.keys().isdisjoint(asked):
+                witnesses[links.draw(asked)] = None
+        for witness in witnesses:
+            Deferred.fromCoroutine(self._recall(link, witness)).addErrback(log_if_bug)
 
-    def answered(self, partition: int, member: Member, is_stale: bool = False) -> None:
-        """*member* has answered for *partition*."""
-        if self.links and not self._all_links.is_stopped:
-            self.links_for(is_stale)[partition] = self._all_links.to(member.address)
+    async def _recall(self, link: Link, witness: Link) -> None:
+        found, there = await self.maps.ask(witness), link.handshake
+        for call in self._stuck(link):
+            is_cut = link.silence.is_noted and call.size_bytes <= UPLOAD_BYTES
+            for leader in filter(None, map(found.leaders.__getitem__, call.partitions)):
+                is_deposed = there and there.name != leader.name and not found.engine
+                route = self._links.to(leader.address)
+                if (is_cut or is_deposed) and route.connection and _is_other(route.link, link):
+                    error = NoAnswer("no answer, and there is another way to the leader")
+                    error.is_overtaken = True  # so that it is held against no other link
+                    link.recall(call, error)
 
 
-def _give_to_all(callers: list[Deferred[Any]], result: object) -> None:
-    """Fire those that were not cancelled, and whose time is not up."""
-    if isinstance(result, Failure) and all(each.called for each in callers):
-        log_if_bug(result)
-    for each in callers:
-        if not each.called:
-            each.callback(result)
+def _is_other(link: Link, stuck: Link) -> bool:
+    return link is not stuck and not link.silence.is_noted
 
 
-def _is_down(link: Route) -> tuple[bool, bool]:
-    """Sorts connected links first, then those whose first attempt to connect is under way."""
-    return link.connection is None, not link.is_first_attempt
+def _after(failed: Route, routes: list[Route]) -> Route:
+    """The next one in turn. Those that answer come first, then those that are still connecting."""
+    order = [*dict.fromkeys([*routes, failed])]  # it may have been dropped
+    index = order.index(failed)
+    return min([*order[index + 1 :], *order[:index]], key=_rank, default=failed)
+
+
+def _rank(route: Route) -> tuple[bool, bool]:
+    return route.connection is None or route.link.silence.is_noted, not route.is_first_attempt

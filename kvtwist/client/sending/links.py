@@ -59,6 +59,7 @@ class Links:
     :ivar cluster_id: the cluster that this client works with; empty before the first answer.
     :ivar followed: the map that says which member is at which address; ``None`` before the first.
     :ivar on_ping: called about once a second for each connection.
+    :ivar check_calls: called with a link at each of its pings, and often while it is silent.
     :ivar is_stopped: whether the client can send nothing more.
     :ivar why_stopped: the reason, for errors.
     :ivar is_inherited: whether the client belongs to the parent of this process.
@@ -84,6 +85,7 @@ class Links:
         self.is_inherited = False
         self.followed: PartitionMap | None = None
         self.on_ping: Callable[[], None] = lambda: None
+        self.check_calls: Callable[[Link], None] = lambda _: None
         self._pauses: _Waiters = {}
         self._waiting: _Waiters = {}  # for a connection
         self._routes: dict[Address, Route] = {}
@@ -135,7 +137,8 @@ class Links:
             limits=LIMITS,
             write_batch=self._write_batch,
             tls=self._tls,
-            on_ping=lambda: self.on_ping(),
+            on_ping=self._pinged,
+            on_silence=lambda link: self.check_calls(link),
             **options,
         )
         link.on_change(self._link_changed)
@@ -194,6 +197,14 @@ class Links:
         if self.followed is not None:
             cluster_id, names = _places(self.followed)
             route.expect(cluster_id, names.get(route.address, ""))
+
+    def _pinged(self, link: Link) -> None:
+        """*link* may have become quiet, or be heard again."""
+        route = self._routes.get(link.address)
+        if link.is_quiet or (route and (route.link is not route.direct or route.detour.link)):
+            self._choose(self.all())
+        self.on_ping()
+        self.check_calls(link)
 
     def _link_changed(self, link: Link) -> None:
         self._choose(self.all())
@@ -266,9 +277,15 @@ class Links:
         """
         return await self._one_of(lambda: [each for each in self.all() if each.connection], seconds)
 
-    async def any_link(self, seconds: float) -> Link:
-        """The same for `connected_links`."""
-        return await self._one_of(self.connected_links, seconds)
+    async def any_link(self, seconds: float, failed: Link | None = None) -> Link:
+        """The same for `connected_links`: if possible, neither a silent nor the *failed* one."""
+
+        def find() -> list[Link]:
+            found = self.connected_links()
+            heard = [each for each in found if not each.silence.is_noted] or found
+            return [each for each in heard if each is not failed] or heard
+
+        return await self._one_of(find, seconds)
 
     async def _one_of(self, find: Callable[[], Sequence[_Item]], seconds: float) -> _Item:
         end = self.timeouts.seconds() + seconds
@@ -284,6 +301,9 @@ class Links:
     def draw(self, items: Sequence[_Item]) -> _Item:
         """One of *items*, at random."""
         return items[int(self._random() * len(items)) % len(items)]
+
+    def jittered(self, seconds: float) -> float:
+        return seconds * (1 + self._random()) / 2
 
     def unreachable(self) -> NotSent:
         """An error that says for each node why the client cannot use it."""
@@ -395,6 +415,14 @@ def log_if_bug(failure: Failure) -> None:
     """The errback of work whose result nobody needs any more."""
     if not failure.check(KvtwistError, CancelledError):
         _log.failure("a bug in the client", failure)
+
+
+def kvtwist_error(failure: Failure) -> KvtwistError:
+    """The `KvtwistError` in *failure*. Any other exception is a bug, and is raised."""
+    error = failure.value
+    if not isinstance(error, KvtwistError):
+        failure.raiseException()
+    return error
 
 
 def abandon(work: Deferred[Any]) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from typing import NoReturn
 
@@ -11,22 +12,21 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.client.sending.calls import ParkedCall, QueuedCall, is_crowded
-from kvtwist.client.sending.leaders import LeaderGuesses
-from kvtwist.client.sending.links import Links
-from kvtwist.client.sending.route import Route
-from kvtwist.client.sending.runner import (
-    ATTEMPT_MS,
+from kvtwist.client.sending.retries import (
     ATTEMPT_SECONDS,
     GRACE_SECONDS,
-    RequestRunner,
+    attempt_seconds,
+    lesson_of,
     whole_ms,
 )
+from kvtwist.client.sending.route import Route
+from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.watch_starts import WatchStarts
 from kvtwist.core.address import Address
-from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import (
     KeyLocked,
+    KvtwistError,
     NotDone,
     NotLeader,
     OutcomeUnknown,
@@ -45,65 +45,50 @@ NO_LEADER = "it knows no leader: an election is under way, or there is no quorum
 class NodeCalls:
     """Carries out `kvtwist.client.Client.ask`, ``ask_leader`` and ``change_map``."""
 
-    def __init__(
-        self,
-        links: Links,
-        leaders: LeaderGuesses,
-        runner: RequestRunner,
-        seconds: Callable[[], float],
-    ) -> None:
-        self._links = links
-        self._leaders = leaders
+    def __init__(self, runner: RequestRunner) -> None:
         self._runner = runner
-        self._seconds = seconds
+        self._links, self._leaders, self._seconds = runner.links, runner.leaders, runner.seconds
         self._watch_starts = WatchStarts(self._send_watch)
 
     async def ask_leader(
-        self, partition: int, command: type[amp.Command], arguments: Values, timeout_seconds: float
+        self, number: int, command: type[amp.Command], arguments: Values, timeout_seconds: float
     ) -> tuple[Member, Values]:
-        runner = self._runner
-        deadline, partition_map = (
-            self._seconds() + timeout_seconds,
-            self._leaders.partition_map,
-        )
-        named = self._leaders.links[partition].member if partition_map is not None else ""
-        avoided, locked, is_redirected = None, None, False
-        for attempt in count():
-            # Members may have moved since the last attempt, or new ones may have joined.
-            if partition_map is None or (attempt and not is_redirected):
-                partition_map = await runner.topology(timeout_seconds, deadline)
-            replicas = partition_map.replicas[partition]
-            known = (partition_map.member(named), partition_map.leaders[partition], *replicas)
-            possible = [each for each in known if each is not None and each.name != avoided]
-            member = (possible or replicas)[0]
-            seconds = max(0.0, deadline - self._seconds())
+        """An attempt may take all the time: the size of its answer is unknown. It ends earlier if
+        it is recalled (`kvtwist.client.sending.leaders`)."""
+        deadline, locked = self._seconds() + timeout_seconds, None
+        for failures in count(1):
+            known = await self._runner.topology(timeout_seconds)
+            partition = self._leaders.partitions[number]
+            route, seconds = partition.leader, max(0.0, deadline - self._seconds())
+            member = known.member(route.member) or partition.replicas[0]
             try:
-                answer = await self.ask(member.address, command, dict(arguments), seconds)
-            except Overloaded as error:
-                await self._wait_for_room(error, attempt, deadline)
-                named = member.name
-            except (NotLeader, Unavailable) as error:
-                named, avoided = getattr(error, "leader", ""), member.name
-                # Not twice in a row: two nodes can name each other.
-                is_redirected = not is_redirected and partition_map.member(named) is not None
-                if not is_redirected:
-                    await runner.pause(attempt, deadline)
+                asking = self.ask(member.address, command, dict(arguments), seconds, (number,))
+                return member, await asking
+            except (NotLeader, Unavailable, Overloaded) as error:
+                if isinstance(error, Overloaded) and not is_crowded(error):
+                    raise
                 if isinstance(error, KeyLocked | NotLeader):
                     locked = error if isinstance(error, KeyLocked) else None
-                if self._seconds() >= deadline or self._links.is_stopped:
-                    why = NO_LEADER if isinstance(error, NotLeader) and not named else error
-                    # The deadline may have cut the last attempt short.
-                    raise locked or Unavailable(
-                        f"partition {partition} cannot be read from {member.name} at "
-                        f"{member.address}: {why}{runner.timeout_note(timeout_seconds)}",
-                        waiting_for=[member.name],
-                    ) from (None if locked else error)
-                if error is locked:  # only the leader says so
-                    named, avoided = member.name, None
-            else:
-                self._leaders.answered(partition, member)
-                return member, answer
+                if not (locked and self._seconds() >= deadline):  # which has cut it short
+                    self._leaders.learn(partition, route, error)
+                if await self.pause(failures, deadline, error):
+                    continue
+                if locked or isinstance(error, Overloaded):
+                    raise locked or error from None
+                why = NO_LEADER if isinstance(error, NotLeader) and not error.leader else error
+                raise Unavailable(
+                    f"partition {number} cannot be read from {member.name} at "
+                    f"{member.address}: {why}{self._runner.timeout_note(timeout_seconds)}",
+                    waiting_for=[member.name],
+                ) from error
         raise AssertionError("unreachable: counting never ends")
+
+    async def pause(self, failures: int, deadline: float, error: KvtwistError) -> bool:
+        """`RequestRunner.pause` for a command that no node forwards. A map may name its leader."""
+        if await self._runner.pause(failures, deadline, error) and lesson_of(error) == "useless":
+            with suppress(KvtwistError):
+                await self._leaders.maps.fetch(min(deadline, self._seconds() + ATTEMPT_SECONDS))
+        return self._seconds() < deadline and not self._links.is_stopped
 
     def read_page(self, partition: int, arguments: Values, seconds: float) -> Deferred[Values]:
         """`ask_leader` with a `Scan`, or with a `ScanReverse` if ``reverse`` is true."""
@@ -112,36 +97,29 @@ class NodeCalls:
         asking = self.ask_leader(partition, command, arguments, seconds)
         return Deferred.fromCoroutine(asking).addCallback(lambda pair: pair[1])
 
-    async def _wait_for_room(self, error: Overloaded, attempt: int, deadline: float) -> None:
-        """Pause before the next attempt, or raise *error* if there is none."""
-        if is_crowded(error):
-            await self._runner.pause(attempt, deadline)
-        if not is_crowded(error) or self._seconds() >= deadline or self._links.is_stopped:
-            raise error
-
     async def change_map(
         self, change: str, subjects: Sequence[str], timeout_seconds: float
     ) -> None:
-        deadline, may_be_done = self._seconds() + timeout_seconds, False
-        for attempt in count():
+        deadline, may_be_done, link = self._seconds() + timeout_seconds, False, None
+        for failures in count():
             try:
-                link = await self._links.any(self._runner.attempt_seconds(deadline))
-                timeout_ms = int(backoff(attempt, ATTEMPT_MS, whole_ms(deadline - self._seconds())))
+                link = await self._links.any_link(self._runner.connect_seconds(deadline), link)
+                timeout_ms = whole_ms(attempt_seconds(failures, deadline - self._seconds()))
                 arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
                 await link.call(commands.ChangeMap, arguments, timeout_ms / 1000 + GRACE_SECONDS)
                 return
-            except Refused:
-                raise
             except (NotDone, OutcomeUnknown) as error:
                 may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
-                if self._seconds() >= deadline or self._links.is_stopped:
-                    if may_be_done:
-                        raise OutcomeUnknown(
-                            f"it is unknown whether the cluster changes, so ask again: {error}",
-                            advice="",
-                        ) from error
-                    raise Unavailable(f"the cluster was not changed: {error}") from error
-            await self._runner.pause(attempt, deadline)
+                if link is not None and lesson_of(error) == "silent":
+                    link.silence.note()
+                if not isinstance(error, Refused) and await self._runner.pause(failures, deadline):
+                    continue
+                if may_be_done:
+                    text = f"it is unknown whether the cluster changes, so ask again: {error}"
+                    raise OutcomeUnknown(text, advice="") from error
+                if isinstance(error, Refused):
+                    raise
+                raise Unavailable(f"the cluster was not changed: {error}") from error
 
     def watch(self, address: Address, arguments: Values, seconds: float) -> Deferred[Values]:
         """`ask` with a `Watch`."""
@@ -151,15 +129,27 @@ class NodeCalls:
     def _send_watch(self, address: Address, arguments: Values, seconds: float) -> Deferred[Values]:
         """Without a coroutine if possible: thousands of them keep the garbage collector busy."""
         link = self._links.connected_to(address)
+        led = () if arguments.get("consistency") else arguments["watched"]
+        request = commands.Watch, arguments, seconds, led
         if link is None:
-            return Deferred.fromCoroutine(self.ask(address, commands.Watch, arguments, seconds))
-        return self._send(link, commands.Watch, arguments, seconds)
+            return Deferred.fromCoroutine(self.ask(address, *request))
+        return self.send(link, *request)
 
-    def _send(
-        self, link: Route, command: type[amp.Command], arguments: Values, seconds: float
+    def send(
+        self,
+        link: Route,
+        command: type[amp.Command],
+        arguments: Values,
+        seconds: float,
+        partitions: Sequence[int],
     ) -> Deferred[Values]:
-        kind = ParkedCall if command in (commands.Watch, commands.ReadEvents) else QueuedCall
+        """:param partitions: which the node is expected to lead."""
+        is_parked = command in (commands.Watch, commands.Wait, commands.ReadEvents)
+        kind = ParkedCall if is_parked else QueuedCall
         call = kind(codec_of(command), self._seconds() + seconds, seconds)
+        call.partitions = partitions
+        if partitions and not is_parked:
+            link.link.silence.expect_answer()
         call.send_on(link, arguments)
         if command is commands.ScanReverse:
             call.addErrback(_cannot_reverse, link.address)
@@ -168,7 +158,12 @@ class NodeCalls:
         return call.addErrback(_nothing_changed, link.address)
 
     async def ask(
-        self, address: Address, command: type[amp.Command], arguments: Values, seconds: float
+        self,
+        address: Address,
+        command: type[amp.Command],
+        arguments: Values,
+        seconds: float,
+        partitions: Sequence[int] = (),
     ) -> Values:
         link = self._links.to(address)
         if link.is_first_attempt or link.is_resolving:
@@ -180,11 +175,11 @@ class NodeCalls:
         if command in commands.BACKUP_COMMANDS:  # a node ties its views to the connection
             link.kept = link.connection
         via = link.via
-        answer = await self._send(link, command, arguments, seconds)
+        answer = await self.send(link, command, arguments, seconds, partitions)
         if command is commands.Status and via:
             answer["via"] = via
-        elif command is commands.DescribeTopology and self._leaders.partition_map is None:
-            self._links.follow(read_topology(answer))  # the caller will ask these members
+        elif command is commands.DescribeTopology and self._leaders.maps.current is None:
+            self._leaders.maps.install(read_topology(answer))  # the caller will ask these members
         return answer
 
 

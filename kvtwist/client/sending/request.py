@@ -19,6 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.client.results import result_of
+from kvtwist.client.sending.retries import work_seconds
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.client.sending.window import (
@@ -64,7 +65,7 @@ class Request(Call):
     :ivar attempts: how many attempts have failed.
     :ivar last_error: the error of the last failed attempt.
     :ivar preparing: runs while the client prepares the next attempt.
-    :ivar size_bytes: its attempts get the time to send so much. 0 for a small request.
+    :ivar work_seconds: each attempt gets so much more time. 0 for a small request.
     :ivar kind: of its window; an index of `kvtwist.client.sending.window.Windows.by_kind`.
     :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
     :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
@@ -74,10 +75,10 @@ class Request(Call):
     link: Route | None = None
     attempts = 0
     last_error: KvtwistError | None = None
-    preparing: Deferred[None] | None = None
+    preparing: Deferred[Any] | None = None
     is_retrying = False
     weight = 1
-    size_bytes = 0
+    work_seconds = 0.0
     kind = WRITES
     window: Window | None = None
     sent_at = 0.0
@@ -101,8 +102,8 @@ class Request(Call):
         self.write_attempts = write_attempts
         if command is not Get:
             if len(arguments.get("value") or b"") >= BYTES_PER_WEIGHT:
-                self.size_bytes = len(arguments["value"])
-                self.weight = weight_of(1, self.size_bytes)
+                self.work_seconds = work_seconds(0, len(arguments["value"]))
+                self.weight = weight_of(1, len(arguments["value"]))
         elif arguments.get("consistency"):
             self.kind, self.is_stale = STALE_READS, True
         else:

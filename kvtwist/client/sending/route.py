@@ -1,6 +1,6 @@
 """The way to one member, whichever link leads there now.
 
-A route takes the first of these links whose handshake has the member's name:
+A route takes the first of these links whose handshake has the member's name, a quiet one last:
 
 1. the link to the member's address;
 2. the link to any other address: members have swapped theirs, or a load balancer is there;
@@ -69,7 +69,8 @@ class Route:
     @property
     def needs_tunnel(self) -> bool:
         """Whether the route is open, and no other link leads to the member."""
-        return not self._is_stopped and (self.connection is None or self.link is self.detour.link)
+        is_cut = self.connection is None or self.link.is_quiet
+        return not self._is_stopped and (is_cut or self.link is self.detour.link)
 
     @property
     def trouble(self) -> str:
@@ -103,7 +104,8 @@ class Route:
             return
         if self.kept is None or self.kept is not self.link.connection or not self._fits(self.link):
             links = [self.direct, *others, self.detour.link] if self.member else []
-            self.link = next((each for each in links if each and self._fits(each)), self.direct)
+            fitting = [each for each in links if each and self._fits(each)]
+            self.link = min(fitting, key=lambda each: each.is_quiet, default=self.direct)
         self.connection = self.link.connection if self._fits(self.link) else None
         self._was_connected = self._was_connected or self.connection is not None
 

@@ -206,28 +206,23 @@ class ClientSessions:
 
     async def reserve(
         self, partition: int, key: bytes, count: int, deadline: float
-    ) -> tuple[ClientSession, int] | None:
+    ) -> tuple[ClientSession, int]:
         """Reserve *count* seqs in the session of a partition.
 
         :param key: any key of the partition.
-        :returns: the session and the first seq; ``None`` if the write needs no session.
+        :returns: the session and the first seq.
         :raises KvtwistError: when there is no session, or no room in it, before *deadline*. The
             write was not sent.
         """
-        while (session := await self.session(partition, key, deadline)) is not None:
+        while True:
+            session = await self.session(partition, key, deadline)
             reason = "too many writes before it have no answer yet"
             first = await self._before(session.reserve_seqs(count), deadline, reason)
             if first is not None:
                 return session, first
-        return None
 
-    async def session(self, partition: int, key: bytes, deadline: float) -> ClientSession | None:
-        """The session of a partition; opens one if there is none.
-
-        Returns ``None`` if the client does not know the cluster yet.
-        """
-        if not self.by_partition:
-            return None
+    async def session(self, partition: int, key: bytes, deadline: float) -> ClientSession:
+        """The session of a partition; opens one if there is none."""
         entry = self.by_partition[partition]
         while entry.session is None:
             if not entry.is_opening:
@@ -343,9 +338,7 @@ class WriteAttempts:
         :raises KvtwistError: when there is no session, or no room in it, before *deadline*.
         """
         if self._session is None and self._sessions.are_used_for(command):
-            place = await self._sessions.reserve(partition, key, 1, deadline)
-            if place is not None:
-                self._session, self._seq = place
+            self._session, self._seq = await self._sessions.reserve(partition, key, 1, deadline)
 
     def request_id(self) -> bytes | None:
         """The ``request_id`` for the next attempt; ``None`` for a write without a session."""

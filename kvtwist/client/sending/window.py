@@ -26,6 +26,7 @@ from heapq import heappop, heappush
 from itertools import chain
 from typing import Any, Final, Protocol
 
+from kvtwist.client.sending.retries import Pace
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
 from kvtwist.wire.connection.timeouts import PAUSE_SECONDS_MIN, Timeouts
@@ -56,8 +57,6 @@ DISK_TIMEOUT_PART: Final = 0.5
 """The time that is allowed for slow disks is at most this part of the client's timeout."""
 LATENCIES_TO_ANSWER: Final = 3
 """An answer is expected within so many times the recent latency."""
-RETRY_SECONDS: Final = 0.2
-"""From the timeout of an attempt to the next one: the wait for the node's error, and a pause."""
 IDLE_SECONDS: Final = 1.0
 """After this time without an answer, what a window has learned about the load is out of date."""
 SHED_PER_TURN: Final = 500
@@ -162,11 +161,6 @@ class Window:
         self._arrivals += 1
         heappush(self._waiting, (deadline, self._arrivals, (began + deadline) / 2, weight, waiter))
 
-    def is_late(self, began: float, deadline: float) -> bool:
-        """Whether a request with these times has too little time left to be sent (rule 1)."""
-        now = self._windows.seconds()
-        return now >= (began + deadline) / 2 and deadline <= now + self._reserve_seconds()
-
     def leave(self, weight: int) -> None:
         self.in_flight -= weight
         if self._waiting:
@@ -230,17 +224,11 @@ class Window:
         if isinstance(error, OutcomeUnknown):
             self._windows.on_slow_answer()
 
-    def answer_seconds(self) -> float:
-        """How long an answer may take at the present load."""
+    def pace(self) -> Pace:
         if self._is_out_of_date():
-            return self.disk_seconds
-        return max(self.disk_seconds, LATENCIES_TO_ANSWER * self.latency_seconds)
-
-    def attempt_seconds(self, least_seconds: float, left_seconds: float) -> float:
-        """The timeout of an attempt: all that is left, if a retry could not finish."""
-        seconds = max(least_seconds, min(self.answer_seconds(), left_seconds / 2))
-        is_last = seconds + RETRY_SECONDS + self._usual_seconds > left_seconds
-        return left_seconds if is_last and not self._is_out_of_date() else seconds
+            return Pace(self.disk_seconds, None)
+        seconds = max(self.disk_seconds, LATENCIES_TO_ANSWER * self.latency_seconds)
+        return Pace(seconds, self._usual_seconds)
 
     def shed_error(self) -> Unavailable:
         """The error of a request that gets no place."""

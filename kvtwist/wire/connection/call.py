@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
@@ -29,6 +30,7 @@ class Call(Deferred[Any]):
         flight here either, so it needs no room, and takes none from other requests.
     :ivar had_grace: whether its deadline was put off after a pause of this process. That happens
         only once: the process may pause all the time.
+    :ivar partitions: a client may send it again as soon as one of these has another leader.
     """
 
     may_be_parked = False
@@ -37,6 +39,7 @@ class Call(Deferred[Any]):
     tag = b""
     size_bytes = 0
     had_grace = False
+    partitions: Sequence[int] = ()
 
     def __init__(self, codec: Codec, deadline: float, timeout_seconds: float) -> None:
         Deferred.__init__(self, _cancelled)  # super() costs more

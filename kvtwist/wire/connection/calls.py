@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
 
-from kvtwist.errors import NoAnswer, NotSent, OutcomeUnknown, Overloaded
+from kvtwist.errors import KvtwistError, NoAnswer, NotSent, OutcomeUnknown, Overloaded
 from kvtwist.wire.amp.boxes import ERROR_CODE, ERROR_DESCRIPTION, Box, OversizedBox, Parts
 from kvtwist.wire.codecs.error_codec import read_error
 from kvtwist.wire.codecs.fast_codec import ANSWERED, read_answer, write_request
@@ -90,6 +90,9 @@ class CallsInFlight:
     @property
     def is_empty(self) -> bool:
         return not self._calls
+
+    def all(self) -> list[Call]:
+        return [*self._calls.values()]
 
     def _is_full(self) -> bool:
         """Whether any other request would exceed a limit."""
@@ -187,6 +190,12 @@ class CallsInFlight:
         """The caller has cancelled *call*: ignore its answer, or do not send it at all."""
         if self._end(call.tag) is not None:
             self._withdraw((call.tag,))
+
+    def recall(self, call: Call, error: KvtwistError) -> None:
+        """Fail *call* before its time is up, if it is in flight here."""
+        if self._calls.get(call.tag) is call:
+            self.forget(call)
+            call.failed(error)
 
     def close(self, unsent: set[bytes]) -> None:
         """Accept no more requests. `lost` follows.

@@ -368,9 +368,9 @@ class Connection(Protocol):
         return self._idle_check.reads
 
     @property
-    def has_calls(self) -> bool:
-        """Whether a request of this end waits for its answer."""
-        return not self._calls.is_empty
+    def calls_in_flight(self) -> CallsInFlight:
+        """The requests of this end that wait for their answers."""
+        return self._calls
 
     @property
     def unanswered(self) -> int:

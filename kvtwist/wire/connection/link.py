@@ -49,6 +49,7 @@ from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
 from kvtwist.wire.connection.secure_endpoint import SecureEndpoint
 from kvtwist.wire.connection.shared_ticker import SharedTicker
+from kvtwist.wire.connection.silence import Silence
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.handshake import Handshake, incompatibility
@@ -94,13 +95,13 @@ class Link:
     :param tls: the certificate of this process; ``None`` to connect without TLS.
     :param ticker: the timer for pings, if several links share one. It has the interval of *times*.
     :param make_endpoint: for a link that does not dial *address* itself. The endpoint adds TLS.
-    :param on_ping: called after each ping was sent.
+    :param on_ping: called after each regular ping was sent.
+    :param on_silence: called again and again while `silence` is noted.
 
     :ivar connection: the connection, from the end of its handshake until it is lost.
     :ivar trouble: why there is no connection, in a few words; empty if there is one.
     :ivar refused: the refusal, if the last handshake ended with one.
-    :ivar round_trip_seconds: how long the last ping took; ``None`` if there is no connection.
-    :ivar round_trips: the same for the last few pings, also of earlier connections.
+    :ivar round_trips: the seconds of the last few pings, also of earlier connections.
     :ivar is_first_attempt: whether the first attempt has not ended yet.
     :ivar is_resolving: whether no attempt has got past the lookup of the name yet.
     :ivar was_connected: whether it has ever had a connection, with or without a handshake.
@@ -124,13 +125,15 @@ class Link:
         tls: Tls | None = None,
         ticker: SharedTicker | None = None,
         make_endpoint: Callable[[Dialer], IStreamClientEndpoint] | None = None,
-        on_ping: Callable[[], None] = lambda: None,
+        on_ping: Callable[[Link], None] = lambda _: None,
+        on_silence: Callable[[Link], None] | None = None,
     ) -> None:
         self.address = address
         self.connection: Connection | None = None
         self.trouble = "not tried yet"
         self.refused: HelloRefused | None = None
-        self.round_trip_seconds: float | None = None
+        report = None if on_silence is None else partial(on_silence, self)
+        self.silence = Silence(reactor, self._send_ping, report)
         self.is_first_attempt = True
         self.is_resolving = is_name(address.host)
         self.was_connected = self.was_accepted = self.is_turned_away = self.is_mute = False
@@ -146,7 +149,6 @@ class Link:
         self._ticker = ticker or SharedTicker(reactor, times.ping_interval_seconds, write_batch)
         self._failures = 0
         self._random = random
-        self._waiting: dict[Deferred[Connection], None] = {}  # an ordered set
         self._waiting_for_attempt: list[Deferred[None]] = []
         self._listeners: list[Callable[[Link], None]] = []
         self._dialer = Dialer(reactor)
@@ -168,6 +170,11 @@ class Link:
         return self.connection.handshake if self.connection is not None else None
 
     @property
+    def round_trip_seconds(self) -> float | None:
+        """How long the last ping took; ``None`` without a connection."""
+        return self.round_trips[-1] if self.round_trips and self.connection is not None else None
+
+    @property
     def resolved(self) -> Address:
         """`address`, with the IP address that the connection has, if there is one."""
         if self.connection is None or not is_name(self.address.host):
@@ -184,12 +191,9 @@ class Link:
         self._service.startService()
 
     def stop(self) -> Deferred[None]:
-        """Close the connection for good. Fires when it is closed.
-
-        `when_connected` fails with `NotSent`.
-        """
+        """Close the connection for good. Fires when it is closed."""
         self.connection, self.is_resolving = None, False
-        self._fail_waiting()
+        self.silence.watch(None)
         self._attempt_ended()
         if not self._service.running:
             return succeed(None)
@@ -200,6 +204,7 @@ class Link:
     def release(self, is_inherited: bool) -> None:
         """End the link without its reactor, which has ended or belongs to the parent process."""
         self.connection = None
+        self.silence.release()
         self._dialer.release(is_inherited)
 
     def disconnect(self, why: str) -> None:
@@ -219,30 +224,8 @@ class Link:
         except HelloRefused as error:
             self.disconnect(str(error))
 
-    def when_connected(self, timeout_seconds: float) -> Deferred[Connection]:
-        """Fires with the connection as soon as there is one.
-
-        After *timeout_seconds* it fails with `NotSent`, which says why there is none.
-        """
-        if self.connection is not None:
-            return succeed(self.connection)
-        waiting: Deferred[Connection] = Deferred()
-        self._waiting[waiting] = None
-
-        def ended(result: Connection | Failure) -> Connection | Failure:
-            self._waiting.pop(waiting, None)
-            if isinstance(result, Failure) and result.check(DeferredTimeoutError):
-                return Failure(self._not_sent())
-            return result
-
-        return waiting.addTimeout(timeout_seconds, self._reactor).addBoth(ended)
-
-    def when_first_attempt_ended(self, timeout_seconds: float) -> Deferred[None]:
-        """Fires when the first attempt has succeeded or failed, or after *timeout_seconds*."""
-        return self.when_attempt_ended(timeout_seconds) if self.is_first_attempt else succeed(None)
-
     def when_attempt_ended(self, timeout_seconds: float) -> Deferred[None]:
-        """The same for the running attempt, or the next one."""
+        """Fires when the running or the next attempt has ended, or after *timeout_seconds*."""
         waiting: Deferred[None] = Deferred()
         self._waiting_for_attempt.append(waiting)
         return waiting.addTimeout(timeout_seconds, self._reactor).addErrback(_timed_out)
@@ -265,6 +248,15 @@ class Link:
     def send_one_way(self, command: type[amp.Command], arguments: Arguments) -> bool:
         """Send a *command* that has no answer, as `Connection.send_one_way` does."""
         return self.connection is not None and self.connection.send_one_way(command, arguments)
+
+    def calls(self) -> list[Call]:
+        """The requests in flight."""
+        return [] if self.connection is None else self.connection.calls_in_flight.all()
+
+    def recall(self, call: Call, error: KvtwistError) -> None:
+        """Fail the attempt of *call*, if it is still in flight here."""
+        if self.connection is not None:
+            self.connection.calls_in_flight.recall(call, error)
 
     def _not_sent(self) -> NotSent:
         why = self.trouble or "connection lost"
@@ -309,9 +301,6 @@ class Link:
         self.is_turned_away = self.is_mute = self.is_quiet = False
         self._watch(connection)
         self._changed(connection, "")
-        waiting, self._waiting = self._waiting, {}
-        for waiter in waiting:
-            waiter.callback(connection)
 
     def _check(self, connection: Connection, theirs: Handshake) -> None:
         """:raises HelloRefused: when the peer may not be at the other end."""
@@ -341,12 +330,12 @@ class Link:
     # -- watch --------------------------------------------------------------------------------
 
     def _watch(self, connection: Connection) -> None:
-        ping = partial(self._ping, connection, _Silence())
+        ping = partial(self._ping, connection, _Unheard())
         connection.when_lost(lambda _: self._ticker.remove(ping))
         self._ticker.add(ping)
 
-    def _ping(self, connection: Connection, silence: _Silence) -> None:
-        unheard = silence.pings_unheard(connection.reads)
+    def _ping(self, connection: Connection, pings: _Unheard) -> None:
+        unheard = pings.count(connection.reads)
         self.is_quiet = unheard > 0
         if unheard == 1 and is_name(self.address.host):
             # The peer may have moved, and the lookup may take as long as this wait.
@@ -354,15 +343,19 @@ class Link:
         if unheard >= self._times.pings_unheard_max:
             connection.disconnect("it does not answer any more")
         else:
-            timeout_seconds = self._times.pings_unheard_max * self._times.ping_interval_seconds
-            ping = _PingCall(codec_of(Ping), self._seconds() + timeout_seconds, timeout_seconds)
-            connection.send(ping, {})
-            ping.addCallbacks(self._pinged, _ignore_errors, callbackArgs=(self._seconds(),))
-            self._on_ping()
+            self._send_ping()
+            self._on_ping(self)
+
+    def _send_ping(self) -> None:
+        timeout_seconds = self._times.pings_unheard_max * self._times.ping_interval_seconds
+        ping = _PingCall(codec_of(Ping), self._seconds() + timeout_seconds, timeout_seconds)
+        self.silence.pinged()
+        self.send(ping, {})
+        ping.addCallbacks(self._pinged, _ignore_errors, callbackArgs=(self._seconds(),))
 
     def _pinged(self, _: Arguments, began: float) -> None:
-        self.round_trip_seconds = self._seconds() - began
-        self.round_trips.append(self.round_trip_seconds)
+        self.silence.answered()
+        self.round_trips.append(self._seconds() - began)
 
     def _lost(self, connection: Connection, reason: Failure | None) -> None:
         if self.connection is connection:
@@ -377,7 +370,7 @@ class Link:
     ) -> None:
         self.is_resolving = is_resolving
         self.connection = connection
-        self.round_trip_seconds = None
+        self.silence.watch(connection)
         self.trouble = trouble
         self.refused = refused
         self.is_first_attempt = False
@@ -391,11 +384,6 @@ class Link:
             if not waiter.called:  # by its timeout
                 waiter.callback(None)
 
-    def _fail_waiting(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        for waiter in waiting:
-            waiter.errback(self._not_sent())
-
 
 class _PingCall(Call):
     """Needs no room: if a full connection sent no pings, its peer would seem dead."""
@@ -403,14 +391,14 @@ class _PingCall(Call):
     may_be_parked = True
 
 
-class _Silence:
+class _Unheard:
     """Counts the pings since the peer has last sent something."""
 
     def __init__(self) -> None:
         self._reads = -1
         self._pings = 0
 
-    def pings_unheard(self, reads: int) -> int:
+    def count(self, reads: int) -> int:
         """How many pings were sent since then. Call it exactly once before each ping."""
         self._pings = self._pings + 1 if reads == self._reads else 0
         self._reads = reads

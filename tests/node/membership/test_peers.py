@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -64,7 +63,7 @@ class TrafficTests(SynchronousTestCase):
         for address in self.cluster.addresses:
             link = Link(host, address, Handshake, lambda: 0.5, Timeouts(host))
             link.start()
-            self.result(link.when_connected(1.0))
+            self.result(link.when_attempt_ended(1.0))
             for owner in (1, 2, 3):
                 self.forwarded(link, self.cluster.key_of(owner).encode())
             self.result(link.stop())
@@ -295,15 +294,13 @@ class PeersTests(SynchronousTestCase):
         there, nowhere = (self.peers.bulk(address) for address in self.addresses)
         ends: list[Any] = []
         sent = there.call(Get, {"key": b"k"}, 5.0)
-        waiting = nowhere.when_connected(5.0)
-        settling = nowhere.when_first_attempt_ended(5.0)
-        for deferred in (sent, waiting, settling):
+        settling = nowhere.when_attempt_ended(5.0)
+        for deferred in (sent, settling):
             deferred.addBoth(ends.append)
         self.network.run(0.01)
-        self.assertEqual((len(self.late), len(ends)), (1, 1))
+        self.assertEqual((len(self.late), len(ends)), (1, 0))
         self.assert_nothing_left()
-        kinds = sorted(type(end.value).__name__ for end in ends if end is not None)
-        self.assertEqual(kinds, sorted([NoAnswer.__name__, NotSent.__name__]))
+        self.assertCountEqual([end and end.type for end in ends], [NoAnswer, None])
 
     def test_nothing_starts_after_the_stop(self) -> None:
         """A request after the stop fails, and opens no connection."""
@@ -312,11 +309,6 @@ class PeersTests(SynchronousTestCase):
         self.network.run(0.5)
         stopped = self.peers.stop()
         link = self.peers.bulk(self.addresses[0])
-        calls: list[Callable[[], Deferred[Any]]] = [
-            lambda: link.call(Get, {"key": b"k"}, 5.0),
-            lambda: link.when_connected(5.0),
-        ]
         self.network.result_of(stopped)
-        for call in calls:
-            self.assertRaises(NotSent, self.network.result_of, call(), 6.0)
+        self.failureResultOf(link.call(Get, {"key": b"k"}, 5.0), NotSent)
         self.assert_nothing_left()

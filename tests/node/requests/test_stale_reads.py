@@ -198,14 +198,14 @@ class ClientTests(StaleCase):
         for drawn in (0.1, 0.5, 0.9):
             client = self.cluster.client(random=lambda drawn=drawn: drawn)
             self.stale("key", client)
-            (link,) = client._leaders.replica_links
+            link = client._runner.leaders.partitions[0].replica
             asked.add(link.address.host)
         self.assertEqual(asked, {ip_of(1), ip_of(2), ip_of(3)})
 
     def test_a_silent_replica(self) -> None:
         """If the replica does not answer, the client asks another one, and stays with it."""
         self.stale("key")
-        (link,) = self.client._leaders.replica_links
+        link = self.client._runner.leaders.partitions[0].replica
         clock = self.cluster.network.clock
         with self.cluster.network.cut(CLIENT_IP, link.address.host):
             began = clock.now
@@ -245,9 +245,9 @@ class OtherNodesTests(MoveCase):
         client = self.cluster.client(consistency="stale")
         self.result(client.get("key"))
         wrong = client._links.to(self.cluster.addresses[int(self.free[-1]) - 1])
-        client._leaders.replica_links[0] = wrong
+        client._runner.leaders.partitions[0].replica = wrong
         self.assertEqual(self.result(client.get("key")).value, b"value")
-        self.assertIsNot(client._leaders.replica_links[0], wrong)
+        self.assertIsNot(client._runner.leaders.partitions[0].replica, wrong)
 
     def test_a_learner(self) -> None:
         """A learner has no data at first, so it answers no stale read."""

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Client
 from kvtwist.client.scan import _Partition
-from kvtwist.client.sending.leaders import LeaderGuesses
+from kvtwist.client.sending.maps import Maps
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.core.cluster.groups import NEW, Group, WantedReplica, group_of
 from kvtwist.core.cluster.topology import Member, Topology
@@ -734,7 +734,7 @@ def stock_client_sees_generation(patch: Patch) -> None:
 @mutant
 def client_keeps_old_map(patch: Patch) -> None:
     """A client fetches no new partition map after a replica or a member has moved."""
-    patch.replace(LeaderGuesses, "look_for_changes", instead(lambda self: None))
+    patch.replace(Maps, "look_for_changes", instead(lambda self: None))
 
 
 # -- members ------------------------------------------------------------------------------------

@@ -3,14 +3,12 @@ does."""
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
-from weakref import ref
 
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import (
     IHostnameResolver,
@@ -289,7 +287,6 @@ class DroppedTests(LinkTestCase):
         self.network.run(0.1)
         self.connected().drop("for a test")
         self.assertEqual((self.link.connection, self.link.trouble), (None, "for a test"))
-        self.assertNoResult(self.link.when_connected(1.0))
         self.network.run(1.0)
         self.connected()
 
@@ -639,19 +636,11 @@ class StopTests(LinkTestCase):
         self.assertEqual(self.network.timers(), [])
         self.assertFalse(peer.connections[0].connected)
 
-    def test_with_somebody_waiting(self) -> None:
-        """Callers that wait for a connection fail at once."""
-        self.link.start()
-        self.network.run(1.0)
-        waiting = self.link.when_connected(60.0)
-        self.assert_stops()
-        self.failureResultOf(waiting, NotSent)
-
     def test_while_waiting_for_the_first_attempt(self) -> None:
         """Callers that wait for the first attempt continue."""
         with self.network.cut(HERE, THERE):
             self.link.start()
-            settled = self.link.when_first_attempt_ended(60.0)
+            settled = self.link.when_attempt_ended(60.0)
             self.network.run(0.1)
             self.assert_stops()
             self.assertIsNone(self.successResultOf(settled))
@@ -667,57 +656,7 @@ class StopTests(LinkTestCase):
 
 
 class WaitingTests(LinkTestCase):
-    """Callers wait for a connection, or for the end of the first attempt."""
-
-    def test_when_connected(self) -> None:
-        """A caller gets the connection as soon as there is one."""
-        self.link.start()
-        waiting = [self.link.when_connected(30.0) for _ in range(3)]
-        self.network.run(2.0)
-        for one in waiting:
-            self.assertNoResult(one)
-        Peer(self.there)
-        self.network.run(2.0)
-        connection = self.connected()
-        for one in waiting:
-            self.assertIs(self.successResultOf(one), connection)
-        self.assertIs(self.successResultOf(self.link.when_connected(1.0)), connection)
-
-    def test_timeout(self) -> None:
-        """T7: after its timeout the caller gets an error that says what is wrong."""
-        self.link.start()
-        long, short = self.link.when_connected(30.0), self.link.when_connected(2.0)
-        self.network.run(2.1)
-        error = self.failureResultOf(short, NotSent).value
-        self.assertEqual(str(error), f"{ADDRESS} cannot be reached: connection refused")
-        self.assertNoResult(long)
-        Peer(self.there)
-        self.network.run(2.0)
-        self.assertIs(self.successResultOf(long), self.connected())
-
-    def test_nothing_is_kept(self) -> None:
-        """T5: callers whose time is up leave nothing in memory."""
-        self.link.start()
-        waiting = [self.link.when_connected(0.5) for _ in range(10)]
-        kept = [ref(one) for one in waiting]
-        self.network.run(1.0)
-        for one in waiting:
-            self.failureResultOf(one, NotSent)
-        waiting.clear()
-        del one
-        gc.collect()
-        self.assertEqual([one() for one in kept], [None] * 10)
-
-    def test_given_up(self) -> None:
-        """A cancelled caller does not affect the others."""
-        self.link.start()
-        gone, stays = self.link.when_connected(30.0), self.link.when_connected(30.0)
-        gone.cancel()
-        self.failureResultOf(gone, NotSent, CancelledError)
-        Peer(self.there)
-        self.network.run(2.0)
-        self.assertIs(self.successResultOf(stays), self.connected())
-        self.assert_stops()
+    """Before there is a connection."""
 
     def test_call_without_connection(self) -> None:
         """Without a connection, a request fails with `NotSent`."""
@@ -755,18 +694,17 @@ class WaitingTests(LinkTestCase):
 
     def test_first_attempt_fails(self) -> None:
         """A caller can wait until the first attempt has failed."""
-        settled = self.link.when_first_attempt_ended(30.0)
+        settled = self.link.when_attempt_ended(30.0)
         self.link.start()
         self.assertNoResult(settled)
         self.network.run(0.1)
         self.assertIsNone(self.successResultOf(settled))
         self.assertIsNone(self.link.connection)
-        self.assertIsNone(self.successResultOf(self.link.when_first_attempt_ended(30.0)))
 
     def test_first_attempt_succeeds(self) -> None:
         """A caller can wait until the first attempt has succeeded."""
         Peer(self.there)
-        settled = self.link.when_first_attempt_ended(30.0)
+        settled = self.link.when_attempt_ended(30.0)
         self.link.start()
         self.network.run(0.1)
         self.assertIsNone(self.successResultOf(settled))
@@ -777,7 +715,7 @@ class WaitingTests(LinkTestCase):
         """This wait ends after a timeout."""
         with self.network.cut(HERE, THERE):
             self.link.start()
-            settled = self.link.when_first_attempt_ended(0.5)
+            settled = self.link.when_attempt_ended(0.5)
             self.network.run(0.6)
             self.assertIsNone(self.successResultOf(settled))
             self.assertTrue(self.link.is_first_attempt)

@@ -7,8 +7,7 @@ import sys
 from typing import Final
 
 from twisted.internet import threads
-from twisted.internet.defer import Deferred, succeed
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from kvtwist.cli.data.importing.records import Record, read_records
 from kvtwist.cli.data.importing.rows import Notes
@@ -19,7 +18,6 @@ from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
-from kvtwist.client.sending.bulk_sender import for_each
 from kvtwist.core.text import excerpt
 from kvtwist.errors import (
     ConfigurationError,
@@ -32,6 +30,7 @@ from kvtwist.node.limits import Limits
 
 CHUNK_BYTES: Final = 8 << 20
 """A chunk ends after so many bytes, or `AT_ONCE` records."""
+PUTS_IN_FLIGHT: Final = 64
 
 _Chunk = dict[bytes, Record]
 
@@ -139,21 +138,21 @@ class Transfer:
             errors = error.errors
         self.extent.written += len(staying) - len(errors)
 
-        def done(_: object) -> None:
-            self.extent.written += 1
+        expiring = (each for each in chunk.values() if each.ttl_seconds is not None)
 
-        def failed(failure: Failure, key: bytes) -> None:
-            failure.trap(KvtwistError)
-            assert isinstance(failure.value, KvtwistError)
-            errors[key] = failure.value
+        async def put_some() -> None:
+            while not errors and (record := next(expiring, None)) is not None:
+                try:
+                    await client.put(record.key, record.value, ttl_seconds=record.ttl_seconds)
+                    self.extent.written += 1
+                except KvtwistError as error:
+                    errors[record.key] = error
 
-        def put(record: Record) -> Deferred[None]:
-            if errors:
-                return succeed(None)
-            writing = client.put(record.key, record.value, ttl_seconds=record.ttl_seconds)
-            return writing.addCallback(done).addErrback(failed, record.key)
-
-        await for_each([each for each in chunk.values() if each.ttl_seconds is not None], put)
+        writers = [Deferred.fromCoroutine(put_some()) for _ in range(PUTS_IN_FLIGHT)]
+        try:
+            await gatherResults(writers, consumeErrors=True)
+        except FirstError as first_error:
+            first_error.subFailure.raiseException()
         if errors:
             keys = [key for key in chunk if key in errors]
             key = next((key for key in keys if isinstance(errors[key], OutcomeUnknown)), keys[0])

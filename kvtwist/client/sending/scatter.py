@@ -1,0 +1,219 @@
+"""The loop of all calls with many keys: group by node, send, and regroup the keys that failed.
+
+Keys wait in *lanes*. A box is filled only when its lane's window admits it, so it takes the latest
+guesses into account. Each node has a lane. But a node answers a box only when all its keys have a
+result. So a partition whose leader is in doubt has a lane of its own, as do its retries, and one
+that waits for a session leaves its lane meanwhile. Neither holds up another partition.
+
+A key is known by its *index* in the call, which is faster than a dictionary of keys.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.client.sending import retries
+from kvtwist.client.sending.calls import Place
+from kvtwist.client.sending.leaders import Partition
+from kvtwist.client.sending.links import log_if_bug
+from kvtwist.client.sending.route import Route
+from kvtwist.client.sending.runner import RequestRunner
+from kvtwist.client.sending.window import Window
+from kvtwist.core.ring import partitions_of
+from kvtwist.errors import KeyLocked, KvtwistError
+from kvtwist.wire.amp.codec import Values
+
+Lane: TypeAlias = Route | Partition
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """Keys of one partition that have failed equally often, at last with this timeout."""
+
+    partition: Partition
+    indexes: list[int]
+    failures: int = 0
+    seconds: float = 0.0
+
+
+class Scatter:
+    """One call. A subclass says what is in a box and in its answer.
+
+    :ivar last_errors: by index, of the keys that may be sent again.
+    :ivar is_urgent: whether its boxes pass no window.
+    """
+
+    is_stale = is_urgent = False
+
+    def __init__(
+        self,
+        runner: RequestRunner,
+        command: type[amp.Command],
+        keys: Sequence[bytes],
+        deadline: float,
+    ) -> None:
+        self.runner = runner
+        self.command = command
+        self.keys = keys
+        self.deadline = deadline
+        self.last_errors: dict[int, KvtwistError] = {}
+        self._leaders = runner.leaders
+        self._began = runner.seconds()
+        self._lanes: dict[Lane, list[Part]] = {}
+        self._tasks: dict[Deferred[None], None] = {}
+        self._task_count = 0
+        self._ended: Deferred[None] = Deferred()
+
+    def fill(self, parts: list[Part], is_apart: bool) -> list[Part]:
+        """Take the next box out of the *parts* of a lane."""
+        raise NotImplementedError
+
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, int]:
+        """The arguments of a box, its weight in a window, and its bytes."""
+        raise NotImplementedError
+
+    def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
+        """Take in an answer. Returns the errors of single keys."""
+        raise NotImplementedError
+
+    def may_retry(self, index: int, error: KvtwistError) -> bool:
+        """Whether the key goes into another box. An exception ends the call."""
+        raise NotImplementedError
+
+    async def run(self) -> None:
+        """Returns when each key has a result or a final error, or its time is up."""
+        self.begin(self._locate())
+        try:
+            await self._ended
+        except Exception:  # not `finally`, which the garbage collector would run, too
+            for task in [*self._tasks]:
+                task.cancel()
+            raise
+
+    def begin(self, work: Coroutine[Any, Any, None]) -> None:
+        """The call ends with its last task, or with the first that fails."""
+        if self._ended.called:
+            work.close()
+            return
+        self._task_count += 1  # it can begin and end others before it is in `_tasks`
+        task = Deferred.fromCoroutine(work)
+        self._tasks[task] = None
+        task.addBoth(self._end, task)
+
+    def _end(self, result: Failure | None, task: Deferred[None]) -> None:
+        del self._tasks[task]
+        self._task_count -= 1
+        if not self._ended.called and (result is not None or not self._task_count):
+            self._ended.callback(result)
+        elif result is not None:
+            log_if_bug(result)
+
+    async def _locate(self) -> None:
+        try:
+            if not self._leaders.partitions:
+                await self._leaders.maps.fetch(self.deadline)
+        except KvtwistError as error:
+            self._retried(dict.fromkeys(range(len(self.keys)), error))
+            return
+        partitions, grouped = self._leaders.partitions, defaultdict[int, list[int]](list)
+        for index, number in enumerate(partitions_of(self.keys, len(partitions))):
+            grouped[number].append(index)
+        self.queue([Part(partitions[number], indexes) for number, indexes in grouped.items()])
+
+    def queue(self, parts: Iterable[Part]) -> None:
+        new: dict[Lane, list[Part]] = {}
+        for part in parts:
+            lane = self._lane(part)
+            (self._lanes if lane in self._lanes else new).setdefault(lane, []).append(part)
+        self._lanes |= new
+        for lane, waiting in new.items():
+            self.begin(self._drain(lane, waiting))
+
+    def _lane(self, part: Part) -> Lane:
+        route = self._leaders.guess(part.partition, self.is_stale)
+        is_down = route.connection is None and not route.is_first_attempt
+        return part.partition if part.failures or part.partition.is_doubtful or is_down else route
+
+    async def _drain(self, lane: Lane, parts: list[Part]) -> None:
+        is_apart = isinstance(lane, Partition)
+        name = lane.number if isinstance(lane, Partition) else lane.address
+        window = self.runner.windows.for_boxes((name, self.command, self.is_stale))
+        while parts and not self._ended.called:
+            if isinstance(lane, Route) and lane.connection is None:
+                await lane.when_first_attempt_ended(self.runner.connect_seconds(self.deadline))
+                if lane.connection is None:
+                    self._leaders.avoid(lane)
+            if not self.is_urgent and not window.try_enter(0):
+                window.wait(place := Place(), 0, self._began, self.deadline)
+                try:
+                    await place
+                except KvtwistError as error:  # more attempts would only add to the load
+                    for index in [index for part in parts for index in part.indexes]:
+                        self.last_errors.setdefault(index, error)
+                    break
+            if strays := dict.fromkeys([each for each in parts if self._lane(each) is not lane]):
+                parts[:] = [each for each in parts if each not in strays]
+                self.queue(strays)
+            if parts and (box := self.fill(parts, is_apart)):
+                self.begin(self._send(lane, window, box))
+        del self._lanes[lane]
+
+    async def _send(self, lane: Lane, window: Window, box: list[Part]) -> None:
+        indexes = [index for part in box for index in part.indexes]
+        arguments, weight, size_bytes = self.pack(indexes, isinstance(lane, Partition))
+        runner, route, weight = self.runner, None, 0 if self.is_urgent else weight
+        first, work = box[0], retries.work_seconds(len(indexes), size_bytes)
+        errors: Mapping[int, KvtwistError]
+        window.in_flight += weight
+        try:
+            if isinstance(lane, Partition):
+                seconds = runner.connect_seconds(self.deadline)
+                lane = await self._leaders.reach(lane, self.is_stale, seconds)
+            route, sent_at = lane, runner.seconds()
+            first.seconds = retries.attempt_seconds(
+                first.failures, self.deadline - sent_at, work, first.seconds, window.pace()
+            )
+            numbers = [part.partition.number for part in box if not self.is_stale]
+            answer = await runner.call_once(
+                route, self.command, arguments, self.deadline, first.seconds, numbers
+            )
+            errors = self.unpack(indexes, answer)
+        except KvtwistError as error:
+            errors = dict.fromkeys(indexes, error)
+        except Exception:
+            window.leave(weight)
+            raise
+        if late := [*filter(retries.is_congestion, errors.values())]:
+            window.congested(late[0], weight * len(late) // len(indexes))
+        elif weight and not errors:
+            window.answered(sent_at, weight)
+        for part in box:
+            own = {at: errors[at] for at in part.indexes if at in errors} if errors else {}
+            part.partition.is_doubtful = any(map(retries.is_congestion, own.values()))
+            if own:
+                self.begin(self.retry(replace(part, seconds=first.seconds), own, route))
+        window.leave(weight)  # only now, so that the next box has the new guesses
+
+    async def retry(
+        self, part: Part, errors: Mapping[int, KvtwistError], asked: Route | None = None
+    ) -> None:
+        if asked is not None:
+            for error in {type(each): each for each in errors.values()}.values():
+                self._leaders.learn(part.partition, asked, error)
+        indexes, failures = self._retried(errors), part.failures + 1
+        if indexes and await self.runner.pause(failures, self.deadline, errors[indexes[0]]):
+            self.queue([replace(part, indexes=indexes, failures=failures)])
+
+    def _retried(self, errors: Mapping[int, KvtwistError]) -> list[int]:
+        is_cut_short = self.runner.seconds() >= self.deadline
+        for index, error in errors.items():
+            if not (is_cut_short and isinstance(self.last_errors.get(index), KeyLocked)):
+                self.last_errors[index] = error
+        return [index for index, error in errors.items() if self.may_retry(index, error)]

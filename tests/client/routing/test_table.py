@@ -1,0 +1,169 @@
+"""Every public call under every fault, in virtual time. `calls` has the rows."""
+
+from functools import cache
+from itertools import count
+from random import Random
+
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.client import Client
+from kvtwist.client.mirror import Mirror
+from kvtwist.client.scan import Scan
+from kvtwist.client.watch import Watch
+from kvtwist.core.ring import partition_of
+from kvtwist.recipes.acquisition import Acquisition
+from kvtwist.recipes.elections import Election, Leader
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.leases import Lease
+from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.methods import Recipes
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.queue import Queue
+from kvtwist.recipes.registrations import Registration
+from kvtwist.testing import SimulatedCluster
+from tests.client.routing.calls import COVERED, LOCAL, ROWS
+
+SECONDS_MAX = 2.5
+PARTITIONS = 16
+
+
+@cache
+def tag_of(partition):
+    tags = (b"{%d}" % at for at in count())
+    return next(each for each in tags if partition_of(each, PARTITIONS) == partition)
+
+
+def without_quorum(partition_map, down):
+    rows = enumerate(partition_map.replicas)
+    return {number for number, row in rows if sum(each.name in down for each in row) > 1}
+
+
+class Trial:
+    """One cell of the table.
+
+    :param is_warm: whether the client has connections and sessions before the fault. Otherwise it
+        is made when the row first needs it.
+    """
+
+    def __init__(self, make_client, name, is_warm, partition_map, victim, dead=()):
+        self._make_client, self._function, self._is_warm = make_client, ROWS[name], is_warm
+        self.name = f"{name}, {'warm' if is_warm else 'new'}"
+        leaders = {at: row[0] for at, row in enumerate(partition_map.replicas) if at not in dead}
+        self.partition = next(at for at, each in leaders.items() if each.name == victim)
+        far = next(at for at, each in leaders.items() if each.name == "node-3")
+        self.bystander = leaders[far].address
+        start = f"{self.name}/".encode()
+        self.keys = sorted(start + tag_of(at) for at in leaders)
+        self.key, self.far = start + tag_of(self.partition), start + tag_of(far)
+        self.free = self.key + b"free"
+        # A prefix without a hash tag needs all partitions.
+        self.prefix, self.listed = (self.key, [self.key]) if dead else (start, self.keys)
+        self.prepared, self.struck = Deferred(), Deferred()
+        self.clients = {}
+
+    def _client(self, role):
+        if role not in self.clients:
+            self.clients[role] = self._make_client()
+        return self.clients[role]
+
+    kv = property(lambda self: self._client("own"))
+    other = property(lambda self: self._client("other"))
+
+    def fault(self):
+        self.prepared.callback(None)
+        return self.struck
+
+    async def run(self, filler):
+        await (self.kv if self._is_warm else filler).put_many(dict.fromkeys(self.keys, "1"))
+        await self._function(self)
+
+
+class TableTests(SynchronousTestCase):
+    seed = 1
+
+    def assert_all_go_on(self, strike, nodes=3, down=(), limits=()):
+        """:param strike: causes the fault, given the cluster and the node.
+        :param limits: pairs of a cell and its seconds, in the place of `SECONDS_MAX`.
+        """
+        with SimulatedCluster(nodes, self.seed) as cluster:
+            cluster.advance(2.0)
+            filler, random, now = cluster.client(), Random(self.seed), cluster.reactor.seconds
+            known = cluster.run(filler.topology())
+            trials = [
+                Trial(cluster.client, name, is_warm, known, "node-1", without_quorum(known, down))
+                for name in ROWS
+                for is_warm in (True, False)
+            ]
+            ends = {}
+
+            def begin(trial):
+                running = Deferred.fromCoroutine(trial.run(filler))
+                return running.addBoth(lambda result: ends.update({trial.name: (now(), result)}))
+
+            # At different times, so that the fault meets each phase of their pings.
+            running = [deferLater(cluster.reactor, random.random(), begin, each) for each in trials]
+            cluster.advance(2.0)
+            self.assertEqual([each.name for each in trials if not each.prepared.called], [], ends)
+            self.assertEqual(cluster.leader(trials[0].key).name, "node-1")
+            strike(cluster, cluster.node("node-1"))
+            began = now()
+            for each in trials:
+                each.struck.callback(None)
+            cluster.run(DeferredList(running))
+            self.seconds = {name: end - began for name, (end, _) in ends.items()}
+            wrong = [
+                f"{name}: {self.seconds[name]:.2f} s, {result and result.value!r}"
+                for name, (_, result) in ends.items()
+                if isinstance(result, Failure)
+                or self.seconds[name] > dict(limits).get(name, SECONDS_MAX)
+            ]
+            if wrong:
+                self.fail("\n".join([f"seed {self.seed}", *wrong]))
+
+    def test_killed(self):
+        self.assert_all_go_on(lambda _, node: node.kill())
+
+    def test_frozen(self):
+        self.assert_all_go_on(lambda _, node: node.freeze())
+
+    def test_cut_from_all(self):
+        self.assert_all_go_on(lambda cluster, node: cluster.cut(node.name))
+
+    def test_cut_from_the_nodes(self):
+        self.assert_all_go_on(lambda cluster, node: cluster.cut(node.name, "node-2", "node-3"))
+
+    def test_cut_from_the_client(self):
+        """The node still leads. A cut cannot be told from a slow upload, which keeps its time."""
+        limits = [("put large, warm", 4.0)]
+        self.assert_all_go_on(lambda cluster, node: cluster.cut(node.name, "client"), limits=limits)
+
+    def test_other_partitions_have_no_quorum(self):
+        down = ("node-1", "node-2")
+        self.assert_all_go_on(lambda cluster, _: [cluster.node(n).kill() for n in down], 5, down)
+
+    def test_rolling_restart(self):
+        """The calls begin while the last node stops."""
+
+        def restart(cluster, last):
+            for node in cluster.nodes[:0:-1]:
+                cluster.run(node.stop())
+                node.start()
+                cluster.advance(2.0)
+            last.stop().addCallback(lambda _: cluster.reactor.callLater(0.1, last.start))
+
+        self.assert_all_go_on(restart)
+
+    def test_each_public_method_has_a_row(self):
+        """The asyncio and blocking clients have the same ones (`tests.client.test_forms`)."""
+        kinds = Client, Recipes, Acquisition, Lock, HeldLock, Leader, Election, Lease, Registration
+        public = {
+            f"{'Client' if kind is Recipes else kind.__name__}.{name}"
+            for kind in (*kinds, Queue, Job, Mirror, Scan, Watch)
+            for name in vars(kind)
+            if not name.startswith("_")
+        }
+        local = {f"{kind}.{name}" for kind, names in LOCAL.items() for name in names.split()}
+        self.assertEqual(public - local, COVERED)
