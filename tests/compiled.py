@@ -14,11 +14,11 @@ from kvtwist import is_compiled
 from tests import run
 
 MODULES = {
-    "cli": "commands show",
+    "cli": "commands",
     "cli.cluster": "replicated_status status",
     "client": "bulk_requests exactly_once operations results sessions transactions",
-    "core": "address ring",
-    "core.cluster": "bootstrap groups meta placement topology",
+    "core": "ring",
+    "core.cluster": "groups meta topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
     "paper_elections paper_membership paper_pre_vote paper_reads paper_replication "
     "paper_snapshots paper_transfer pitfalls pitfalls_of_groups progress quiescence quorum "
@@ -34,10 +34,10 @@ MODULES = {
     "node.replication": "heartbeats status transport",
     "node.requests": "backup_server bulk_requests leader_cache operations router",
     "node.transactions": "in_doubt",
-    "processes": "attacks chaos quick_start",
+    "processes": "attacks quick_start",
     "redis": "atomicity",
     "simulation.raft": "simulation",
-    "storage": "backup bitflips check crashes frames logs record_cache rocks snapshots states "
+    "storage": "backup bitflips check crashes frames logs record_cache snapshots states "
     "store watermarks worker",
     "testing": "memory_engine cluster machines",
     "wire": "commands handshake request_id values",
@@ -46,14 +46,18 @@ MODULES = {
     "wire.connection": "connection direct_write fast_requests flow_control large_boxes link "
     "one_way parked_requests send_queue timeouts unsent write_batch",
 }
-SINGLE = [
-    f"tests.node.partitions.test_time_to_live.{name}Tests"
-    for name in ("Replicated", "CleanStop", "CleanStopAlone", "FullDisk", "Memory")
-] + [
-    f"tests.client.test_scan.DiskTests.test_{name}"
-    for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
-]
-"""Of modules whose other tests use doubles."""
+SINGLE = (
+    [
+        f"tests.node.partitions.test_time_to_live.{name}Tests"
+        for name in ("Replicated", "CleanStop", "CleanStopAlone", "FullDisk", "Memory")
+    ]
+    + [
+        f"tests.client.test_scan.DiskTests.test_{name}"
+        for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
+    ]
+    + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
+)
+"""Of modules whose other tests use doubles, or would repeat these."""
 
 
 def main() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 from hypothesis import HealthCheck, configuration, core, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.seeds import ARE_FIXED, FIRST_SEED, seed_each_test
+from tests.seeds import ARE_FIXED, FIRST_SEED, scaled, seed_each_test
 
 seed_each_test()
 
@@ -13,6 +13,7 @@ seed_each_test()
 settings.register_profile(
     "kvtwist",
     settings.default,
+    max_examples=scaled(100),
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
     derandomize=ARE_FIXED,

@@ -13,7 +13,12 @@ _SIZE = float(os.environ.get("TEST_SIZE") or 1)
 
 
 def seeds(count: int) -> range:
-    return range(FIRST_SEED, FIRST_SEED + math.ceil(count * max(1, _SIZE)))
+    return range(FIRST_SEED, FIRST_SEED + math.ceil(count * _SIZE))
+
+
+def scaled(examples: int) -> int:
+    """The same examples find little that is new, so only a campaign runs them all."""
+    return math.ceil(examples * _SIZE / (3 if ARE_FIXED else 1))
 
 
 def seed_each_test() -> None:

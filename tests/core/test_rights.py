@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.rights import ALL_KEYS, ANY_CALLER, Kind, Principal, read_principal
 from kvtwist.errors import ConfigurationError, Forbidden
+from tests.seeds import scaled
 
 FIXED = {
     "kvtwist:node/node-1": Principal(Kind.NODE, "node-1"),
@@ -80,7 +81,7 @@ class UriTests(SynchronousTestCase):
         principal = Principal(Kind.CLIENT, "web", read, write)
         self.assertEqual(read_principal(principal.uri), principal)
 
-    @settings(max_examples=500)
+    @settings(max_examples=scaled(500))
     @given(st.sampled_from([*FIXED]), st.integers(0, 60), st.text(max_size=2))
     def test_damaged_texts(self, uri: str, at: int, piece: str) -> None:
         """A changed text is refused, or means another principal."""
@@ -137,7 +138,7 @@ class KeyTests(SynchronousTestCase):
                 rights.check_range(b"", None)
         self.assertFalse(Principal(Kind.CLIENT, "x", ALL_KEYS).writing.has_all)
 
-    @settings(max_examples=500)
+    @settings(max_examples=scaled(500))
     @given(prefixes, st.binary(max_size=3), st.none() | st.binary(max_size=3), st.binary())
     def test_ranges(
         self, read: tuple[bytes, ...], start: bytes, end: bytes | None, key: bytes

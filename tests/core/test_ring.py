@@ -19,6 +19,7 @@ from kvtwist.core.ring import (
     tag,
     token_labels,
 )
+from tests.seeds import scaled
 
 names_of_members = st.lists(
     st.text("abc-019", min_size=1, max_size=6), min_size=1, max_size=8, unique=True
@@ -27,7 +28,7 @@ tokens_per_member = st.integers(1, 9)
 any_keys = st.lists(st.binary(max_size=12), min_size=1, max_size=50)
 positions = st.integers(0, RING_SIZE - 1)
 
-quickly = settings(deadline=None, max_examples=60)
+quickly = settings(deadline=None, max_examples=scaled(60))
 
 SAME_POSITION = ("m30972", "m9093")
 """Two names with the same hash, 3604664142, in order."""

@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.redis.resp import OK, OVERSIZED, Error, NullArray, Parser, encode
 from tests.redis.replies import request
+from tests.seeds import scaled
 
 
 def parsed(*chunks, bytes_max=1000):
@@ -17,7 +18,7 @@ def parsed(*chunks, bytes_max=1000):
 
 
 class ParserTests(SynchronousTestCase):
-    @settings(max_examples=100)
+    @settings(max_examples=scaled(100))
     @given(st.lists(st.lists(st.binary(max_size=20), min_size=1, max_size=4)), st.integers(1, 30))
     def test_any_chunks(self, requests, size):
         data = b"".join(map(request, requests))

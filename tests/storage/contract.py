@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvtwist.storage.engine import NOT_CACHED, Batch, Engine
+from tests.seeds import scaled
 
 _keys = st.binary(min_size=1, max_size=3)
 _operations = st.one_of(
@@ -177,7 +178,7 @@ class EngineContract:
     def test_it_is_a_dictionary(self: Any) -> None:
         """Random batches have the same result in an engine and in a dictionary."""
 
-        @settings(max_examples=40, deadline=None)
+        @settings(max_examples=scaled(40), deadline=None)
         @given(_batches)
         def check(batches: list[list[tuple[str, bytes, bytes]]]) -> None:
             engine: Engine = self.make_engine()

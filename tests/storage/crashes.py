@@ -171,12 +171,13 @@ def kill_many(top: Path, kills: int, seed: int) -> tuple[int, int, int]:
     """
     rng = random.Random(seed)
     acknowledged = more = compacted = 0
-    for begin in range(0, kills, KILLS_PER_STORE):
+    per_store = min(KILLS_PER_STORE, max(1, kills // 2))  # so that there is one of each kind
+    for begin in range(0, kills, per_store):
         path = top / f"store-{begin}"
-        options = ("compact",) if begin // KILLS_PER_STORE % 2 else ()
+        options = ("compact",) if begin // per_store % 2 else ()
         done: set[int] = set()
         found: set[int] = set()
-        for _ in range(min(KILLS_PER_STORE, kills - begin)):
+        for _ in range(min(per_store, kills - begin)):
             child = Child(path, max(found, default=0) + 100, *options)
             child.listen(rng.randrange(1, LINES_MAX))
             ended = child.kill()

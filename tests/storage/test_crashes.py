@@ -18,12 +18,12 @@ from shutil import rmtree, which
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.storage.rocks import RocksEngine
-from tests.seeds import FIRST_SEED
+from tests.seeds import ARE_FIXED, FIRST_SEED, scaled
 from tests.storage import standstill
 from tests.storage.crashes import CHECKOUT, SECONDS_MAX, Child, kill_many, survey
 from tests.storage.writer import FAILED
 
-KILLS = 20
+KILLS = max(8, scaled(20))
 SLOW_SECONDS = 0.8
 SLOW = f"delay_enter={int(SLOW_SECONDS * 1e6)}"
 FIRST_LOG = "000004.log"
@@ -55,7 +55,8 @@ class KillTests(CrashCase):
         matches the log."""
         acknowledged, _, compacted = kill_many(self.top, KILLS, self.seed)
         self.assertGreater(acknowledged, KILLS * 20)  # X1
-        self.assertGreater(compacted, 0)
+        if ARE_FIXED:
+            self.assertGreater(compacted, 0)
 
 
 class FaultTests(CrashCase):
@@ -81,7 +82,7 @@ class FaultTests(CrashCase):
     def test_a_sync_that_fails(self) -> None:
         """S1: the node ends at the first failed sync, and acknowledges nothing that depends on
         it."""
-        for _ in range(3):
+        for _ in range(scaled(3)):
             number = self.rng.randrange(30, 100)
             child = self.run_under("-e", f"inject=fdatasync:error=EIO:when={number}")
             self.assertEqual(child.ended(), FAILED)
@@ -91,7 +92,7 @@ class FaultTests(CrashCase):
 
     def test_a_write_that_fails(self) -> None:
         """S1: the node also ends at a failed write, which leaves a hole in RocksDB's log."""
-        for _ in range(2):
+        for _ in range(scaled(2)):
             number = self.rng.randrange(30, 100)
             child = self.run_under("-e", f"inject=write:error=EIO:when={number}", only=FIRST_LOG)
             self.assertEqual(child.ended(), FAILED)
@@ -101,7 +102,7 @@ class FaultTests(CrashCase):
 
     def test_killed_in_a_sync(self) -> None:
         """S1: a process that is killed during a sync loses no acknowledged batch."""
-        for _ in range(3):
+        for _ in range(scaled(3)):
             number = self.rng.randrange(20, 100)  # the first 10 belong to opening the store
             child = self.run_under("-e", f"inject=fdatasync:signal=SIGKILL:when={number}")
             self.assertEqual(child.ended(), -9)

@@ -22,6 +22,7 @@ from kvtwist.storage.frames import encode_frame
 from kvtwist.storage.layout import BASE, ENTRY, entry_key, group_key, groups_range
 from kvtwist.storage.logs import save, save_base, save_replaced
 from kvtwist.testing.memory_engine import MemoryEngine
+from tests.seeds import scaled
 
 VOTERS = Configuration((1, 2, 3), (4,))
 GROUP = 7
@@ -115,7 +116,7 @@ class SavingTests(LogCase):
             self.assertEqual(restored.entries, entries(1, 3, 9))
         self.assertEqual(len(list(self.engine.scan(*groups_range(ENTRY)))), 7)
 
-    @settings(deadline=None, max_examples=150)
+    @settings(deadline=None, max_examples=scaled(150))
     @given(st.lists(st.tuples(st.integers(1, 12), st.integers(0, 5)), max_size=12))
     def test_any_row_of_writes(self, writes: list[tuple[int, int]]) -> None:
         """Random appends and replacements have the same result in the store and in a list."""

@@ -39,9 +39,10 @@ from kvtwist.node.limits import Limits
 from tests.cli.files.test_check import Terminal
 from tests.cli.test_main import keep_signals
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
+from tests.seeds import scaled
 from tests.simulated import LATENCY_SECONDS
 
-quickly = settings(deadline=None, max_examples=60)
+quickly = settings(deadline=None, max_examples=scaled(60))
 
 sizes = st.integers(1, 50)
 exponents = st.floats(0, 3)

@@ -18,6 +18,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules, BootstrapView
 from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.errors import ConfigurationError
+from tests.seeds import scaled
 
 
 def address_of(number: int) -> Address:
@@ -303,7 +304,7 @@ class WaitingForTests(SynchronousTestCase):
                 node.waiting_for(), (f"node-2 at 10.0.0.2:8001 ({difference}{advice}",)
             )
 
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=scaled(60), deadline=None)
     @given(st.lists(st.sampled_from(["", "a", "b"]), min_size=2, max_size=4))
     def test_the_same_backup_or_none(self, restored: list[str]) -> None:
         """Founders form a cluster only if all have the same backup, or none has one (S6)."""
@@ -759,19 +760,19 @@ class InterleavingTests(SynchronousTestCase):
         """Two nodes never form two clusters, in any possible order of events."""
         self.assertGreater(self.every_state(size=2, start_count=3), 500)
 
-    @settings(deadline=None, max_examples=200)
+    @settings(deadline=None, max_examples=scaled(200))
     @given(st.integers(1, 4), st.binary(min_size=20, max_size=120))
     def test_any_size(self, size: int, history: bytes) -> None:
         """One list of addresses never becomes two clusters (R11, S6)."""
         self.run_steps(size, history)
 
-    @settings(deadline=None, max_examples=700)
+    @settings(deadline=None, max_examples=scaled(700))
     @given(st.binary(min_size=12, max_size=50))
     def test_two(self, history: bytes) -> None:
         """Two nodes never form two clusters."""
         self.run_steps(2, history)
 
-    @settings(deadline=None, max_examples=500)
+    @settings(deadline=None, max_examples=scaled(500))
     @given(st.binary(min_size=20, max_size=80))
     def test_three(self, history: bytes) -> None:
         """Three nodes never form two clusters."""

@@ -23,6 +23,7 @@ from kvtwist.core.cluster.placement import (
     place_in_zones,
 )
 from kvtwist.core.ring import RING_SIZE, Ring, hash_bytes, partition_of
+from tests.seeds import scaled
 
 some_members = st.sets(st.integers(1, 9999), min_size=1, max_size=20).map(
     lambda numbers: [f"node-{number}" for number in sorted(numbers)]
@@ -31,7 +32,7 @@ tokens_per_member = st.sampled_from([1, 4, 128])
 powers_of_two = st.integers(0, 8).map(lambda exponent: 1 << exponent)
 replicas_wanted = st.integers(1, 5)
 
-quickly = settings(deadline=None, max_examples=60)
+quickly = settings(deadline=None, max_examples=scaled(60))
 
 EXCESS_MAX = 32
 """The limit for partitions that move although neither member change requires it.

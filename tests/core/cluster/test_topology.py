@@ -20,6 +20,7 @@ from kvtwist.core.cluster.topology import (
 )
 from kvtwist.core.ring import Ring, partition_of
 from kvtwist.errors import ConfigurationError
+from tests.seeds import scaled
 
 GOOD_NAMES = [
     "a",
@@ -169,7 +170,7 @@ class TopologyTests(SynchronousTestCase):
         self.assertEqual(topology.member("node-2"), members(3)[1])
         self.assertRaises(KeyError, topology.member, "node-4")
 
-    @settings(deadline=None, max_examples=30)
+    @settings(deadline=None, max_examples=scaled(30))
     @given(st.integers(1, 6), st.integers(0, 6), st.integers(1, 5), st.sampled_from([1, 2, 8, 128]))
     def test_owners_and_replicas(
         self, count: int, exponent: int, replicas: int, tokens: int

@@ -30,11 +30,12 @@ from kvtwist.core.controller.seen import Seen
 from kvtwist.errors import Refused
 from tests.core.cluster.test_groups import topology
 from tests.core.controller.planned_cluster import PlannedCluster, new_member, with_state
+from tests.seeds import scaled
 
 GROUP = group_of(0)
 NAMES = [f"node-{number}" for number in range(1, 6)]
 
-randomly = settings(deadline=None, max_examples=100)
+randomly = settings(deadline=None, max_examples=scaled(100))
 
 
 def rows_of(map_of: Topology) -> dict[int, tuple[str, ...]]:

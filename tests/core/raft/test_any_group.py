@@ -33,8 +33,9 @@ from kvtwist.core.raft import (
     Role,
 )
 from tests.core.raft.group import Member
+from tests.seeds import scaled
 
-thoroughly = settings(deadline=None, max_examples=150, stateful_step_count=60)
+thoroughly = settings(deadline=None, max_examples=scaled(150), stateful_step_count=60)
 
 VOTERS = (1, 2, 3)
 MEMBERS = st.sampled_from((1, 2, 3, 4, 5))

@@ -61,11 +61,12 @@ from kvtwist.core.raft.messages import (
     VoteResponse,
 )
 from tests.core.raft.group import Member, lead, log_of, member, only
+from tests.seeds import scaled
 
 TERMS = 8
 VOTERS = (1, 2, 3, 4, 5)
 
-thoroughly = settings(deadline=None, max_examples=120, stateful_step_count=50)
+thoroughly = settings(deadline=None, max_examples=scaled(120), stateful_step_count=50)
 
 numbers = st.one_of(st.integers(-1, 12), st.sampled_from([1 << 31, (1 << 63) - 1]))
 senders = st.integers(0, 9)

@@ -13,8 +13,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import AddLearner, Change, Configuration, Demote, Promote, Remove
 from kvtwist.core.raft.configuration import REPLICAS_MAX, changed
 from kvtwist.core.raft.quorum import majority
+from tests.seeds import scaled
 
-quickly = settings(deadline=None, max_examples=60)
+quickly = settings(deadline=None, max_examples=scaled(60))
 
 IDS = (1, 2, 3, 4)
 CHANGES: tuple[type[Change], ...] = (AddLearner, Promote, Demote, Remove)

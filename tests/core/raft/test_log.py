@@ -9,8 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES, Log
 from tests.core.raft.group import log_of
+from tests.seeds import scaled
 
-quickly = settings(deadline=None, max_examples=150)
+quickly = settings(deadline=None, max_examples=scaled(150))
 
 ONE, TWO, THREE = (Configuration(tuple(range(1, size + 1))) for size in (1, 2, 3))
 

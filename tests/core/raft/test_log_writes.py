@@ -19,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import Configuration, Entry
 from kvtwist.core.raft.log import Log
 from tests.core.raft.group import log_of
+from tests.seeds import scaled
 
 ALONE = Configuration((1,))
 ENTRIES_MAX = 6
@@ -131,7 +132,8 @@ class LogWritesTests(SynchronousTestCase):
     def test_against_a_naive_disk(self) -> None:
         """The log never counts an entry as durable that a crash could remove."""
         run_state_machine_as_test(
-            LogWrites, settings=settings(deadline=None, max_examples=80, stateful_step_count=20)
+            LogWrites,
+            settings=settings(deadline=None, max_examples=scaled(80), stateful_step_count=20),
         )
 
 

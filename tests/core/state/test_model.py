@@ -52,6 +52,7 @@ from kvtwist.core.state.records import EXISTS, KEEP_TTL, RecordTuple, StateRecor
 from kvtwist.core.state.scan import ScanRange
 from tests.core.state.machines import GENERATION, new
 from tests.core.state.model import Model
+from tests.seeds import scaled
 
 FIRST_REVISION = 3
 ANSWERS_MAX, SESSIONS_MAX, ANSWERS_TOTAL_MAX = 3, 4, 5
@@ -357,7 +358,8 @@ class ModelTests(SynchronousTestCase):
         self.patch(sorted_map, "LEAF_KEYS_MIN", 1)
         Replicas.met.clear()
         run_state_machine_as_test(
-            Replicas, settings=settings(deadline=None, max_examples=150, stateful_step_count=40)
+            Replicas,
+            settings=settings(deadline=None, max_examples=scaled(150), stateful_step_count=40),
         )
         for answer in (
             Written,

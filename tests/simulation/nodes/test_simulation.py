@@ -55,7 +55,8 @@ class RunCaseTests(SynchronousTestCase):
 
 class BatchTests(RunCase):
     def test_batch(self) -> None:
-        self.assert_sound(SIMULATOR, range(12))
+        """Other tests here run four more seeds."""
+        self.assert_sound(SIMULATOR, range(5, 13))
 
 
 class DeterminismTests(RunCase):

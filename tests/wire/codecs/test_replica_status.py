@@ -12,10 +12,11 @@ from kvtwist.core.raft import Role
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.wire.codecs.replica_status import read_replicas, write_replicas
+from tests.seeds import scaled
 
 MEMBERS = [f"node-{number}" for number in range(1, 65)]
 
-quickly = settings(deadline=None, max_examples=60)
+quickly = settings(deadline=None, max_examples=scaled(60))
 numbers = st.integers(0, (1 << 63) - 1)
 followings = st.builds(
     FollowerProgress, numbers, st.booleans(), st.sampled_from(SendMode), st.booleans(), numbers

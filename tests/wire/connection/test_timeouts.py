@@ -21,6 +21,7 @@ from kvtwist.wire.commands import Ping
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.timeouts import TICK_SECONDS, Timeouts
 from kvtwist.wire.rate_limited_log import INTERVAL_SECONDS, RateLimitedLog
+from tests.seeds import scaled
 
 
 class Task:
@@ -300,7 +301,7 @@ class CallTests(SynchronousTestCase):
             self.assertLessEqual(end, number * (1 + LATE_SECONDS_MAX))
         self.assertEqual(self.pending(), 0)
 
-    @settings(deadline=None, max_examples=200)
+    @settings(deadline=None, max_examples=scaled(200))
     @given(calls)
     def test_any_calls(self, made: list[Call]) -> None:
         """Whatever other requests do, each ends once: with its answer, or soon after its
