@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from twisted.internet import reactor
+from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
@@ -38,10 +39,12 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.replication import compaction
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
@@ -106,10 +109,11 @@ class Writer:
             "on_fatal_error": self._failed,
             "seconds": time.monotonic,
         }
+        transport = RaftTransport(NAME, peers, events, liveness, witness, time.monotonic)
         self._host = host = ReplicaHost(
             self._clock,
             NAME,
-            transport=RaftTransport(NAME, peers, events, liveness, witness, time.monotonic),
+            transport=transport,
             witness=witness,
             write_batch=WriteBatch(),
             random=random.random,
@@ -117,8 +121,14 @@ class Writer:
             **shared,
         )
         controller = Controller(
-            self._clock, cluster=self._cluster, peers=peers, host=host, **shared
+            self._clock,
+            cluster=self._cluster,
+            peers=peers,
+            host=host,
+            revocations=Revocations(self._cluster, shared["storage"], None),
+            **shared,
         )
+        self._partitions = RaftPartitions(NAME, host, store, transport)
         host.on_tick = controller.tick
         self._cluster.when_founded(host.start)
         self._cluster.when_founded(controller.start)
@@ -136,10 +146,7 @@ class Writer:
         def stamped(stamp_ms: int) -> Command:
             return Write(stamp_ms, 1, NO_SESSION, 0, 0, operations(number))
 
-        try:
-            written = self._host.replicas.replica(place(number)).propose(stamped)
-        except KeyError:
-            return  # the store has failed
+        written = maybeDeferred(self._partitions.propose, number % PARTITIONS, stamped)
         written.addCallbacks(self._done, self._not_done, (number,), {}, (number,))
 
     def _done(self, answer: Answer, number: int) -> None:
