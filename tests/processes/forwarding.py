@@ -109,9 +109,10 @@ class Load:
 
     async def _large(self, key: bytes, value: bytes) -> None:
         link = self._link_to(0)
+        asked = {"key": key, "timeout_ms": int(1000 * LARGE_SECONDS_MAX)}
         while self._goes_on():
-            await self._call(link, "put", Put, {"key": key, "value": value}, LARGE_SECONDS_MAX)
-            answer = await self._call(link, "large get", Get, {"key": key}, LARGE_SECONDS_MAX)
+            await self._call(link, "put", Put, {**asked, "value": value}, LARGE_SECONDS_MAX)
+            answer = await self._call(link, "large get", Get, {**asked}, LARGE_SECONDS_MAX)
             if answer is not None and answer["value"] != value:
                 self.failed.append("another value than was written")
 

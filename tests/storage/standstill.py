@@ -1,5 +1,5 @@
-"""Counts the steps of the main thread while another thread waits for the disk, beside those of a
-process that no GIL can stop. A busy machine slows both.
+"""While a thread waits for the disk, counts the steps of a process that no GIL can stop, and those
+of them that the main thread has followed. A busy machine slows both, but not equally.
 
 ``python -m tests.storage.standstill commit|get DIRECTORY`` prints both numbers for each commit (or
 read), as JSON. Run it under a program that makes the disk slow.
@@ -24,6 +24,8 @@ TIMES = 2
 STEP_SECONDS = 0.001
 STEPS_MIN = 100
 """A call has waited for the disk (X1) if the other process took so many steps meanwhile."""
+GAP_STEPS_MAX = 10
+"""A thread that misses more steps in a row stands still."""
 _PACER = f"import os, time\nwhile True: os.write(1, b'.'); time.sleep({STEP_SECONDS})"
 
 
@@ -40,8 +42,8 @@ def getting(engine: RocksEngine, number: int) -> None:
 
 
 def steps_during(act: Callable[[int], None], times: int) -> list[tuple[int, int]]:
-    """Call *act* several times on a thread. Return for each call the steps of this thread, and
-    those of the other process."""
+    """Call *act* several times on a thread. Return for each call the steps that this thread has
+    followed, and all steps."""
     steps, taken = 0, []
     with tempfile.TemporaryFile() as marks:
 
@@ -59,10 +61,12 @@ def steps_during(act: Callable[[int], None], times: int) -> list[tuple[int, int]
                 while not paced() and pacer.poll() is None:
                     time.sleep(STEP_SECONDS)
                 thread = threading.Thread(target=work)
+                seen = paced()
                 thread.start()
                 while thread.is_alive():
                     time.sleep(STEP_SECONDS)
-                    steps += 1
+                    last, seen = seen, paced()
+                    steps += min(seen - last, GAP_STEPS_MAX)
             finally:
                 pacer.kill()
     assert len(taken) == times
@@ -70,7 +74,7 @@ def steps_during(act: Callable[[int], None], times: int) -> list[tuple[int, int]
 
 
 def kept_pace(taken: list[tuple[int, int]]) -> list[bool]:
-    """For each call that has waited: whether this thread took half of the other's steps."""
+    """For each call that has waited: whether this thread followed half of the other's steps."""
     return [2 * steps > paced for steps, paced in taken if paced >= STEPS_MIN]
 
 

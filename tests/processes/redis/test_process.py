@@ -15,7 +15,8 @@ from tests.processes.redis.servers import Caller, started
 from tests.redis.replies import request, take_replies
 
 SET = "redis.call('set', KEYS[1], 'changed') "
-LIMITS = "--script-seconds-max=0.5", "--script-bytes-max=1MiB"
+LIMITS = "--script-seconds-max=0.5", "--script-bytes-max=1MiB", "--timeout=18"
+"""A script's limit is CPU time. On a busy machine, the default timeout would come first."""
 
 
 def children(pid):
