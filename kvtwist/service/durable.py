@@ -214,7 +214,7 @@ def _cluster(
             peers,
             config.settings,
             record=saved.founding if saved is not None else None,
-            restored=restored.digest if restored else "",
+            restored=restored.tagged_digest if restored else "",
             data_dir=str(config.data_dir),
             waits=config.bootstrap_wait_seconds > 0,
         )

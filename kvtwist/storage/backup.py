@@ -6,7 +6,7 @@
     piece =  kind (1 byte), CRC-32 of kind, length and payload (4), length (4), payload
 
 * *h* is the header, as JSON.
-* *c* has revocations and settings (`kvtwist.core.cluster.policy`), in `POLICY_FORMAT` only.
+* *c* has revocations and settings (`kvtwist.core.cluster.policy`), if *h* has no room for them.
 * *p* begins a partition. Each *d* has a part of its stream (`kvtwist.core.state.snapshot`). *e*
   ends the partition.
 * *t* is the last piece. It has counts, and a digest of everything before it.
@@ -24,14 +24,13 @@ from struct import Struct
 from typing import Protocol
 from zlib import crc32
 
-from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
+from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.errors import ConfigurationError, StoreDamaged
 
 FORMAT = 2
 POLICY_FORMAT = 3
-"""Only for a policy that is not the default. So releases up to 0.3.0 restore every backup of which
-they would lose nothing, and no other."""
+"""Only for a file with the piece *c*. Releases up to 0.3.0 refuse it."""
 OLD_FORMAT = 1
 """It differs only in the streams of the partitions (`kvtwist.storage.offline.legacy.records`)."""
 PIECE_BYTES_MAX = 1 << 20
@@ -44,9 +43,8 @@ _END = Struct(">Q")
 _TRAILER = Struct(">IQ32s")
 _HEADER, _BEGIN, _DATA, _END_PARTITION, _LAST = b"h", b"p", b"d", b"e", b"t"
 _POLICY = b"c"
-_HAS_DEFAULTS = "+defaults"
-"""After ``software``, it tells the default policy from an unknown one. Earlier releases refuse a
-header with another field."""
+_POLICY_MARK = " policy="
+"""The policy is the end of ``software``, because earlier releases refuse any other field."""
 _CHECKSUM_BYTES = 32
 
 
@@ -105,9 +103,14 @@ class BackupWriter:
         self._check = _StreamCheck()
         fields, policy = asdict(header), header.policy
         del fields["policy"]
-        if policy == DEFAULT_POLICY:
-            fields["software"], policy = header.software + _HAS_DEFAULTS, None
-        self._write(_MAGIC + bytes((POLICY_FORMAT if policy else FORMAT,)))
+        if policy:
+            longer = fields | {
+                "software": header.software + _POLICY_MARK + policy.encode().decode()
+            }
+            if len(json.dumps(longer)) <= HEADER_BYTES_MAX:
+                fields, policy = longer, None
+        self.format = POLICY_FORMAT if policy else FORMAT
+        self._write(_MAGIC + bytes((self.format,)))
         self._piece(_HEADER, json.dumps(fields, sort_keys=True).encode())
         if policy:
             self._piece(_POLICY, policy.encode())
@@ -304,10 +307,9 @@ def _header(payload: bytes) -> BackupHeader:
         header.settings()
     except (ValueError, TypeError, RecursionError, ConfigurationError) as error:
         raise StoreDamaged(f"the header of the backup is invalid: {error}") from error
-    if header.software.endswith(_HAS_DEFAULTS):
-        software = header.software.removesuffix(_HAS_DEFAULTS)
-        return replace(header, software=software, policy=DEFAULT_POLICY)
-    return header
+    software, mark, text = header.software.partition(_POLICY_MARK)
+    policy = Policy.decode(text.encode(errors="replace")) if mark else None
+    return replace(header, software=software, policy=policy)
 
 
 def _crc(kind: bytes, payload: bytes) -> int:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.bootstrap import POLICY_TAG
 from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
@@ -68,6 +69,11 @@ class RestoredFrom:
     digest: str
     partitions: int
     policy: Policy = DEFAULT_POLICY
+
+    @property
+    def tagged_digest(self) -> str:
+        """What all founders must agree on."""
+        return self.digest if self.policy == DEFAULT_POLICY else POLICY_TAG + self.digest
 
 
 @dataclass(frozen=True, slots=True)

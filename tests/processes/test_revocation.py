@@ -109,15 +109,22 @@ class RevocationTests(RootCase):
             node.kill()
 
         self.assertIn("accepts revoked certificates", self.kvcli("restore old --id=other"))
-        self.assertIn(b"use a later kvtwist", self.old_kvcli("restore new --id=none").stderr)
+        self.assertEqual(self.old_kvcli("restore new --id=back").returncode, 0)
         self.assertIn(b"no certificate of x", self.old_kvcli("cert revoke x").stderr)
         for number in (1, 2, 3):
             options = f"--data-dir=new-{number} --partitions=2"
             said = self.kvcli(f"restore new --id=node-{number} {options}")
             self.assertIn("1 revocation, replace-after=77\n", said)
-            self.start(number, *options.split())
+            last = self.start(number, *options.split())
             if number == 1:
                 self.assert_refuses(1)
-        self.assertIn("nothing was revoked", self.kvcli("cert revoke web", code=2))
         self.kvcli("put k v", cert="web")
         self.assertEqual(json.loads(self.kvcli("cert revoked --json"))["name"], "web")
+        self.assertIn("(2 certificates)", self.kvcli("cert revoke web"))
+
+        self.kvcli("status --wait")
+        last.kill()
+        self.assertTrue((self.path / "new-3" / "revoked").exists())
+        self.start(3, *options.split(), twistd=old)
+        self.kvcli("status --wait")
+        self.assert_refuses(3)

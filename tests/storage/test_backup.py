@@ -168,6 +168,9 @@ class FormatTests(SynchronousTestCase):
     def test_a_header_that_makes_no_sense(self) -> None:
         """An invalid header is refused in one line, however deep or long it is."""
         said = asdict(header_of(2))
+        del said["policy"]
+        valid = io.BytesIO(beginning(json.dumps(said).encode()))
+        self.assertEqual(BackupReader(valid).header, header_of(2))
         headers = [
             b"[" * 900_000,
             b"[" * backup.HEADER_BYTES_MAX,

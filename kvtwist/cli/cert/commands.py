@@ -138,15 +138,10 @@ def client(
 
 @cert.command()
 @click.argument("names", nargs=-1, metavar="NAME...")
-@click.option(
-    "--all", "with_successors", is_flag=True, help="Also certificates that replace revoked ones."
-)
 @click.option("--again", is_flag=True, help="Repeat the revocations that issued.txt marks.")
 @json_too
 @click.pass_obj
-def revoke(
-    invocation: Invocation, names: tuple[str, ...], with_successors: bool, again: bool
-) -> None:
+def revoke(invocation: Invocation, names: tuple[str, ...], again: bool) -> None:
     """Let no node accept the certificates of NAME any more.
 
     The nodes close their connections at once. This is for ever, and it concerns all certificates
@@ -175,9 +170,7 @@ def revoke(
         raise click.ClickException(str(error)) from error
     seconds = invocation.timeout_seconds
     invocation.run(
-        lambda client, printer: work(
-            running_reactor(), client, printer, issued, names, seconds, with_successors
-        ),
+        lambda client, printer: work(running_reactor(), client, printer, issued, names, seconds),
         is_write=True,
     )
 

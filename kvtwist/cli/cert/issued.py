@@ -8,7 +8,7 @@ Lines are only appended. Each has three fields, as the ``kvcli`` of every releas
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -64,20 +64,19 @@ class Issued:
             raise ConfigurationError(f"{self._path} has no certificate of {unknown[0]}")
         return [serial for serial, each in self.holders.items() if {serial, each.name} & {*names}]
 
-    def successors(self, revoked: Collection[str]) -> set[str]:
+    def successors(self) -> set[str]:
         """The valid certificates that were issued after a revoked one of the same name."""
         names, found = set[str](), set[str]()
         for serial, holder in self.holders.items():
-            if serial in revoked or serial in self.revoked:
+            if serial in self.revoked:
                 names.add(holder.name)
             elif holder.name in names:
                 found.add(serial)
         return found
 
     def mark(self, serials: Iterable[str]) -> None:
-        """Those of another CA are left out."""
         for serial in serials:
-            if serial in self.holders and serial not in self.revoked:
+            if serial not in self.revoked:
                 append(self._path.parent, serial, _REVOKED, self.holders[serial])
                 self.revoked.add(serial)
 

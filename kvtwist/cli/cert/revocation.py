@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.cli.cert.issued import ISSUED, Issued
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNKNOWN
-from kvtwist.cli.policies import Answers, Known, ask_member, ask_members, latest_policy
+from kvtwist.cli.policies import Known, ask_member, ask_members, latest_policy
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
 from kvtwist.core.cluster.topology import Member
@@ -30,28 +30,23 @@ async def revoke(
     issued: Issued,
     names: Sequence[str],
     wait_seconds: float,
-    with_successors: bool = False,
 ) -> int:
     """:param names: of holders, or serial numbers."""
     serials = issued.serials_of(names)
-    members, answers = await _survey(client)
-    earlier = latest_policy(answers).revoked
-    successors = issued.successors(earlier).intersection(serials).difference(names)
-    if successors and not with_successors:
-        serial = min(successors)
-        raise ConfigurationError(
-            f"nothing was revoked: {issued.holders[serial].name} was revoked before, and has a "
-            f"newer certificate, {serial}. To revoke that too, add --all. To repeat only the "
-            "earlier revocations, run kvcli cert revoke --again"
-        )
+    members = await _members(client)
     await client.change_map("revoke", *serials)
+    for serial in sorted(issued.successors().intersection(serials).difference(names)):
+        printer.error(
+            f"{issued.holders[serial].name} was revoked before, and now its newer certificate "
+            f"{serial} is too. kvcli cert revoke --again repeats only earlier revocations"
+        )
     try:
-        issued.mark((*earlier, *serials))
+        issued.mark(serials)
     except ConfigurationError as error:
         printer.error(f"the revocation is not marked: {error}")
     with suppress(KvtwistError):  # a node may have joined meanwhile
         members = (await client.topology()).members
-    excluded = _excluded(issued, serials, earlier).intersection(each.name for each in members)
+    excluded = _excluded(issued, serials).intersection(each.name for each in members)
     members = [each for each in members if each.name not in excluded]
     waits = (_confirmation(reactor, client, each, serials, wait_seconds) for each in members)
     doubts = await gatherResults([*map(Deferred.fromCoroutine, waits)], consumeErrors=True)
@@ -73,7 +68,7 @@ async def revoke(
 
 
 async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
-    _, answers = await _survey(client)
+    answers = await ask_members(client, await _members(client))
     revoked, rows = latest_policy(answers).revoked, []
     for serial in sorted({*revoked, *issued.revoked}):
         name = issued.holders[serial].name if serial in issued.holders else None
@@ -93,17 +88,17 @@ async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
     return EXIT_OK
 
 
-async def _survey(client: Client) -> tuple[Sequence[Member], Answers]:
+async def _members(client: Client) -> Sequence[Member]:
     known = await client.topology()
     if known.engine or not known.settings.durable:
         raise Refused("only a cluster on disk has revocations: replace the CA (docs/security.md)")
-    return known.members, await ask_members(client, known.members)
+    return known.members
 
 
-def _excluded(issued: Issued, serials: Collection[str], earlier: Collection[str]) -> set[str]:
+def _excluded(issued: Issued, serials: Collection[str]) -> set[str]:
     """The nodes that lose their last certificate. Nobody tells them, so they cannot confirm."""
     nodes = {serial: each.name for serial, each in issued.holders.items() if each.kind is Kind.NODE}
-    valid = nodes.keys() - {*serials, *earlier}
+    valid = nodes.keys() - {*serials, *issued.revoked}
     return {nodes[each] for each in serials if each in nodes} - {nodes[each] for each in valid}
 
 

@@ -28,7 +28,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import DiskFull, Forbidden, KvtwistError, StorageError, Unavailable
-from kvtwist.storage.backup import BackupHeader, BackupWriter
+from kvtwist.storage.backup import POLICY_FORMAT, BackupHeader, BackupWriter
 from kvtwist.storage.new_file import new_file
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
@@ -83,6 +83,11 @@ async def backup(
         printer.error(
             "this backup has no revocations and settings: nodes up to 0.3.0 send them only to an "
             "admin. Upgrade the nodes, or use an admin's certificate"
+        )
+    elif copy.writer.format == POLICY_FORMAT:
+        printer.error(
+            "releases up to 0.3.0 cannot restore a backup with so many revocations: if you may go "
+            "back to one, also make a backup with its kvcli"
         )
     if printer.as_json:
         printer.object(

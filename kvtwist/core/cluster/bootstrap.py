@@ -53,6 +53,9 @@ from kvtwist.errors import ConfigurationError
 
 _FLOOR_TAG = "UPGRADED"
 """0.1.0 takes it for the beginning of another digest, and shows it in its message."""
+POLICY_TAG = "POLICY"
+"""Before the digest, if the first map gets revocations or settings from the backup. Releases up to
+0.3.0 restore the same file without them, and would compute another map."""
 _NOT_BOOTSTRAPPED = "the cluster is not bootstrapped yet"
 _NEVER_BOOTSTRAPS = (
     "or an operator (with --join or --replace, an initial member never bootstraps: start a member "
@@ -409,6 +412,9 @@ def _backup_difference(theirs: str, mine: str) -> str:
     if _FLOOR_TAG + theirs == mine:
         return "it runs kvtwist 0.1.0, which reuses versions after a restore: upgrade it"
     theirs, mine = theirs.removeprefix(_FLOOR_TAG), mine.removeprefix(_FLOOR_TAG)
+    theirs, mine = theirs.removeprefix(POLICY_TAG), mine.removeprefix(POLICY_TAG)
+    if theirs == mine:
+        return "another release has restored it: restore every initial member with the same kvcli"
     if not theirs:
         difference = f"it is empty, and this node was restored from backup {mine[:8]}"
     elif not mine:

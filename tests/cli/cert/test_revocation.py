@@ -9,11 +9,12 @@ from twisted.internet.defer import Deferred
 from kvtwist.cli.cert.issued import Issued, append
 from kvtwist.cli.cert.revocation import list_revoked, revoke
 from kvtwist.cli.show import Printer
-from kvtwist.core.cluster.policy import DEFAULT_POLICY, Policy
+from kvtwist.core.cluster.policy import DEFAULT_POLICY, REVOKED_MAX, Policy
 from kvtwist.core.rights import ALL_KEYS, Kind, Principal
-from kvtwist.errors import ConfigurationError, Unavailable
+from kvtwist.errors import Forbidden, Unavailable
 from kvtwist.storage.backup import BackupReader
-from kvtwist.storage.offline.restore import fill
+from kvtwist.storage.directory import RestoredFrom
+from kvtwist.storage.offline.restore import fill, read_partitions
 from kvtwist.storage.offline.salvage import Salvage, read_disk
 from kvtwist.testing.disk import full
 from kvtwist.wire.amp.codec import codec_of
@@ -45,10 +46,10 @@ class RevocationCase(BackupCase, SecureCase):
         append(self.top, f"{own.serial:X}", "2030-01-01", own.principal)
         return f"{own.serial:X}"
 
-    def revoke(self, *names, **options):
+    def revoke(self, *names):
         self.console = Console(self)
         client, issued = self.operator, Issued(self.top)
-        work = revoke(client._reactor, client, Printer(False), issued, names, 3, **options)
+        work = revoke(client._reactor, client, Printer(False), issued, names, 3)
         return self.result(Deferred.fromCoroutine(work))
 
     def listed(self):
@@ -158,23 +159,31 @@ class EnforcementTests(RevocationCase):
         self.assertEqual(self.revoke("anna"), 0)
         self.assertFalse(self.accepts(3, self.certificates.directory / "anna.pem"))
 
-    def test_a_successor_needs_to_be_meant(self):
-        """Also if another admin has revoked, so that the list here has no mark."""
-        self.result(self.operator.change_map("revoke", self.serial))
+    def test_a_name_includes_the_successor(self):
+        self.revoke("web")
         successor = self.certificates.file(WEB, "successor")
         serial = self.note(successor)
-        self.assertIn(serial, str(self.assertRaises(ConfigurationError, self.revoke, "web")))
-        self.assertEqual(self.revoke(self.serial), 0)
+        self.assertEqual((self.revoke(self.serial), self.console.err), (0, ""))
         self.assertTrue(self.accepts(1, successor))
-        self.assertEqual(self.revoke("web", with_successors=True), 0)
+        self.assertEqual(self.revoke("web"), 0)
+        self.assertIn(f"newer certificate {serial}", self.console.err)
         self.assertFalse(self.accepts(1, successor))
+
+    def test_a_frozen_member_does_not_delay_the_others(self):
+        self.result(self.operator.topology())
+        self.cluster.network.host(ip_of(3)).freeze()
+        node, seen = self.cluster.nodes[1], []
+        self.operator._reactor.callLater(0.5, lambda: seen.extend(node.cluster.saved.revoked))
+        self.assertEqual((self.revoke("web"), seen), (5, [self.serial]))
+
+    def test_a_client_is_told_that_it_needs_an_admin(self):
+        self.operator = self.cluster.client(cert=self.certificates.client((b"a",), ()))
+        self.assertIn("admin", str(self.assertRaises(Forbidden, self.revoke, "web")))
 
     def test_a_mark_that_the_cluster_lacks(self):
         Issued(self.top).mark([self.serial])
         self.assertEqual(len(self.listed()[0]["unconfirmed"]), 3)
         self.assertIn("lacks 1 revocation of issued.txt", self.console.err)
-        self.note(self.certificates.file(WEB))
-        self.assertRaises(ConfigurationError, self.revoke, "web")
 
 
 class BackupTests(RevocationCase):
@@ -233,7 +242,30 @@ class BackupTests(RevocationCase):
         self.cluster.run(15)
         self.assertEqual({*map(len, self.cluster.nodes[1].cluster.saved.placement.replicas)}, {1})
 
-    def test_defaults_keep_the_earlier_format(self):
-        self.result(self.begin_backup())
-        reader = BackupReader(BytesIO(self.file.read_bytes()))
-        self.assertEqual((reader.format, reader.header.policy), (2, DEFAULT_POLICY))
+    def test_the_earlier_format_while_it_has_room(self):
+        for count, format in ((0, 2), (75, 2), (REVOKED_MAX, 3)):
+            serials = [self.serial, *(f"F{at:039X}" for at in range(count))][:count]
+            if serials:
+                self.result(self.operator.change_map("revoke", *serials))
+            console, policy = Console(self), DEFAULT_POLICY.revoking(serials)
+            self.file = self.top / str(count)
+            self.result(self.begin_backup())
+            reader = BackupReader(BytesIO(self.file.read_bytes()))
+            self.assertEqual((reader.format, reader.header.policy), (format, policy))
+            self.assertEqual("0.3.0 cannot restore" in console.err, format == 3)
+        self.assert_restores(self.file.read_bytes(), policy, 2)
+
+    def test_a_founder_that_an_earlier_release_restored(self):
+        """It would begin with another map."""
+        self.revoke("web")
+        data, cluster = self.salvaged(1), DurableCluster(3, 2)
+        for number, disk in cluster.disks.items():
+            directory = disk.open_directory(f"node-{number}", f"{number:032x}")
+            contents = read_partitions(BytesIO(data), directory.engine, None)
+            earlier = RestoredFrom(contents.digest, 2)
+            directory.save_restored(earlier if number == 3 else contents.restored_from)
+            cluster.start_node(number)
+        cluster.run(3)
+        for node in cluster.nodes.values():
+            self.assertIsNone(node.cluster.topology)
+            self.assertIn("with the same kvcli", " ".join(node.cluster.waiting_for()))
