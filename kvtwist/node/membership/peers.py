@@ -107,9 +107,12 @@ class Peers:
                         links[address].start()
 
     def check(self) -> None:
-        """Close the links to nodes that `check_peer` refuses now."""
+        """Close the links to nodes that `check_peer` refuses now. Report the handshakes of the
+        others again: this node may not have known them as members."""
         for link in self._all_links():
             link.check()
+            if link.handshake is not None:
+                self.on_handshake(link.handshake)
 
     def bulk(self, address: Address) -> Link:
         """The link to *address* for large messages.

@@ -144,6 +144,23 @@ class EnforcementTests(RevocationCase):
         self.cluster.start_node(3)
         self.assert_never_writes(lambda: setattr(network, "walls", frozenset()))
 
+    def test_a_late_founder(self):
+        """It gets `Hello` before its first map, with which it begins to forward requests."""
+        cluster = self.cluster = DurableCluster(3, 2)
+        cluster.certificates = self.certificates
+        cluster.start_node(3).cluster.advance = lambda: None
+        cluster.start(1, 2)
+        cluster.run(3)
+        self.assertIsNone(cluster.nodes[3].cluster.saved)
+        cluster.crash(3)
+        self.result(self.admin().change_map("revoke", self.serial))
+        cluster.run(1)
+        node, known = cluster.start_node(3), []
+        revocations = controller_of(node)._revocations
+        node.cluster.when_founded(lambda _: known.append(revocations.serials))
+        cluster.run(3)
+        self.assertEqual(known, [{self.serial}])
+
     def test_a_member(self):
         """It is the controller."""
         self.note(self.certificates.directory / "node-1.pem")
