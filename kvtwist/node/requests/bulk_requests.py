@@ -333,7 +333,8 @@ class BulkRequests:
             positions = self._retryable(command, arguments, results, positions)
             if not positions or self._router.is_expired(deadline) or arguments["forwarded"]:
                 break
-            await self._router.pause(attempt)
+            if not await self._router.pause(attempt, deadline):
+                break
         tally = self._router.tally_of(command, arguments)
         self._count(tally, results, self._router.seconds() - began)
         return results.answer(command)

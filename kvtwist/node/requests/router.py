@@ -24,6 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -538,11 +539,13 @@ class Router:
     async def next_turn(self) -> None:
         await deferLater(self._reactor, 0, lambda: None)
 
-    async def pause(self, number: int) -> None:
-        """Wait before the next attempt: longer each time, with jitter."""
+    async def pause(self, number: int, deadline: float = inf) -> bool:
+        """Wait before the next attempt: longer each time, with jitter. Returns whether there is
+        time for one."""
         seconds = backoff(number, RETRY_DELAY_SECONDS, RETRY_DELAY_SECONDS_MAX)
-        seconds = seconds * (1 + self._random()) / 2
-        await deferLater(self._reactor, seconds, lambda: None)
+        seconds, left_seconds = seconds * (1 + self._random()) / 2, deadline - self.seconds()
+        await deferLater(self._reactor, max(0.0, min(seconds, left_seconds)), lambda: None)
+        return seconds < left_seconds
 
 
 def rights_for(command: type[amp.Command], connection: Connection) -> KeyRights:

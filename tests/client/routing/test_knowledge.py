@@ -74,6 +74,17 @@ class NoQuorumTests(Case):
         not_done = [key for key, each in error.errors.items() if isinstance(each, NotDone)]
         self.assertEqual({*self.result(self.kv.get_many(not_done)).values()}, {None})
 
+    def test_a_node_answers_a_box_by_its_deadline(self):
+        """Otherwise the client would not get the results of the healthy keys."""
+        self.strike()
+        self.cluster.advance(3.0)
+        address = self.known.member("node-3").address
+        for timeout_ms in range(500, 600, 10):
+            arguments = {"keys": KEYS[:40], "timeout_ms": timeout_ms}
+            asking = self.kv.ask(address, commands.GetMany, arguments)
+            answer = self.result(asking, timeout_ms / 1000 + 0.02)
+            self.assertEqual({each is None for each in answer["errors"]}, {True, False})
+
     def test_many_callers(self):
         self.strike()
         calls = [self.kv.get_many(KEYS[:40]) for _ in range(256)]
