@@ -17,6 +17,7 @@ MODULES = {
     "cli": "commands",
     "cli.cluster": "replicated_status status",
     "client": "bulk_requests exactly_once operations results sessions transactions",
+    "client.routing": "retries slow_links",
     "core": "ring",
     "core.cluster": "groups meta topology",
     "core.raft": "any_group any_message bounds configuration log log_writes message_check "
@@ -55,6 +56,7 @@ SINGLE = (
         f"tests.client.test_scan.DiskTests.test_{name}"
         for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
     ]
+    + ["tests.client.routing.test_table.TableTests.test_frozen"]
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
 )
 """Of modules whose other tests use doubles, or would repeat these."""

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client, Record
 from kvtwist.client.client import TIMEOUT_SECONDS
 from kvtwist.client.sending import window
-from kvtwist.client.sending.bulk_request import APART_KEYS_MAX, BOX_BYTES_MAX, BOX_KEYS_MAX
+from kvtwist.client.sending.bulk_request import BOX_BYTES_MAX, BOX_KEYS_MAX
 from kvtwist.client.sending.retries import GRACE_SECONDS
 from kvtwist.errors import ManyFailed, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.node.limits import Limits
@@ -505,7 +505,7 @@ class TroubleTests(BulkTestCase):
     def test_in_time(self) -> None:
         """The call ends by its deadline, even if a node does not answer for many keys."""
         self.cluster.network.host(ip_of(2)).freeze()
-        keys = self.keys_of(1) + self.keys_of(2, 2 * APART_KEYS_MAX)
+        keys = self.keys_of(1) + self.keys_of(2, 128)
         calls: tuple[Callable[[], Deferred[Any]], ...] = (
             lambda: self.client.get_many(keys),
             lambda: self.client.put_many(dict.fromkeys(keys, "v")),
@@ -546,7 +546,7 @@ class TroubleTests(BulkTestCase):
             self.cluster.crash(number)
         client = self.cluster.client()
         started = self.cluster.network.clock.now
-        keys = [f"key-{number}" for number in range(2 * APART_KEYS_MAX)]
+        keys = [f"key-{number}" for number in range(128)]
         error = self.failed(client.get_many(keys), 60.0)
         self.assertEqual({*error.errors}, {*keys})
         for each in error.errors.values():

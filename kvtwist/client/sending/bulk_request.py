@@ -16,11 +16,14 @@ from twisted.protocols import amp
 
 from kvtwist.client import results
 from kvtwist.client.sending.request import Request
+from kvtwist.client.sending.retries import work_seconds
+from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scatter import Part, Scatter
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.client.sending.window import weight_of
 from kvtwist.errors import KeyLocked, KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
+from kvtwist.semaphore import Semaphore
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.codecs.error_codec import unpack_error
@@ -29,8 +32,8 @@ from kvtwist.wire.retry_policy import is_retryable
 BOX_BYTES_MAX: Final = 1 << 20
 BOX_KEYS_MAX: Final = 1000
 """Limits of one box, so that no box keeps a node busy for long."""
-APART_KEYS_MAX: Final = 128
-"""In the lane of one partition. There may be many such lanes because a node is overloaded."""
+LARGE_READS_MAX: Final = 16
+"""Of the values that did not fit into an answer, so many are read at once from each node."""
 
 _KINDS: Final[dict[Any, tuple[type[amp.Command], Callable[[Values], Sequence[Any]]]]] = {
     commands.GetMany: (commands.Get, results.records),
@@ -72,7 +75,7 @@ class BulkRequest(Scatter, Generic[_Key]):
         self._results: dict[int, Any] = {}
         self._final_errors: dict[int, KvtwistError] = {}
         self._writes: dict[int, WriteAttempts] = {}
-        self._unfit: set[int] = set()  # for the answer to a box
+        self._large_reads: dict[Route, Semaphore] = {}
 
     async def outcome(self) -> dict[_Key, Any]:
         """The results, in the order of the caller's keys.
@@ -96,11 +99,15 @@ class BulkRequest(Scatter, Generic[_Key]):
             self.last_errors.get(index), self._timeout_seconds, self._writes.get(index)
         )
 
-    def fill(self, parts: list[Part], is_apart: bool) -> list[Part]:
+    def is_apart(self, part: Part) -> bool:
+        """Reads return to their node's lane: each box more can be a full answer more."""
+        return super().is_apart(part) if self._is_write else part.partition.is_doubtful
+
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
         """Each partition gets a share of the box, so that none uses up the room in its session."""
-        chosen = parts[:1] if is_apart else sorted(parts, key=lambda each: len(each.indexes))
-        del parts[: len(chosen)]
-        box, room, room_bytes = [], APART_KEYS_MAX if is_apart else BOX_KEYS_MAX, BOX_BYTES_MAX
+        chosen = sorted(parts, key=lambda each: len(each.indexes))
+        parts.clear()
+        box, room, room_bytes = [], 1 if is_probe else BOX_KEYS_MAX, BOX_BYTES_MAX
         for position, rest in enumerate(chosen):
             count = -(-room // (len(chosen) - position))
             if self._size_bytes > BOX_BYTES_MAX:
@@ -155,14 +162,16 @@ class BulkRequest(Scatter, Generic[_Key]):
         self.begin(queue_later())
         return False
 
-    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, int]:
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
         columns = ([*map(column.__getitem__, indexes)] for column in self._columns)
         arguments: Values = dict(zip(("keys", "values"), columns, strict=False)) | self._common
         if self._writes:
             ids = [self._writes[index].request_id() or b"" for index in indexes]
             arguments["request_ids"] = b"".join(ids)
         size_bytes = sum(map(len, arguments.get("values", ())))
-        return arguments, weight_of(len(indexes), size_bytes), size_bytes
+        answer_bytes = 0 if self._is_write else commands.ANSWER_BYTES_MAX
+        work = max(work_seconds(len(indexes), size_bytes), work_seconds(0, answer_bytes))
+        return arguments, weight_of(len(indexes), size_bytes), work
 
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
         packed = answer["errors"]
@@ -171,8 +180,10 @@ class BulkRequest(Scatter, Generic[_Key]):
             if not len(indexes) == len(found) == len(found if packed is None else packed):
                 raise ValueError("the numbers of keys and results in the answer differ")
         except ValueError as error:
-            self._unfit.update(indexes)
-            raise OutcomeUnknown(str(error)) from error
+            if self._is_write:
+                raise OutcomeUnknown(str(error)) from error
+            self._read_alone(indexes)
+            return {}
         for index, leader in zip(indexes, answer["answered_by"] or (), strict=False):
             if leader:
                 name = leader.decode(errors="replace")
@@ -180,10 +191,11 @@ class BulkRequest(Scatter, Generic[_Key]):
         self._results.update(zip(indexes, found, strict=True))
         pairs = zip(indexes, packed or (), strict=False)
         errors = {index: unpack_error(each) for index, each in pairs if each is not None}
-        for index, key_error in errors.items():
+        for index, key_error in [*errors.items()]:
             del self._results[index]
-            if isinstance(key_error, Overloaded) and not key_error.setting:
-                self._unfit.add(index)
+            if isinstance(key_error, Overloaded) and not (key_error.setting or self._is_write):
+                del errors[index]
+                self._read_alone((index,))
         for index in indexes if self._writes else ():
             if index not in errors:
                 self._writes.pop(index).end()
@@ -203,11 +215,17 @@ class BulkRequest(Scatter, Generic[_Key]):
             return False
         if isinstance(error, KeyLocked):
             self.begin(self._send_single(index, error))
-        elif index in self._unfit and not self._is_write:
-            self.begin(self._send_single(index))
-        else:
-            return True
-        return False
+        return not isinstance(error, KeyLocked)
+
+    def _read_alone(self, indexes: Sequence[int]) -> None:
+        async def read(index: int, turns: Semaphore) -> None:
+            await turns.acquire()
+            await self._send_single(index)  # if this raises, the call is over
+            turns.release()
+
+        for index in indexes:
+            route = self.runner.leaders.locate(self.keys[index]).route
+            self.begin(read(index, self._large_reads.setdefault(route, Semaphore(LARGE_READS_MAX))))
 
     async def _send_single(self, index: int, locked: KeyLocked | None = None) -> None:
         runner, attempts = self.runner, self._writes.pop(index, None)
@@ -217,8 +235,7 @@ class BulkRequest(Scatter, Generic[_Key]):
         arguments = dict(zip(("key", "value"), columns, strict=False)) | self._common
         seconds = self._timeout_seconds
         request = Request(runner, self._single, arguments, self.deadline, seconds, attempts)
-        if locked is not None:
-            request.attempts, request.last_error = 1, locked
+        request.attempts, request.last_error = 1, locked
         try:
             self._results[index] = await runner.run(request)
         except KvtwistError as error:

@@ -30,8 +30,9 @@ from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.link import Link
 
 UPLOAD_BYTES: Final = 256 << 10
-"""A ping can be stuck behind a request of this size, so that a healthy node seems silent. Such a
-request is recalled only from a node that does not lead."""
+RETRIED_UPLOAD_BYTES: Final = 4 << 10
+"""A ping can be stuck behind a larger request, so that a healthy node seems silent. Such a request
+is recalled only from a node that does not lead: it would be as slow on any other way."""
 
 
 @dataclass(slots=True, eq=False)
@@ -41,7 +42,7 @@ class Partition:
     :ivar leader: for the commands that no node forwards. It leads to a member.
     :ivar route: for the others: to the leader, or to any node if that one is out of reach.
     :ivar replica: for stale reads; ``None`` before the first one.
-    :ivar is_doubtful: whether a guess has failed since the last answer to a box.
+    :ivar is_doubtful: whether a node has failed to serve it since the last answer to a box.
     """
 
     number: int
@@ -121,7 +122,7 @@ class LeaderGuesses:
     def _point(self, partition: Partition, route: Route, is_stale: bool = False) -> None:
         if not is_stale:
             partition.leader = route
-        if route.link.silence.is_noted:
+        if route.is_down or route.link.silence.is_noted:
             return
         if is_stale:
             partition.replica = route
@@ -169,9 +170,10 @@ class LeaderGuesses:
     def _check_calls(self, link: Link) -> None:
         """Only the replicas of a partition know its leader. Any gateway will do."""
         links, witnesses = self._links, dict[Link, None]()
-        for number in {number for call in self._stuck(link) for number in call.partitions}:
+        numbers = set[int]().union(*[call.partitions for call in self._stuck(link)])
+        for row in dict.fromkeys([self.partitions[number].replicas for number in numbers]):
             others = [each for each in links.connected_links() if _is_other(each, link)]
-            replicas = [links.to(each.address).link for each in self.partitions[number].replicas]
+            replicas = [links.to(each.address).link for each in row]
             asked = [each for each in replicas if each in others] or others
             if asked and witnesses.keys().isdisjoint(asked):
                 witnesses[links.draw(asked)] = None
@@ -180,15 +182,18 @@ class LeaderGuesses:
 
     async def _recall(self, link: Link, witness: Link) -> None:
         found, there = await self.maps.ask(witness), link.handshake
-        for call in self._stuck(link):
-            is_cut = link.silence.is_noted and call.size_bytes <= UPLOAD_BYTES
-            for leader in filter(None, map(found.leaders.__getitem__, call.partitions)):
-                is_deposed = there and there.name != leader.name and not found.engine
-                route = self._links.to(leader.address)
-                if (is_cut or is_deposed) and route.connection and _is_other(route.link, link):
-                    error = NoAnswer("no answer, and there is another way to the leader")
-                    error.is_overtaken = True  # so that it is held against no other link
-                    link.recall(call, error)
+        routes = self._links.all()
+        names = {each.member for each in routes if each.connection and _is_other(each.link, link)}
+        led = {at: each.name for at, each in enumerate(found.leaders) if each}
+        reached = {at for at, name in led.items() if name in names}
+        moved = {at for at in reached if there and led[at] != there.name and not found.engine}
+        for call in self._stuck(link) if reached else ():
+            is_small = call.size_bytes <= (RETRIED_UPLOAD_BYTES if call.attempts else UPLOAD_BYTES)
+            better = reached if is_small and link.silence.is_noted else moved
+            if not better.isdisjoint(call.partitions):
+                error = NoAnswer("no answer, and there is another way to the leader")
+                error.is_overtaken = True  # so that it is held against no other link
+                link.recall(call, error)
 
 
 def _is_other(link: Link, stuck: Link) -> bool:

@@ -78,7 +78,7 @@ class Maps:
             found = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
         except OutcomeUnknown as error:
             self._unanswered += 1
-            if self.current is None:  # a load balancer may choose a better node next time
+            if self.current is None and self.is_awaited:  # a load balancer may choose better
                 link.disconnect("it did not answer")
             elif isinstance(error, NoAnswer):
                 link.silence.note()

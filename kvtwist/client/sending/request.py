@@ -62,7 +62,6 @@ class Request(Call):
 
     :ivar is_stale: whether any replica may answer it.
     :ivar link: to the node that got the last attempt.
-    :ivar attempts: how many attempts have failed.
     :ivar last_error: the error of the last failed attempt.
     :ivar preparing: runs while the client prepares the next attempt.
     :ivar work_seconds: each attempt gets so much more time. 0 for a small request.
@@ -73,7 +72,6 @@ class Request(Call):
 
     is_stale = False
     link: Route | None = None
-    attempts = 0
     last_error: KvtwistError | None = None
     preparing: Deferred[Any] | None = None
     is_retrying = False

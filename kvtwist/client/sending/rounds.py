@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
+from kvtwist.client.sending.retries import work_seconds
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scatter import Part, Scatter
 from kvtwist.errors import KvtwistError, NoAnswer, NotLeader, NotSent, TooLarge, Unavailable
@@ -67,11 +68,11 @@ class Round(Scatter):
             final[self.keys[index]] = runner.final_error(error, timeout_seconds, note=note)
         return final
 
-    def fill(self, parts: list[Part], is_apart: bool) -> list[Part]:
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
         box, parts[:] = parts.copy(), []
         return box
 
-    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, int]:
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
         keys = [self.keys[index] for index in sorted(indexes)]
         wanted = sum([key in self._wanted for key in keys])
         arguments = self._options | {"keys": keys, "wanted": wanted}
@@ -79,7 +80,8 @@ class Round(Scatter):
             arguments["may_forward"] = True
         if self._before:
             arguments["versions"] = [self._before[key].version for key in keys]
-        return arguments, 1 + len(keys) // KEYS_PER_WEIGHT, sum(map(len, keys))
+        work = work_seconds(len(keys), sum(map(len, keys)))
+        return arguments, 1 + len(keys) // KEYS_PER_WEIGHT, work
 
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
         results, errors = results_of(answer, len(indexes)), {}

@@ -60,6 +60,10 @@ class Route:
         return not is_over and (self.direct.is_first_attempt or self.detour.is_first_attempt)
 
     @property
+    def is_down(self) -> bool:
+        return self.connection is None and not self.is_first_attempt
+
+    @property
     def is_resolving(self) -> bool:
         """Whether the route waits for DNS or for a relay, so nothing speaks against the member."""
         if self.connection is not None or self._is_stopped:

@@ -294,7 +294,8 @@ class RequestRunner:
         arguments: Values,
         deadline: float,
         attempt_seconds: float,
-        partitions: Sequence[int],
+        partitions: Sequence[int] = (),
+        failures: int = 0,
     ) -> Deferred[Values]:
         """Make one attempt of a request for many keys.
 
@@ -309,7 +310,8 @@ class RequestRunner:
         arguments["timeout_ms"] = whole_ms(seconds)
         call = link.call(command, arguments, seconds + GRACE_SECONDS)
         if is_repeatable and isinstance(call, Call):
-            call.partitions = partitions
+            call.partitions, call.attempts = partitions, failures
+            link.link.silence.expect_answer()
         return call
 
     def set_leader(self, key: bytes, leader: str, is_stale: bool) -> None:

@@ -2,8 +2,8 @@
 
 Keys wait in *lanes*. A box is filled only when its lane's window admits it, so it takes the latest
 guesses into account. Each node has a lane. But a node answers a box only when all its keys have a
-result. So a partition whose leader is in doubt has a lane of its own, as do its retries, and one
-that waits for a session leaves its lane meanwhile. Neither holds up another partition.
+result. So a partition whose leader is in doubt has a lane of its own, in which all calls together
+send one *probe* at a time. One that waits for a session leaves its lane, too.
 
 A key is known by its *index* in the call, which is faster than a dictionary of keys.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from math import ceil
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -71,12 +72,12 @@ class Scatter:
         self._task_count = 0
         self._ended: Deferred[None] = Deferred()
 
-    def fill(self, parts: list[Part], is_apart: bool) -> list[Part]:
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
         """Take the next box out of the *parts* of a lane."""
         raise NotImplementedError
 
-    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, int]:
-        """The arguments of a box, its weight in a window, and its bytes."""
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
+        """The arguments of a box, its weight in a window, and the seconds for its work."""
         raise NotImplementedError
 
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
@@ -86,6 +87,10 @@ class Scatter:
     def may_retry(self, index: int, error: KvtwistError) -> bool:
         """Whether the key goes into another box. An exception ends the call."""
         raise NotImplementedError
+
+    def is_apart(self, part: Part) -> bool:
+        """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
+        return part.partition.is_doubtful or part.failures > 0
 
     async def run(self) -> None:
         """Returns when each key has a result or a final error, or its time is up."""
@@ -138,51 +143,60 @@ class Scatter:
 
     def _lane(self, part: Part) -> Lane:
         route = self._leaders.guess(part.partition, self.is_stale)
-        is_down = route.connection is None and not route.is_first_attempt
-        return part.partition if part.failures or part.partition.is_doubtful or is_down else route
+        return part.partition if route.is_down or self.is_apart(part) else route
 
     async def _drain(self, lane: Lane, parts: list[Part]) -> None:
-        is_apart = isinstance(lane, Partition)
         name = lane.number if isinstance(lane, Partition) else lane.address
         window = self.runner.windows.for_boxes((name, self.command, self.is_stale))
-        while parts and not self._ended.called:
-            if isinstance(lane, Route) and lane.connection is None:
-                await lane.when_first_attempt_ended(self.runner.connect_seconds(self.deadline))
-                if lane.connection is None:
-                    self._leaders.avoid(lane)
-            if not self.is_urgent and not window.try_enter(0):
-                window.wait(place := Place(), 0, self._began, self.deadline)
-                try:
-                    await place
-                except KvtwistError as error:  # more attempts would only add to the load
-                    for index in [index for part in parts for index in part.indexes]:
-                        self.last_errors.setdefault(index, error)
-                    break
+        probes = 0
+        while parts and not self._ended.called and await self._is_admitted(lane, window):
             if strays := dict.fromkeys([each for each in parts if self._lane(each) is not lane]):
                 parts[:] = [each for each in parts if each not in strays]
                 self.queue(strays)
-            if parts and (box := self.fill(parts, is_apart)):
+            is_probe = bool(parts) and parts[0].partition.is_doubtful and not self.is_urgent
+            box = self.fill(parts, is_probe)
+            if box and not is_probe:
                 self.begin(self._send(lane, window, box))
-        del self._lanes[lane]
+            elif box:
+                box[0].failures, probes = max(box[0].failures, probes), probes + 1
+                await self._send(lane, window, box, ceil(window.limit))
+                is_in_vain = parts and parts[0].partition.is_doubtful
+                if is_in_vain and not await self.runner.pause(probes, self.deadline):
+                    break
+        for part in self._lanes.pop(lane):
+            unsent = [index for index in part.indexes if index not in self.last_errors]
+            self.last_errors |= dict.fromkeys(unsent, window.shed_error())
 
-    async def _send(self, lane: Lane, window: Window, box: list[Part]) -> None:
+    async def _is_admitted(self, lane: Lane, window: Window) -> bool:
+        if isinstance(lane, Route) and lane.connection is None:
+            await lane.when_first_attempt_ended(self.runner.connect_seconds(self.deadline))
+            if lane.connection is None:
+                self._leaders.avoid(lane)
+        if not self.is_urgent and not window.try_enter(0):
+            window.wait(place := Place(), 0, self._began, self.deadline)
+            try:
+                await place
+            except KvtwistError:  # it is shed: more attempts would only add to the load
+                return False
+        return True
+
+    async def _send(self, lane: Lane, window: Window, box: list[Part], weight: int = 0) -> None:
         indexes = [index for part in box for index in part.indexes]
-        arguments, weight, size_bytes = self.pack(indexes, isinstance(lane, Partition))
-        runner, route, weight = self.runner, None, 0 if self.is_urgent else weight
-        first, work = box[0], retries.work_seconds(len(indexes), size_bytes)
+        arguments, own_weight, work = self.pack(indexes, isinstance(lane, Partition))
+        runner, route, weight = self.runner, None, 0 if self.is_urgent else weight or own_weight
+        failures, seconds = max([(part.failures, part.seconds) for part in box])
         errors: Mapping[int, KvtwistError]
-        window.in_flight += weight
+        window.add(weight)
         try:
             if isinstance(lane, Partition):
-                seconds = runner.connect_seconds(self.deadline)
-                lane = await self._leaders.reach(lane, self.is_stale, seconds)
+                connect_seconds = runner.connect_seconds(self.deadline)
+                lane = await self._leaders.reach(lane, self.is_stale, connect_seconds)
             route, sent_at = lane, runner.seconds()
-            first.seconds = retries.attempt_seconds(
-                first.failures, self.deadline - sent_at, work, first.seconds, window.pace()
-            )
+            left = self.deadline - sent_at
+            seconds = retries.attempt_seconds(failures, left, work, seconds, window.pace())
             numbers = [part.partition.number for part in box if not self.is_stale]
             answer = await runner.call_once(
-                route, self.command, arguments, self.deadline, first.seconds, numbers
+                route, self.command, arguments, self.deadline, seconds, numbers, failures
             )
             errors = self.unpack(indexes, answer)
         except KvtwistError as error:
@@ -196,9 +210,10 @@ class Scatter:
             window.answered(sent_at, weight)
         for part in box:
             own = {at: errors[at] for at in part.indexes if at in errors} if errors else {}
-            part.partition.is_doubtful = any(map(retries.is_congestion, own.values()))
+            lessons = {*map(retries.lesson_of, own.values())}
+            part.partition.is_doubtful = "useless" in lessons or "silent" in lessons
             if own:
-                self.begin(self.retry(replace(part, seconds=first.seconds), own, route))
+                self.begin(self.retry(replace(part, seconds=seconds), own, route))
         window.leave(weight)  # only now, so that the next box has the new guesses
 
     async def retry(

@@ -161,6 +161,10 @@ class Window:
         self._arrivals += 1
         heappush(self._waiting, (deadline, self._arrivals, (began + deadline) / 2, weight, waiter))
 
+    def add(self, weight: int) -> None:
+        """A box has entered without a weight, and is filled now."""
+        self.in_flight += weight
+
     def leave(self, weight: int) -> None:
         self.in_flight -= weight
         if self._waiting:

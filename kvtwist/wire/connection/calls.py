@@ -194,8 +194,9 @@ class CallsInFlight:
     def recall(self, call: Call, error: KvtwistError) -> None:
         """Fail *call* before its time is up, if it is in flight here."""
         if self._calls.get(call.tag) is call:
-            self.forget(call)
-            call.failed(error)
+            is_unsent = bool(self._withdraw((call.tag,)))
+            self._end(call.tag)
+            call.failed(NotSent(str(error)) if is_unsent else error)
 
     def close(self, unsent: set[bytes]) -> None:
         """Accept no more requests. `lost` follows.

@@ -349,7 +349,7 @@ class Link:
     def _send_ping(self) -> None:
         timeout_seconds = self._times.pings_unheard_max * self._times.ping_interval_seconds
         ping = _PingCall(codec_of(Ping), self._seconds() + timeout_seconds, timeout_seconds)
-        self.silence.pinged()
+        self.silence.pinged(min(self.round_trips, default=0.0))
         self.send(ping, {})
         ping.addCallbacks(self._pinged, _ignore_errors, callbackArgs=(self._seconds(),))
 

@@ -13,7 +13,7 @@ from kvtwist.wire.connection.connection import Connection
 PROBE_SECONDS: Final = 0.2
 """If an answer is expected and nothing arrives for so long, the peer gets an extra ping."""
 ANSWER_SECONDS: Final = 0.5
-"""The peer is silent if nothing arrives for so long after a ping."""
+"""The peer is silent if nothing arrives for so long after a ping, on top of the round trip."""
 REPORT_SECONDS: Final = 0.15
 
 
@@ -51,8 +51,8 @@ class Silence:
         """A request with a long timeout was sent, which is usually answered at once."""
         self._unless_heard(PROBE_SECONDS, self._ping)
 
-    def pinged(self) -> None:
-        self._unless_heard(ANSWER_SECONDS, self._remind)
+    def pinged(self, round_trip_seconds: float) -> None:
+        self._unless_heard(ANSWER_SECONDS + round_trip_seconds, self._remind)
 
     def answered(self) -> None:
         """A ping has its answer. An idle process need not wake up to see that."""

@@ -25,6 +25,7 @@ from kvtwist.recipes.queues.queue import Queue
 from kvtwist.recipes.registrations import Registration
 from kvtwist.testing import SimulatedCluster
 from tests.client.routing.calls import COVERED, LOCAL, ROWS
+from tests.seeds import FIRST_SEED
 
 SECONDS_MAX = 2.5
 PARTITIONS = 16
@@ -82,7 +83,7 @@ class Trial:
 
 
 class TableTests(SynchronousTestCase):
-    seed = 1
+    seed = FIRST_SEED
 
     def assert_all_go_on(self, strike, nodes=3, down=(), limits=()):
         """:param strike: causes the fault, given the cluster and the node.
