@@ -204,14 +204,17 @@ class Campaign(ABC):
     def _happened(self) -> list[Happened]:
         return self._faults.happened
 
+    def _answers(self) -> int:
+        return sum(each.is_answered for each in self.history.recorder.operations())
+
     def _has_enough(self) -> bool:
-        answers = sum(each.is_answered for each in self.history.recorder.operations())
-        return answers >= self._plan.answers_min
+        return self._answers() >= self._plan.answers_min
 
     async def _last(self) -> None:
         """Wait until the planned time is over, and the clients have done enough."""
         await self._sleep(self._began + self._plan.seconds - self._clock())
-        end = self._clock() + OVERTIME_SECONDS_MAX
+        has_served = 10 * self._answers() >= self._plan.answers_min  # overtime has no faults
+        end = self._clock() + (OVERTIME_SECONDS_MAX if has_served else 0.0)
         while not self._has_enough() and self._clock() < end:
             await self._sleep(WATCH_SECONDS)
         self._ended = self._clock()

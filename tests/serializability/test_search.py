@@ -8,6 +8,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.seeds import seeds
 from tests.serializability.history import PRESENT, UNKNOWN, History, Not, Transaction
 from tests.serializability.search import violation
 
@@ -211,5 +212,5 @@ class RandomTests(SynchronousTestCase):
         self.assertGreater(min(verdicts[True], verdicts[False]), 300)
 
     def test_long_and_correct(self):
-        for seed in range(20):
+        for seed in seeds(20):
             self.assertIsNone(violation(*random_history(Random(seed), 400)), f"seed {seed}")

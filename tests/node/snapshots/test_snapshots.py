@@ -1123,6 +1123,7 @@ class RandomTests(SnapshotCase):
                 print(f"seed {seed}")
                 raise
             snapshots, writes = snapshots + offers, writes + acknowledged
+        self.assertGreater(min(snapshots, writes), 0)
         if ARE_FIXED:
             self.assertGreater(snapshots, 2 * len(SEEDS))
             self.assertGreater(writes, 150 * len(SEEDS))
