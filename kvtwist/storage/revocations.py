@@ -4,7 +4,8 @@ The map has them too, but a store on a full disk saves no map. This file has its
 start, so a later write needs no space, unless the file system copies on write.
 
 It is a row of slots, none of which crosses a sector. A slot in use is never written again, so a
-crash can only lose what was being added. A slot with a wrong checksum is free::
+crash can only lose what was being added. The file gets its name when it is complete, and free slots
+are filled with ones. So zeros and a missing end are damage, too::
 
     slot  =  serial number (28 bytes)  CRC-32 (4)
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection
+from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -25,6 +27,7 @@ from kvtwist.storage.sync import sync_data
 _SERIAL_BYTES: Final = 28
 _SLOT_BYTES: Final = 32
 _FILE_BYTES: Final = REVOKED_MAX * _SLOT_BYTES
+_FILLER: Final = b"\x01"  # zeros could become a hole
 
 
 class RevocationFile:
@@ -34,32 +37,50 @@ class RevocationFile:
         self._path = directory / "revoked"
 
     def read(self) -> frozenset[str]:
+        """Those in the sound slots."""
+        return frozenset(filter(None, _serials(self._data())))
+
+    def damage(self) -> str:
+        """What is wrong; empty if nothing is."""
+        is_damaged = None in _serials(self._data())
+        return f"{self._path} is damaged, and may have lost revocations" if is_damaged else ""
+
+    def _data(self) -> bytes:
         try:
-            return frozenset(filter(None, _serials(self._path.read_bytes())))
+            return self._path.read_bytes()
         except FileNotFoundError:
-            return frozenset()
+            return _FILLER * _FILE_BYTES
         except OSError as error:
             raise StoreFailed(f"{self._path}: {error.strerror}") from error
 
     def add(self, serials: Collection[str]) -> None:
-        """Add these durably. The first call, also without any, takes the space for all."""
+        """Add these durably, and free damaged slots. The first call takes the space for all."""
         try:
-            with open(os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
-                data = file.read()
-                file.write(b"\x01" * (_FILE_BYTES - len(data)))  # zeros could become a hole
-                slots = _serials(data)
+            if not self._path.exists():
+                self._create()
+            with open(self._path, "r+b") as file:
+                slots = _serials(file.read())
                 free = [at for at, each in enumerate(slots) if not each]
                 new = sorted({*serials}.difference(slots))
                 if len(new) > len(free):
                     raise StoreFailed(f"{self._path} has room for {REVOKED_MAX} revocations")
-                for at, serial in zip(free, new, strict=False):
-                    file.seek(at * _SLOT_BYTES)
-                    file.write(_slot(int(serial, 16)))
+                for at, serial in zip_longest(free, new):
+                    if serial or slots[at] is None:
+                        file.seek(at * _SLOT_BYTES)
+                        file.write(_slot(int(serial, 16)) if serial else _FILLER * _SLOT_BYTES)
                 file.flush()
                 sync_data(file.fileno())
             sync_directory(self._path.parent)
         except OSError as error:
             raise StoreFailed(f"{self._path}: {error.strerror}") from error
+
+    def _create(self) -> None:
+        new = self._path.with_suffix(".new")
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            file.write(_FILLER * _FILE_BYTES)
+            file.flush()
+            sync_data(file.fileno())
+        new.replace(self._path)
 
 
 def _slot(serial: int) -> bytes:
@@ -67,10 +88,13 @@ def _slot(serial: int) -> bytes:
     return packed + crc32(packed).to_bytes(_SLOT_BYTES - _SERIAL_BYTES)
 
 
-def _serials(data: bytes) -> list[str]:
-    """One for each slot; empty for a free one."""
-    serials = []
+def _serials(data: bytes) -> list[str | None]:
+    """One for each slot; empty for a free or half written one, ``None`` for a damaged one."""
+    serials: list[str | None] = []
     for at in range(0, _FILE_BYTES, _SLOT_BYTES):
-        serial = int.from_bytes(data[at : at + _SERIAL_BYTES])
-        serials.append(f"{serial:X}" if data[at : at + _SLOT_BYTES] == _slot(serial) else "")
+        found = data[at : at + _SLOT_BYTES]
+        serial = int.from_bytes(found[:_SERIAL_BYTES])
+        sound = _slot(serial)
+        is_free = len(found) == _SLOT_BYTES and sound.startswith(found.rstrip(_FILLER))
+        serials.append(f"{serial:X}" if found == sound else "" if is_free else None)
     return serials

@@ -268,6 +268,9 @@ class SimulatedRevocations(RevocationFile):
     def read(self) -> frozenset[str]:
         return self._disk.revoked
 
+    def damage(self) -> str:
+        return ""
+
     def add(self, serials: Collection[str]) -> None:
         trouble = self._disk.trouble
         if trouble is not None and not isinstance(trouble, DiskFull):

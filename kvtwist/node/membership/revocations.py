@@ -48,6 +48,12 @@ class Revocations:
         self._file = directory.revocations
         self._worker = storage.side_worker if tls is not None else None
         self._in_file = self._file.read()
+        if damage := self._file.damage():
+            _log.warn(
+                "{damage}. This node gets them again from its map and the other members: check "
+                "the disk, and run kvcli cert revoked",
+                damage=damage,
+            )
         self.serials: frozenset[str] = frozenset()
         self.on_change: Callable[[Tls], None] = lambda _: None
         self._enforce(self._in_file.union((directory.topology or directory.first_policy).revoked))

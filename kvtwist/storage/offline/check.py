@@ -42,6 +42,7 @@ from kvtwist.storage.engine import EngineView
 from kvtwist.storage.frames import decode_frame
 from kvtwist.storage.layout import DATA_PREFIX_BYTES, data_version_of, group_of
 from kvtwist.storage.records import read_record
+from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks
 
@@ -181,6 +182,7 @@ def check(directory: Path, watch: Watch = lambda _: None) -> Report:
         if format_problem is not None:
             report.add("format", None, format_problem)
         _check_directory(report, engine, directory)
+        _check_revocations(report, directory)
         return report
     finally:
         engine.close()
@@ -211,6 +213,15 @@ def _format_problem(view: EngineView, directory: Path) -> StorageError | None:
     except StorageError as error:
         return error
     return None
+
+
+def _check_revocations(report: Report, directory: Path) -> None:
+    try:
+        if damage := RevocationFile(directory).damage():
+            advice = "start the node, which repairs it, and run kvcli cert revoked"
+            report.add("revoked", None, f"{damage}: {advice}")
+    except StorageError as error:
+        report.add("revoked", None, error)
 
 
 def _check_directory(report: Report, view: EngineView, directory: Path) -> None:

@@ -152,14 +152,25 @@ def read_disk(path: Path, engine: Engine, marks: Mapping[int, Watermark] | None)
     return Disk(path, engine, record.name, topology, marks, record.identity, lineages, is_old)
 
 
-def _open_disk(path: Path, stack: ExitStack) -> Disk:
+def _open_disk(path: Path, stack: ExitStack, warn: Warn) -> Disk:
     try:
         engine = RocksEngine(path, read_only=True)
         stack.callback(engine.close)
         disk = read_disk(path, engine, _read_marks(path))
-        return disk._replace(revoked=RevocationFile(path).read())
+        return disk._replace(revoked=_read_revoked(path, warn))
     except (OSError, StorageError) as error:
         raise ConfigurationError(f"{error}: leave out {path}") from error
+
+
+def _read_revoked(path: Path, warn: Warn) -> frozenset[str]:
+    file = RevocationFile(path)
+    try:
+        serials, damage = file.read(), file.damage()
+    except StorageError as error:
+        serials, damage = frozenset(), str(error)
+    if damage:
+        warn(f"{damage}: after the restore, run kvcli cert revoke --again")
+    return serials
 
 
 def _read_marks(path: Path) -> Mapping[int, Watermark] | None:
@@ -318,7 +329,7 @@ def salvage(
         if path.resolve() in file.resolve().parents:
             raise ConfigurationError(f"{file} is inside of {path}: write it to another place")
     with ExitStack() as stack:
-        disks = [_open_disk(path, stack) for path in directories]
+        disks = [_open_disk(path, stack, warn) for path in directories]
         with new_file(file, overwrite=overwrite) as stream:
             return Salvage(disks, warn, watch).write(stream, created_ms, without_missing)
 
