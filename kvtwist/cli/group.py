@@ -192,11 +192,12 @@ class Invocation:
         work: Callable[[Client, Printer], Coroutine[Any, Any, int]],
         is_write: bool = False,
         extent: Extent | None = None,
+        advice: str = "",
     ) -> None:
         """Run *work* with a client, and exit with the code that it returns."""
         from kvtwist.cli.run import run_with_client
 
-        run_with_client(self.client, self.printer, work, is_write, extent)
+        run_with_client(self.client, self.printer, work, is_write, extent, advice)
 
     def run_offline(self, work: Callable[[Printer], int]) -> None:
         """Like `run`, for *work* that needs no cluster."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 
+from kvtwist.cli.run import all_of
 from kvtwist.client import Client
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.policy import Policy
@@ -34,7 +35,7 @@ async def ask_members(client: Client, members: Sequence[Member]) -> Answers:
     """By name. A silent member costs the client's whole timeout only if no other one answers."""
     for seconds in (ASK_SECONDS, None):
         asked = [Deferred.fromCoroutine(ask_member(client, each, seconds)) for each in members]
-        answers = await gatherResults(asked, consumeErrors=True)
+        answers = await all_of(asked)
         if any(isinstance(each, Known) for each in answers):
             break
     return {member.name: each for member, each in zip(members, answers, strict=True)}

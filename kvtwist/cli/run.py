@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, TypeVar
 
 from twisted.internet import task
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from kvtwist.cli.exit_codes import (
     EXIT_BROKEN_PIPE,
@@ -46,6 +46,7 @@ _EXIT_CODES: tuple[tuple[type[KvtwistError], int], ...] = (
     (OutcomeUnknown, EXIT_UNKNOWN),
 )
 
+_Result = TypeVar("_Result")
 MakeClient = Callable[[Any], Client]
 """Makes a client for a reactor: `kvtwist.cli.group.Invocation.client`."""
 Work = Callable[[Client, Printer], Coroutine[Any, Any, int]]
@@ -87,6 +88,14 @@ def running_reactor() -> Any:
         return reactor
 
 
+async def all_of(asked: Iterable[Deferred[_Result]]) -> list[_Result]:
+    """All results, or the first error. A cancellation stays a `CancelledError`."""
+    try:
+        return await gatherResults(list(asked), consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
+
+
 async def exit_code_after(work: Coroutine[Any, Any, int]) -> int:
     """Return the exit code of *work*, or another one if its output cannot be written."""
     try:
@@ -125,14 +134,16 @@ def run_with_client(
     work: Work,
     is_write: bool = False,
     extent: Extent | None = None,
+    advice: str = "",
 ) -> None:
     """Run *work* with a client, print its error if there is one, and exit.
 
     :param is_write: whether *work* writes. Then a signal ends the process only when it is known
         whether the write may have been done.
     :param extent: of *work*, if it is an import.
+    :param advice: what to do after a signal, if *work* writes something else than keys.
     """
-    run(lambda reactor: _run(reactor, make_client, printer, work, is_write, extent))
+    run(lambda reactor: _run(reactor, make_client, printer, work, is_write, extent, advice))
 
 
 async def _run(
@@ -142,6 +153,7 @@ async def _run(
     work: Work,
     is_write: bool,
     extent: Extent | None = None,
+    advice: str = "",
 ) -> int:
     interruption = None
     try:
@@ -149,15 +161,21 @@ async def _run(
         if is_write:
             interruption = Interruption(lambda: reactor.callFromThread(client.close))
         status = await work(client, printer)
-        if interruption is not None and interruption.number:
+        if interruption is not None and interruption.number and status != EXIT_UNKNOWN:
             raise OutcomeUnknown("interrupted")  # the signal came together with the answer
     except KvtwistError as error:
         if interruption is not None and interruption.number:
             if exit_code_of(error) != EXIT_UNKNOWN and not (extent and extent.written):
                 end_by(interruption.number)
-            error = OutcomeUnknown("interrupted")
+            error = interrupted(advice)
         status = report(error, printer, extent)
     return status
+
+
+def interrupted(advice: str) -> OutcomeUnknown:
+    error = OutcomeUnknown("interrupted")
+    error.advice = advice or error.advice
+    return error
 
 
 def report(error: KvtwistError, printer: Printer, extent: Extent | None = None) -> int:

@@ -249,9 +249,10 @@ class _SharedInvocation(Invocation):
         work: Callable[[Client, Printer], Coroutine[Any, Any, int]],
         is_write: bool = False,
         extent: Extent | None = None,
+        advice: str = "",
     ) -> None:
         """Run *work*, and raise `SystemExit` with the code that it returns."""
-        from kvtwist.cli.run import exit_code_after, report
+        from kvtwist.cli.run import exit_code_after, interrupted, report
 
         async def carry_out() -> int:
             try:
@@ -266,7 +267,7 @@ class _SharedInvocation(Invocation):
         except KeyboardInterrupt:
             if not is_write:
                 raise
-            status = report(OutcomeUnknown("interrupted"), self.printer, extent)
+            status = report(interrupted(advice), self.printer, extent)
         sys.exit(status)
 
 

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from types import FrameType
-from typing import NoReturn
+from typing import ClassVar, NoReturn
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -68,11 +68,15 @@ class Interruption:
     :param finish: called at the first signal.
 
     :ivar number: of the signal; 0 if there was none.
+    :cvar latest: the one that handles the signals of this process.
     """
+
+    latest: ClassVar[Interruption | None] = None
 
     def __init__(self, finish: Callable[[], object]) -> None:
         self.number = 0
         self._finish = finish
+        Interruption.latest = self
         _handle(self._interrupt)
 
     def _interrupt(self, number: int, _: FrameType | None) -> None:
@@ -80,6 +84,11 @@ class Interruption:
             signal.signal(each, signal.SIG_IGN)
         self.number = number
         self._finish()
+
+
+def is_interrupted() -> bool:
+    """For a command that repeats failed requests: closing its client does not end it."""
+    return bool(Interruption.latest and Interruption.latest.number)
 
 
 def pass_on(send: Callable[[int], object], at_ctrl_c: Callable[[], object] = lambda: None) -> None:

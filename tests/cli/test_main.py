@@ -443,7 +443,9 @@ class PassedOnTests(CommandLineTestCase):
             getattr(client, method).side_effect = _seven
         client.increment.side_effect = _counted
 
-        def run_it(session: Invocation, work: Work, is_write: bool = False) -> None:
+        def run_it(
+            session: Invocation, work: Work, is_write: bool = False, advice: str = ""
+        ) -> None:
             with self.assertRaises(StopIteration):
                 work(client, Printer(as_json=True)).send(None)
 

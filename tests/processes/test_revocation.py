@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import signal
 import socket
 import subprocess
 import time
@@ -14,7 +15,7 @@ from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.commands import Ping
 from kvtwist.wire.tls import read_credentials
 from tests import releases
-from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes
+from tests.processes.nodes import KVCLI, SECONDS_MAX, TWISTD, Processes
 from tests.storage.test_crashes import RootCase
 
 OLD = "e078201e"
@@ -90,6 +91,35 @@ class RevocationTests(RootCase):
         self.assertIn("1 revocation", self.kvcli("restore left --id=new"))
         self.start(3, small)
         self.assert_refuses(3)
+
+    def test_signals_and_damaged_files(self):
+        nodes = [self.start(number, f"--data-dir=d{number}") for number in (1, 2, 3)]
+        self.kvcli("status --wait")
+        nodes[2].kill()
+        issued = self.path / "issued.txt"
+        options = (f"--peers={self.processes.peers}", "--cert=admin.pem", "--timeout=3600")
+        command = (*KVCLI, *options, "cert", "revoke", "web")
+        with subprocess.Popen(command, cwd=self.path, stderr=subprocess.PIPE, text=True) as waiting:
+            try:
+                deadline = time.monotonic() + SECONDS_MAX
+                while " revoked " not in issued.read_text():
+                    self.assertLess(time.monotonic(), deadline)
+                    time.sleep(0.05)
+                waiting.send_signal(signal.SIGTERM)
+                _, said = waiting.communicate(timeout=SECONDS_MAX)
+            finally:
+                waiting.kill()
+        self.assertEqual((waiting.returncode, said.count("\n")), (5, 1), said)
+        self.assertRegex(said, r"is committed, but .*node-3 \(the wait was interrupted\)")
+
+        issued.write_text("nonsense\n" + issued.read_text())
+        self.assertRegex(self.kvcli("cert revoked"), "(?s)web .*line 1 .*node-3 cannot be asked")
+
+        (self.path / "d3" / "revoked").write_bytes(bytes(32_000))
+        self.assertIn("revoked is damaged", self.kvcli("check d3", code=1))
+        self.assertRegex(self.kvcli("salvage left d3"), "revoked is damaged.*--again")
+        node = self.start(3, "--data-dir=d3")
+        self.assertIn("revoked is damaged", node.output)
 
     def test_older_members_and_backups(self):
         old = releases.command(OLD, "twistd")

@@ -158,6 +158,7 @@ def revoke(invocation: Invocation, names: tuple[str, ...], again: bool) -> None:
     from kvtwist.cli.cert.issued import Issued
     from kvtwist.cli.cert.revocation import revoke as work
     from kvtwist.cli.run import running_reactor
+    from kvtwist.cli.signals import is_interrupted
 
     if again == bool(names):
         raise click.UsageError("give either NAME or --again")
@@ -170,8 +171,11 @@ def revoke(invocation: Invocation, names: tuple[str, ...], again: bool) -> None:
         raise click.ClickException(str(error)) from error
     seconds = invocation.timeout_seconds
     invocation.run(
-        lambda client, printer: work(running_reactor(), client, printer, issued, names, seconds),
+        lambda client, printer: work(
+            running_reactor(), client, printer, issued, names, seconds, is_interrupted
+        ),
         is_write=True,
+        advice="the revocation may be committed: check with kvcli cert revoked",
     )
 
 
@@ -188,7 +192,7 @@ def revoked(invocation: Invocation) -> None:
     from kvtwist.cli.cert.revocation import list_revoked
 
     invocation.run(
-        lambda client, printer: list_revoked(client, printer, Issued(Path(), missing_ok=True))
+        lambda client, printer: list_revoked(client, printer, Issued(Path(), warn=printer.error))
     )
 
 

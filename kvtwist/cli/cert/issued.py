@@ -8,7 +8,7 @@ Lines are only appended. Each has three fields, as the ``kvcli`` of every releas
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -24,29 +24,32 @@ _REVOKED: Final = "revoked"
 class Issued:
     """The list in *directory*. All errors are `ConfigurationError`.
 
+    :param warn: makes the list optional, and is told of what cannot be read.
+
     :ivar holders: by serial number, the oldest first.
     :ivar revoked: the serial numbers that are marked.
     """
 
-    def __init__(self, directory: Path, missing_ok: bool = False) -> None:
+    def __init__(self, directory: Path, warn: Callable[[str], None] | None = None) -> None:
         self._path = path = directory / ISSUED
         self.holders: dict[str, Principal] = {}
         self.revoked: set[str] = set()
+        complain, text = warn or _refuse, ""
         try:
-            data = b"" if missing_ok and not path.exists() else path.read_bytes()
+            data = b"" if warn and not path.exists() else path.read_bytes()
             text = data.decode(encoding_of(data), "replace").replace("\ufeff", "")
         except ValueError as error:
-            raise ConfigurationError(f"cannot use {path}: {error}") from error
+            complain(f"cannot use {path}: {error}")
         except OSError as error:
-            raise ConfigurationError(f"cannot read {path}: {error.strerror}") from error
+            complain(f"cannot read {path}: {error.strerror}")
         for number, line in enumerate(text.splitlines(), start=1):
             try:
                 self._read(line.split())
-            except (ValueError, KvtwistError) as error:
-                raise ConfigurationError(
+            except (ValueError, KvtwistError):
+                complain(
                     f"line {number} of {path} is not 'SERIAL DATE kvtwist:KIND/NAME': correct it, "
                     "or begin it with #"
-                ) from error
+                )
 
     def _read(self, fields: Sequence[str]) -> None:
         if fields and not fields[0].startswith("#"):
@@ -79,6 +82,10 @@ class Issued:
             if serial not in self.revoked:
                 append(self._path.parent, serial, _REVOKED, self.holders[serial])
                 self.revoked.add(serial)
+
+
+def _refuse(why: str) -> None:
+    raise ConfigurationError(why)
 
 
 def append(directory: Path, serial: str, note: str, holder: Principal) -> None:

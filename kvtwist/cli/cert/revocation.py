@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.cli.cert.issued import ISSUED, Issued
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNKNOWN
 from kvtwist.cli.policies import Known, ask_member, ask_members, latest_policy
+from kvtwist.cli.run import all_of
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
 from kvtwist.core.cluster.topology import Member
@@ -30,6 +31,7 @@ async def revoke(
     issued: Issued,
     names: Sequence[str],
     wait_seconds: float,
+    is_interrupted: Callable[[], bool] = lambda: False,
 ) -> int:
     """:param names: of holders, or serial numbers."""
     serials = issued.serials_of(names)
@@ -48,8 +50,11 @@ async def revoke(
         members = (await client.topology()).members
     excluded = _excluded(issued, serials).intersection(each.name for each in members)
     members = [each for each in members if each.name not in excluded]
-    waits = (_confirmation(reactor, client, each, serials, wait_seconds) for each in members)
-    doubts = await gatherResults([*map(Deferred.fromCoroutine, waits)], consumeErrors=True)
+    waits = (
+        _confirmation(reactor, client, each, serials, wait_seconds, is_interrupted)
+        for each in members
+    )
+    doubts = await all_of(map(Deferred.fromCoroutine, waits))
     missing = {each.name: why for each, why in zip(members, doubts, strict=True) if why}
     if printer.as_json:
         printer.object({"revoked": serials, "unconfirmed": missing})
@@ -63,7 +68,9 @@ async def revoke(
     if not printer.as_json:
         nodes = "no other node" if excluded else "no node"
         certificates = counted(len(serials), "certificate")
-        printer.line(f"{nodes} accepts {', '.join(names)} any more ({certificates})")
+        holders = issued.holders
+        named = (f"{each} of {holders[each].name}" if each in holders else each for each in names)
+        printer.line(f"{nodes} accepts {', '.join(named)} any more ({certificates})")
     return EXIT_OK
 
 
@@ -80,6 +87,9 @@ async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
         lines = table(("NAME", "SERIAL", "NOT CONFIRMED BY"), sorted(rows), printer.columns_max)
         for line in lines if rows else ["no certificate is revoked"]:
             printer.line(line)
+        for node, answer in answers.items():
+            if rows and isinstance(answer, KvtwistError):
+                printer.error(f"{node} cannot be asked, and may know them all: {brief(answer)}")
     if lacking := issued.revoked.difference(revoked):
         printer.error(
             f"this cluster lacks {counted(len(lacking), 'revocation')} of {ISSUED}: run kvcli cert "
@@ -103,13 +113,20 @@ def _excluded(issued: Issued, serials: Collection[str]) -> set[str]:
 
 
 async def _confirmation(
-    reactor: Any, client: Client, member: Member, serials: Collection[str], wait_seconds: float
+    reactor: Any,
+    client: Client,
+    member: Member,
+    serials: Collection[str],
+    wait_seconds: float,
+    is_interrupted: Callable[[], bool],
 ) -> str:
     """Wait until *member* confirms. Returns why it has not; empty if it has."""
     deadline = reactor.seconds() + wait_seconds
     while True:
         seconds = max(ASK_SECONDS, deadline - reactor.seconds())
         doubt = _doubt(await ask_member(client, member, seconds), serials)
+        if doubt and is_interrupted():
+            return "the wait was interrupted"
         if not doubt or reactor.seconds() >= deadline:
             return doubt
         await deferLater(reactor, PAUSE_SECONDS)

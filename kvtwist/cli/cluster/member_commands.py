@@ -19,6 +19,8 @@ timeout_option = click.option(
     help="With --wait: exit with 3 if it takes longer.  [default: no limit]",
 )
 
+_ADVICE = "the change may have been made: see kvcli status"
+
 
 def waiting(is_waiting: bool, wait_seconds: float | None) -> Wait | None:
     """What ``--wait`` and ``--timeout`` ask for."""
@@ -95,6 +97,7 @@ def decommission(
     invocation.run(
         lambda client, printer: work(client, printer, peers, names, wait, join_wait),
         is_write=wait is None,
+        advice=_ADVICE,
     )
 
 
@@ -107,7 +110,9 @@ def recommission(invocation: Invocation, names: tuple[str, ...]) -> None:
     from kvtwist.cli.cluster.members import recommission as work
 
     peers = invocation.peers
-    invocation.run(lambda client, printer: work(client, printer, peers, names), is_write=True)
+    invocation.run(
+        lambda client, printer: work(client, printer, peers, names), is_write=True, advice=_ADVICE
+    )
 
 
 @member.command()
@@ -127,7 +132,9 @@ def remove(invocation: Invocation, name: str) -> None:
     peers = invocation.peers
     join_wait = waiting(True, None)
     invocation.run(
-        lambda client, printer: work(client, printer, peers, name, join_wait), is_write=True
+        lambda client, printer: work(client, printer, peers, name, join_wait),
+        is_write=True,
+        advice=_ADVICE,
     )
 
 
@@ -175,4 +182,6 @@ def resume(invocation: Invocation) -> None:
 
 def _run(invocation: Invocation, work: Any) -> None:
     peers = invocation.peers
-    invocation.run(lambda client, printer: work(client, printer, peers), is_write=True)
+    invocation.run(
+        lambda client, printer: work(client, printer, peers), is_write=True, advice=_ADVICE
+    )

@@ -22,14 +22,15 @@ after it confirm that each node has led its partitions in one term.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
-from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.protocols import amp
 
+from kvtwist.cli.run import all_of
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
@@ -51,7 +52,6 @@ _QUESTIONS_MAX: Final = 64
 
 _Led: TypeAlias = dict[Member, list[int]]
 """Partitions by their leader."""
-_Result = TypeVar("_Result")
 
 
 class Cut:
@@ -145,7 +145,7 @@ class Cut:
                 return self._by_leader()
         numbers, self._leaders = range(self._table.settings.partitions), []
         for at in numbers[::_QUESTIONS_MAX]:
-            answers = await _all(
+            answers = await all_of(
                 self._client.ask_leader(number, commands.ReadTransactions, {"partition": number})
                 for number in numbers[at : at + _QUESTIONS_MAX]
             )
@@ -256,7 +256,7 @@ class Cut:
 
     async def _ask_all(self, led: _Led, confirmed: bool) -> list[Values]:
         survey = commands.SurveyTransactions
-        return await _all(
+        return await all_of(
             Deferred.fromCoroutine(self._ask(node, survey, numbers, confirmed=confirmed))
             for node, numbers in led.items()
         )
@@ -285,11 +285,3 @@ def unreadable(numbers: Sequence[int], node: Member, error: KvtwistError) -> Una
         f"partition {numbers[0]}{more} cannot be read from {node.name} at {node.address}: {error}",
         waiting_for=[node.name],
     )
-
-
-async def _all(asked: Iterable[Deferred[_Result]]) -> list[_Result]:
-    """All results, or the first error."""
-    try:
-        return await gatherResults(list(asked), consumeErrors=True)
-    except FirstError as error:
-        error.subFailure.raiseException()

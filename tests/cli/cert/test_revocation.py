@@ -4,7 +4,7 @@ import json
 from io import BytesIO
 from pathlib import Path
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.cli.cert.issued import Issued, append
 from kvtwist.cli.cert.revocation import list_revoked, revoke
@@ -192,6 +192,18 @@ class EnforcementTests(RevocationCase):
         node, seen = self.cluster.nodes[1], []
         self.operator._reactor.callLater(0.5, lambda: seen.extend(node.cluster.saved.revoked))
         self.assertEqual((self.revoke("web"), seen), (5, [self.serial]))
+
+    def test_a_backup_is_cancelled_while_it_asks_a_frozen_member(self):
+        self.result(self.client.topology())
+        self.cluster.network.host(ip_of(3)).freeze()
+        work = self.begin_backup()
+        self.cluster.run(0.3)
+        work.cancel()
+        self.failureResultOf(work, CancelledError)
+
+    def test_a_serial_number_is_shown_with_its_name(self):
+        self.revoke(self.serial)
+        self.assertIn(f"accepts {self.serial} of web any more", self.console.out)
 
     def test_a_client_is_told_that_it_needs_an_admin(self):
         self.operator = self.cluster.client(cert=self.certificates.client((b"a",), ()))
