@@ -12,7 +12,8 @@ from weakref import WeakKeyDictionary
 
 from kvtwist.client import watch
 from kvtwist.client.sending import sessions
-from kvtwist.core.cluster.topology import FoundingRecord, Topology
+from kvtwist.core.cluster.policy import Policy
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller import planner, rows
 from kvtwist.core.state import changes
 from kvtwist.names import Names
@@ -32,8 +33,8 @@ WATCHED_VALUE_BYTES_MAX = 200
 
 
 def _made_topology(before: Any) -> Any:
-    def topology(self: FoundingRecord) -> Topology:
-        first: Topology = before(self)
+    def topology(self: Policy, founded: Topology) -> Topology:
+        first: Topology = before(self, founded)
         return replace(first, replace_after_seconds=REPLACE_AFTER_SECONDS)
 
     return topology
@@ -54,7 +55,7 @@ def lowered(plan: Plan) -> Iterator[None]:
     """A context in which the limits of nodes are those of the plan (X3)."""
     patch = Patch()
     try:
-        patch.replace(FoundingRecord, "topology", _made_topology)
+        patch.replace(Policy, "applied_to", _made_topology)
         patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
         patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))

@@ -29,6 +29,10 @@ class AccidentTests(RunCase):
         counts = self.counts(0, "disk_stays_full", nodes=4, chaos_seconds=4.0)
         self.assertEqual(counts["fault: left with a full disk"], 1)
 
+    def test_a_member_is_given_up(self):
+        plan = {"nodes": 4, "changes": ("absence",), "chaos_seconds": 9.0, "fault_seconds": 60.0}
+        self.assertGreater(self.counts(0, "client_crash", **plan)["members: active to lost"], 0)
+
     def test_lone_replicas_on_disks_that_fill(self):
         plan = {"replicas": 1, "partitions": 8, "chaos_seconds": 3.0}
         counts = self.counts(2, "client_crash", once=("busy_disks_fill",), **plan)
