@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kvtwist.errors import ConfigurationError
-from kvtwist.storage.sync import sync
+from kvtwist.storage.sync import sync, sync_directory
 
 
 @contextmanager
@@ -66,12 +66,3 @@ def _check_place(path: Path, overwrite: bool) -> None:
         )
     if not overwrite and os.path.lexists(path):
         raise ConfigurationError(f"{path} exists: use another name, or --force to overwrite it")
-
-
-def sync_directory(path: Path) -> None:
-    """Make all files durable that were created, renamed or removed in *path*."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        sync(directory)
-    finally:
-        os.close(directory)

@@ -21,8 +21,7 @@ from zlib import crc32
 
 from kvtwist.core.cluster.policy import REVOKED_MAX
 from kvtwist.errors import StoreFailed
-from kvtwist.storage.new_file import sync_directory
-from kvtwist.storage.sync import sync_data
+from kvtwist.storage.sync import sync_data, sync_directory
 
 _SERIAL_BYTES: Final = 28
 _SLOT_BYTES: Final = 32

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from pathlib import Path
 
 _UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
@@ -40,3 +41,12 @@ def flush_drive(descriptor: int) -> None:
         except OSError as error:
             if error.errno not in _UNSUPPORTED:
                 raise
+
+
+def sync_directory(path: Path) -> None:
+    """Make all files durable that were created, renamed or removed in *path*."""
+    directory = os.open(path, os.O_RDONLY)
+    try:
+        sync(directory)
+    finally:
+        os.close(directory)

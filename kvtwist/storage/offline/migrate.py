@@ -40,7 +40,7 @@ from kvtwist.storage.directory import (
 )
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.lock import DirectoryLock
-from kvtwist.storage.new_file import new_file, sync_directory
+from kvtwist.storage.new_file import new_file
 from kvtwist.storage.offline.legacy.directory import (
     cluster_of,
     read_directory,
@@ -49,6 +49,7 @@ from kvtwist.storage.offline.legacy.directory import (
 )
 from kvtwist.storage.offline.restore import read_partitions
 from kvtwist.storage.rocks import RECOVERY_BYTES, RocksEngine
+from kvtwist.storage.sync import sync_directory
 from kvtwist.storage.watermarks import Watermarks
 
 ORIGINAL = "format-2"

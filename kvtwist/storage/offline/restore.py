@@ -35,9 +35,9 @@ from kvtwist.storage.backup import (
 )
 from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch, Engine
-from kvtwist.storage.new_file import sync_directory
 from kvtwist.storage.offline.legacy.records import convert_snapshot
 from kvtwist.storage.offline.regrouping import Regrouping
+from kvtwist.storage.sync import sync_directory
 
 _DIGEST = re.compile(r"[0-9A-Fa-f]{64}")
 
