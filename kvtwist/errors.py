@@ -241,7 +241,7 @@ class OutOfRange(NotANumber):
 
 
 class Compacted(NotDone):
-    """No replica has the changes since the cursor of a watch.
+    """No replica within reach has the changes since the cursor of a watch.
 
     Some of them are lost for the watch. So scan the keys again, and watch from the cursor of that
     scan.

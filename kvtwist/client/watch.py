@@ -49,6 +49,8 @@ WAIT_SECONDS: Final = 30.0
 """For so long a node waits for the next change before it answers."""
 ANSWER_SECONDS: Final = 1.0
 """An answer may come so much later."""
+ABSENT_ATTEMPTS: Final = 4
+"""So often the watch tries to reach a replica for changes that the others have forgotten."""
 
 KINDS: Final = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
 
@@ -405,16 +407,20 @@ class Watch(AsyncIterator[Change]):
 
         Returns ``None`` if a replica may have them later.
 
-        :raises Compacted: when all replicas have forgotten them.
+        :raises Compacted: when all replicas that can be reached have forgotten them.
         """
         revision, may_have_them = self._position.revisions[number], False
+        trouble = self._troubles.get(number)
+        is_patient = trouble is None or trouble.attempts < ABSENT_ATTEMPTS
         for member in self._leaders.partitions[number].replicas:
             if member.address == leader:
                 continue
             try:
+                if self._cluster.runner.links.to(member.address).link.silence.is_noted:
+                    raise Unavailable(f"{member.name} is silent")
                 answer = await self._ask_follower(member.address, number)
             except Unavailable:
-                may_have_them = True
+                may_have_them = may_have_them or is_patient
                 continue
             if number in answer["watched"] and [*answer["revisions"]] > [revision]:
                 return answer

@@ -321,6 +321,20 @@ class FailureTests(WatchCase):
             replica.history.forget(9)
         self.failureResultOf(self.watch(after=cursor).following, Compacted)
 
+    def test_the_only_replica_that_remembers_is_away(self):
+        """Mirrors and recipes scan again after `Compacted`, so it must not take a whole timeout."""
+        key = self.cluster.key_of(1)
+        _, cursor = self.scanned()
+        self.put(key)
+        self.cluster.run(0.5)
+        group = group_of(self.cluster.nodes[1].cluster.founded().partition_of(key.encode()))
+        for number in (2, 3):
+            replicas_of(self.cluster.nodes[number]).all()[group].history.forget(9)
+        self.cluster.network.host(self.cluster.addresses[0].host).freeze()
+        change = Deferred.fromCoroutine(anext(self.client.watch(after=cursor)))
+        self.cluster.run(2.5)
+        self.failureResultOf(change, Compacted)
+
     def catch_up_from_a_follower(self, on_request, limit=("EXAMINED_MAX", 5)):
         """The leader has forgotten four pages and a bit. Seed 561356 of the nodes' simulation."""
         self.patch(changes, *limit)
