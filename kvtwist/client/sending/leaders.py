@@ -187,6 +187,10 @@ class LeaderGuesses:
         led = {at: each.name for at, each in enumerate(found.leaders) if each}
         reached = {at for at, name in led.items() if name in names}
         moved = {at for at in reached if there and led[at] != there.name and not found.engine}
+        if there and moved and not link.silence.is_noted and there.name not in found.suspects:
+            # One that is not cut off forwards, and a recall would make the outcome unknown.
+            own, member = (await self.maps.ask(link)).leaders, found.member(there.name)
+            moved = {at for at in moved if own[at] is None and member in found.replicas[at]}
         for call in self._stuck(link) if reached else ():
             is_small = call.size_bytes <= (RETRIED_UPLOAD_BYTES if call.attempts else UPLOAD_BYTES)
             better = reached if is_small and link.silence.is_noted else moved
