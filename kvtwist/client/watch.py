@@ -49,7 +49,7 @@ WAIT_SECONDS: Final = 30.0
 """For so long a node waits for the next change before it answers."""
 ANSWER_SECONDS: Final = 1.0
 """An answer may come so much later."""
-ABSENT_ATTEMPTS: Final = 4
+ABSENT_ATTEMPTS: Final = 3
 """So often the watch tries to reach a replica for changes that the others have forgotten."""
 
 KINDS: Final = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
@@ -78,11 +78,13 @@ class _Trouble:
     :ivar deadline: when the program gets an error.
     :ivar attempts: how many have failed.
     :ivar paused_seconds: the sum of their longest backoffs.
+    :ivar searches: how often no other replica had the changes that the leader has forgotten.
     """
 
     deadline: float
     attempts: int = 0
     paused_seconds: float = 0.0
+    searches: int = 0
 
     def has_waited(self, seconds: float) -> None:
         """For so long a node may have led it. If that was long, the next failure is a new one."""
@@ -411,7 +413,7 @@ class Watch(AsyncIterator[Change]):
         """
         revision, may_have_them = self._position.revisions[number], False
         trouble = self._troubles.get(number)
-        is_patient = trouble is None or trouble.attempts < ABSENT_ATTEMPTS
+        is_patient = trouble is None or trouble.searches < ABSENT_ATTEMPTS
         for member in self._leaders.partitions[number].replicas:
             if member.address == leader:
                 continue
@@ -454,6 +456,7 @@ class Watch(AsyncIterator[Change]):
             raise kvtwist_error(answer)
         if answer is None:
             self._look_for_leaders([number], _compacted(), None, 0.0)
+            self._troubles[number].searches += 1
         else:
             self._take(answer, [number])
 
