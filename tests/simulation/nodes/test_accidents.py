@@ -35,14 +35,14 @@ class AccidentTests(RunCase):
 
     def test_lone_replicas_on_disks_that_fill(self):
         plan = {"replicas": 1, "partitions": 8, "chaos_seconds": 3.0}
-        counts = self.counts(2, "client_crash", once=("busy_disks_fill",), **plan)
-        self.assertGreater(counts["fault: disk_full"], 0)
+        for seed in range(1, 4):
+            counts = self.counts(seed, "client_crash", once=("busy_disks_fill",), **plan)
+            self.assertGreater(counts["fault: disk_full"], 0)
 
     def test_a_quick_reelection(self):
-        counts = self.counts(
-            3, "client_crash", once=("reelection",), partitions=1, chaos_seconds=5.0
-        )
-        self.assertEqual(counts["fault: reelection"], 1)
+        plan = {"once": ("reelection",), "partitions": 1, "chaos_seconds": 5.0}
+        for seed in range(4):  # a forgotten proposal passes about one seed in six
+            self.assertEqual(self.counts(seed, "client_crash", **plan)["fault: reelection"], 1)
 
     def test_a_disk_that_stays_slow(self):
         counts = self.counts(2, "far", chaos_seconds=0.5, lasting=("slow_disk",))  # 0.7 s
