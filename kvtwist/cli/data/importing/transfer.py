@@ -7,7 +7,7 @@ import sys
 from typing import Final
 
 from twisted.internet import threads
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 
 from kvtwist.cli.data.importing.records import Record, read_records
 from kvtwist.cli.data.importing.rows import Notes
@@ -15,6 +15,7 @@ from kvtwist.cli.data.many_keys import AT_ONCE
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.extent import Extent, reworded
 from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.run import all_of
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
@@ -148,11 +149,7 @@ class Transfer:
                 except KvtwistError as error:
                     errors[record.key] = error
 
-        writers = [Deferred.fromCoroutine(put_some()) for _ in range(PUTS_IN_FLIGHT)]
-        try:
-            await gatherResults(writers, consumeErrors=True)
-        except FirstError as first_error:
-            first_error.subFailure.raiseException()
+        await all_of(Deferred.fromCoroutine(put_some()) for _ in range(PUTS_IN_FLIGHT))
         if errors:
             keys = [key for key in chunk if key in errors]
             key = next((key for key in keys if isinstance(errors[key], OutcomeUnknown)), keys[0])
