@@ -90,7 +90,7 @@ class _Trouble:
         """For so long a node may have led it. If that was long, the next failure is a new one."""
         self.deadline += seconds
         if seconds >= ANSWER_SECONDS:
-            self.attempts, self.paused_seconds = 0, 0.0
+            self.attempts, self.searches, self.paused_seconds = 0, 0, 0.0
 
 
 class _Parked(NamedTuple):

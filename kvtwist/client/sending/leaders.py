@@ -9,6 +9,7 @@ it fails. So a program rarely sees an older value than before.
 
 Long polls, pages and large requests have long timeouts. If their node is silent or late, the client
 asks another one. It *recalls* them if that names a new leader, or a tunnel reaches the old one.
+They stay with a node that can forward them.
 """
 
 from __future__ import annotations
@@ -181,7 +182,7 @@ class LeaderGuesses:
             Deferred.fromCoroutine(self._recall(link, witness)).addErrback(log_if_bug)
 
     async def _recall(self, link: Link, witness: Link) -> None:
-        found, there = await self.maps.ask(witness), link.handshake
+        found, there = self.maps.install(await self.maps.ask(witness)), link.handshake
         routes = self._links.all()
         names = {each.member for each in routes if each.connection and _is_other(each.link, link)}
         led = {at: each.name for at, each in enumerate(found.leaders) if each}

@@ -72,7 +72,7 @@ class Maps:
             self._begin()
 
     async def ask(self, link: Link) -> PartitionMap:
-        """The map of the node at *link*, or the current one if that is later."""
+        """The map of the node at *link*, however old."""
         seconds = attempt_seconds(self._unanswered, FETCH_SECONDS_MAX)
         try:
             found = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
@@ -84,7 +84,7 @@ class Maps:
                 link.silence.note()
             raise NotSent(f"{link.address} did not send its partition map: {error}") from error
         self._unanswered = 0
-        return self.install(found)
+        return found
 
     def install(self, found: PartitionMap) -> PartitionMap:
         """Take in a map from any node. Returns the one that holds now."""
@@ -122,7 +122,7 @@ class Maps:
         links, failures = self._links, 0
         while True:
             try:
-                return await self.ask(await links.any_link(LOOK_SECONDS))
+                return self.install(await self.ask(await links.any_link(LOOK_SECONDS)))
             except KvtwistError as error:
                 if isinstance(error, Refused) or links.is_stopped or not self.is_awaited:
                     raise
