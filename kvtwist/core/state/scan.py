@@ -2,11 +2,14 @@
 
 A page ends after a number of records, bytes or expired records, so its work is limited. Its
 `ScanPage.next_key` is a plain key. So the next page can come from any replica, at any time.
+
+With a separator, a page has one key of each *folder*, and the search goes on behind that folder.
+The client turns the key into the folder's name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from kvtwist.core.state.records import NEVER, FoundRecord, RecordTuple, with_time_left
@@ -15,11 +18,25 @@ RECORDS_MAX: Final = 1000
 BYTES_MAX: Final = 256 << 10
 EXPIRED_MAX: Final = 1024
 
+SNAPSHOT_BYTES_MAX: Final = 32 << 20
+ITEM_BYTES: Final = 128
+"""In a snapshot, a key counts so much more than its name and value."""
+
 
 def after_prefix(prefix: bytes) -> bytes | None:
     """The first key after all that begin with *prefix*; ``None`` if there is none."""
     shorter = prefix.rstrip(b"\xff")
     return shorter[:-1] + bytes((shorter[-1] + 1,)) if shorter else None
+
+
+class KeyRange(NamedTuple):
+    """:ivar end: the first key that is too high; ``None``: there is none."""
+
+    start: bytes
+    end: bytes | None
+
+    def has(self, key: bytes) -> bool:
+        return self.start <= key and (self.end is None or key < self.end)
 
 
 class ScanRange(NamedTuple):
@@ -30,6 +47,7 @@ class ScanRange(NamedTuple):
     :ivar records_max: so many records can the page have.
     :ivar bytes_max: so many bytes can their keys and values have. The first record may be longer.
     :ivar reverse: the page begins with the highest key.
+    :ivar separator: its first place after *depth* bytes of a key ends the name of a folder.
     """
 
     start: bytes = b""
@@ -37,6 +55,25 @@ class ScanRange(NamedTuple):
     records_max: int = RECORDS_MAX
     bytes_max: int = BYTES_MAX
     reverse: bool = False
+    separator: bytes = b""
+    depth: int = 0
+
+    def folder_of(self, key: bytes) -> bytes | None:
+        """With the separator at its end; ``None`` if *key* is in no folder."""
+        at = key.find(self.separator, self.depth) if self.separator else -1
+        return None if at < 0 else key[: at + len(self.separator)]
+
+    def bound_past(self, folder: bytes) -> bytes | None:
+        """The `ScanPage.next_key` with which the scan goes on behind *folder*; ``None`` if the
+        range ends with it."""
+        if self.reverse:
+            return folder if folder > self.start else None
+        bound = after_prefix(folder)
+        return bound if bound is not None and (self.end is None or bound < self.end) else None
+
+    def from_bound(self, bound: bytes) -> ScanRange:
+        """The rest of the range, from a `ScanPage.next_key` on."""
+        return self._replace(end=bound) if self.reverse else self._replace(start=bound)
 
     def bound_before(self, key: bytes) -> bytes:
         """The `ScanPage.next_key` with which the scan goes on at *key*."""
@@ -106,3 +143,26 @@ def scan_page(
         else:
             records.append((key, record))
     return ScanPage(records, None, revision)
+
+
+def by_folder(
+    read: Callable[[ScanRange], Iterable[tuple[bytes, RecordTuple]]],
+    wanted: ScanRange,
+    log_time_ms: int,
+) -> Iterator[tuple[bytes, RecordTuple]]:
+    """The records of a range, but of each folder only those up to the first that has not expired.
+    That one comes without its value."""
+    while True:
+        for key, record in read(wanted):
+            folder, expires_at_ms = wanted.folder_of(key), record[2]
+            if folder is None or (expires_at_ms != NEVER and expires_at_ms <= log_time_ms):
+                yield key, record
+                continue
+            yield key, (b"", record[1], expires_at_ms)
+            bound = wanted.bound_past(folder)
+            if bound is None:
+                return
+            wanted = wanted.from_bound(bound)
+            break
+        else:
+            return
