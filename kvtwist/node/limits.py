@@ -63,7 +63,7 @@ class Limits:
     )
     watch_bytes_max: int = _setting(
         32 << 20,
-        "Memory for the change history that watches read. 0: refuse watches.",
+        "Memory for the change history that watches read. 0: refuse watches, and keep 1 MiB.",
     )
     backups_max: int = _setting(
         4, "Partitions that backups read at the same time. Each keeps disk space in use."

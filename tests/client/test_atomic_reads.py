@@ -161,7 +161,7 @@ class OutageTests(AtomicReadCase):
 
 class MemoryTests(SynchronousTestCase):
     def test_without_a_history(self):
-        cluster = MemoryCluster(1, Limits(watch_bytes_max=0))
+        cluster = MemoryCluster(1, Limits(watch_bytes_max=1))
         cluster.found()
         client, result = cluster.client(), cluster.network.result_of
         keys = b"a", b"{a}deleted", b"{a}expired"

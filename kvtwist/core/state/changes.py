@@ -30,6 +30,8 @@ EXAMINED_MAX: Final = 5000
 """A `ChangeReader` looks at so many changes, also at those that do not match. That takes 1 ms."""
 READ_BYTES_MAX: Final = 256 << 10
 """A `ChangeReader` stops at the change that brings it over this size."""
+UNWATCHED_BYTES_MAX: Final = 1 << 20
+"""The history of a node that refuses watches. Snapshot scans read it, too."""
 REMOVALS_MIN: Final = 2048
 """A history knows the removals of so many keys, and of twice as many at most: 0.4 MB."""
 
@@ -103,9 +105,6 @@ class ChangeHistory:
             value_bytes = 0
         node.size_bytes += CHANGE_BYTES + len(key) + value_bytes
         if node.size_bytes > node.bytes_max:
-            if not node.bytes_max:
-                self.forget(1)
-                return
             node.make_room()
         if node.on_change is not None:
             node.on_change(self._partition, key)
@@ -186,15 +185,18 @@ class NodeHistory:
     Beyond the limit, each of them forgets its oldest changes. So a busy partition mostly makes room
     for its own changes.
 
+    :param bytes_max: with 0, nobody may watch, and the limit is `UNWATCHED_BYTES_MAX`.
+
     :ivar size_bytes: the memory for all changes, approximately.
     :ivar on_change: called with the partition and the key of each change; ``None`` if no request
         waits for one.
     """
 
-    __slots__ = ("_histories", "bytes_max", "on_change", "size_bytes")
+    __slots__ = ("_histories", "bytes_max", "is_watchable", "on_change", "size_bytes")
 
     def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
+        self.is_watchable = bytes_max > 0
+        self.bytes_max = bytes_max or UNWATCHED_BYTES_MAX
         self._histories: dict[int, ChangeHistory] = {}
         self.size_bytes = 0
         self.on_change: Callable[[int, bytes], None] | None = None

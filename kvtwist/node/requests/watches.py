@@ -165,7 +165,7 @@ class Watches:
             self._router.check_range(
                 connection.principal.reading, number, prefix, after_prefix(prefix)
             )
-        if not self._partitions.history.bytes_max:
+        if not self._partitions.history.is_watchable:
             raise Refused(NO_HISTORY)
         if known is not None and len(known) != len(numbers):
             raise MalformedRequest("Watch needs a revision for each partition")

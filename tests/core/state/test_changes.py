@@ -117,17 +117,18 @@ class NodeHistoryTests(SynchronousTestCase):
         self.assertEqual(node.size_bytes, 0)
 
     def test_off(self) -> None:
-        """With a limit of 0 a history has only removals."""
+        """With a limit of 0 nobody may watch, but a small history stays."""
         node = NodeHistory(0)
         history = node.begin(1, 0)
-        history.note(1, PUT, b"a", b"1")
-        history.note(2, DELETED, b"a", b"")
-        self.assertEqual((node.size_bytes, history.forgotten, history.revision), (0, 2, 2))
-        self.assertEqual((history.removed_by(b"a"), history.removed_by(b"b")), (2, 0))
+        for revision in range(1, 1001):
+            history.note(revision, PUT, b"a", bytes(2000))
+        self.assertFalse(node.is_watchable)
+        self.assertTrue(900 << 10 < node.size_bytes <= 1 << 20, node.size_bytes)
+        self.assertEqual(history.after(999, 9), [(1000, PUT, b"a", bytes(2000))])
 
     def test_removals(self) -> None:
         """A removal that is forgotten, or in a snapshot, may have been that of any key."""
-        history, last = NodeHistory(0).begin(1, 7), 8 + 2 * REMOVALS_MIN
+        history, last = NodeHistory(1).begin(1, 7), 8 + 2 * REMOVALS_MIN
         self.assertEqual(history.removed_by(b"never"), 7)
         for revision in range(8, last + 1):
             history.note(revision, DELETED, b"%d" % revision, b"")
