@@ -9,6 +9,10 @@ def router_of(node):
     return node._parts.assembly.router
 
 
+def tallies_of(node):
+    return node._parts.tallies
+
+
 def partitions_of(node):
     return router_of(node).partitions
 

@@ -115,7 +115,7 @@ tests:
               summary: "The partitions elect new leaders again and again."
               description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
 
-  - name: Failed requests are an alert after five minutes. Refused ones are none.
+  - name: Failed requests are an alert after five minutes. Refused ones and long polls do not count.
     interval: 15s
     input_series:
       - series: 'kvtwist_requests_total{job="kvtwist", instance="a", command="Put", outcome="done"}'
@@ -124,6 +124,10 @@ tests:
         values: "0+100x80"
       - series: 'kvtwist_requests_total{job="kvtwist", instance="a", command="Put", outcome="unknown"}'
         values: "0x30 0+4x50"
+      - series: 'kvtwist_requests_total{job="kvtwist", instance="a", command="Watch", outcome="done"}'
+        values: "0+5000x80"
+      - series: 'kvtwist_requests_total{job="kvtwist", instance="a", command="Wait", outcome="not_done"}'
+        values: "0+100x80"
     alert_rule_test:
       - {eval_time: 10m, alertname: RequestsFail}
       - eval_time: 15m

@@ -78,8 +78,9 @@ groups:
           summary: "The partitions elect new leaders again and again."
           description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
 
+      # Long polls are left out: thousands of idle watchers would hide the failures of the others.
       - alert: RequestsFail
-        expr: sum by (job) (rate(kvtwist_requests_total{outcome=~"not_done|unknown"}[1m])) > 0.01 * sum by (job) (rate(kvtwist_requests_total[1m]))
+        expr: sum by (job) (rate(kvtwist_requests_total{command!~"Watch|Wait", outcome=~"not_done|unknown"}[1m])) > 0.01 * sum by (job) (rate(kvtwist_requests_total{command!~"Watch|Wait"}[1m]))
         for: 5m
         labels:
           severity: critical

@@ -20,6 +20,7 @@ from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.metrics import NodeMetrics
 from kvtwist.node.monitoring.responders import Reports, StatusResponders
 from kvtwist.node.monitoring.story_log import StoryLog
+from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.port.access import responders_by_kind
 from kvtwist.node.port.admission import Admission
 from kvtwist.node.port.hello import Greeter, MemberGreeter
@@ -81,7 +82,10 @@ class Parts:
         environment, reactor = shared.environment, shared.environment.reactor
         self.assembly = assembly
         self.cluster, self.events, self.peers = shared.cluster, shared.events, assembly.peers
-        responders = responders_by_kind(_responders(assembly, trouble), self.events)
+        self.tallies = tallies = Tallies()
+        responders = responders_by_kind(
+            _responders(assembly, tallies, trouble), self.events, tallies.by_command
+        )
         self.server = Server(
             reactor,
             responders=responders,
@@ -104,6 +108,7 @@ class Parts:
                 cluster=self.cluster,
                 peers=self.peers,
                 router=assembly.router,
+                tallies=tallies,
                 server=self.server,
                 events=self.events,
                 figures=assembly.reports.figures,
@@ -182,7 +187,7 @@ class Parts:
 
 
 def _responders(
-    assembly: Assembly, trouble: Callable[[], str]
+    assembly: Assembly, tallies: Tallies, trouble: Callable[[], str]
 ) -> dict[type[amp.Command], Responder]:
     shared, router = assembly.shared, assembly.router
     greeter = Greeter(
@@ -200,6 +205,7 @@ def _responders(
         handshakes=shared.handshakes,
         peers=assembly.peers,
         router=router,
+        tallies=tallies,
         events=shared.events,
         reports=assembly.reports,
         trouble=trouble,

@@ -452,7 +452,7 @@ class Status(amp.Command):
     * ``unknown_peers``: the addresses in its ``--peers`` that no member has.
     * ``security``: what people should do about the security of the node, as a sentence.
     * ``reads`` and ``writes``: how many requests of clients it has answered since it started.
-    * ``durations``: how many of them took how long
+    * ``durations``: how many of them took how long, without long polls
       (`kvtwist.core.status.histogram.BOUNDS_SECONDS`).
     * ``cluster_version``, ``cluster_version_supported`` and ``cluster_version_max``: that of its
       map, the highest one of its release, and its option (`kvtwist.core.cluster.cluster_version`).

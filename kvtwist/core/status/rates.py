@@ -27,6 +27,10 @@ class Counts(NamedTuple):
     durations: Sequence[int]
     syncs: Sequence[int]
 
+    def follows(self, earlier: Counts) -> bool:
+        """If not, the node has started again. Long polls are reads without a duration."""
+        return self.reads >= earlier.reads and sum(self.durations) >= sum(earlier.durations)
+
 
 class Rates(NamedTuple):
     """The whole cluster.
@@ -69,7 +73,7 @@ class RequestRates:
         pairs = [
             (before[name], counts)
             for name, counts in now.items()
-            if name in before and sum(counts.durations) >= sum(before[name].durations)
+            if name in before and counts.follows(before[name])
         ]
         if not pairs or seconds <= 0:
             return Rates()

@@ -40,7 +40,7 @@ class Asker:
                 why = "no member is there any more"
                 return fail(NotSent(f"{address} cannot be reached: {why}", without_address=why))
             return link.call(command, arguments, timeout_seconds)
-        _, responder = self._responders[command.commandName]
+        _, responder, _ = self._responders[command.commandName]
         answer = responder(None, arguments)
         if isinstance(answer, Parked):
             answer = answer.answer.addTimeout(timeout_seconds, self._reactor)

@@ -24,6 +24,7 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.monitoring.durable import DurableReports
+from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.partitions.status import PartitionFigures
 from kvtwist.node.port.server import Server
 from kvtwist.node.requests.router import Router
@@ -64,6 +65,7 @@ class NodeMetrics:
         cluster: Cluster,
         peers: Peers,
         router: Router,
+        tallies: Tallies,
         server: Server,
         events: NodeEvents,
         figures: Callable[[], PartitionFigures],
@@ -75,6 +77,7 @@ class NodeMetrics:
         self._cluster = cluster
         self._peers = peers
         self._router = router
+        self._tallies = tallies
         self._server = server
         self._figures = figures
         self._trouble = trouble
@@ -247,11 +250,11 @@ class NodeMetrics:
         yield self._counted("kvtwist_snapshots_total", "snapshot", "result", meaning)
 
     def _request_metrics(self) -> Iterator[Metric]:
-        tallies = {command.__name__: tally for command, tally in self._router.tallies.items()}
+        tallies = self._tallies.by_label
         yield Metric(
             "kvtwist_requests_total",
             COUNTER,
-            "Requests of clients, by their outcome. Refused: the request itself is wrong.",
+            "Requests of clients, by their outcome. Refused: a wrong request, or a redirect.",
             {
                 (name, outcome): count
                 for name, tally in tallies.items()
@@ -262,7 +265,7 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_request_seconds",
             HISTOGRAM,
-            "Latency of client requests, measured on this node.",
+            "Latency of client requests, measured on this node. Long polls are left out.",
             {(name,): tally.durations() for name, tally in tallies.items()},
             ("command",),
         )

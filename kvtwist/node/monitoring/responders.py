@@ -13,6 +13,7 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.peers import Peers
+from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.partitions.status import PartitionFigures, StatusPage
 from kvtwist.node.requests.router import Router
 from kvtwist.wire import commands
@@ -57,6 +58,7 @@ class StatusResponders:
         handshakes: Handshakes,
         peers: Peers,
         router: Router,
+        tallies: Tallies,
         events: NodeEvents,
         reports: Reports,
         trouble: Callable[[], str],
@@ -67,6 +69,7 @@ class StatusResponders:
         self._handshakes = handshakes
         self._peers = peers
         self._router = router
+        self._tallies = tallies
         self._events = events
         self._reports = reports
         self._trouble = trouble
@@ -115,7 +118,7 @@ class StatusResponders:
             "rolled_back": self._cluster.rolled_back or None,
             "not_ready": self._trouble() or None,
             "syncs": self._reports.syncs() if arguments.get("with_syncs") else None,
-            **self._router.request_counts(),
+            **self._tallies.status(),
             **self._reports.status(),
         }
 

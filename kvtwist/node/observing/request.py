@@ -13,7 +13,7 @@ from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import BYTES_MAX
 from kvtwist.errors import KvtwistError, MalformedRequest
 from kvtwist.node.requests.router import Router
-from kvtwist.wire.commands import GetMany, ObserveKeys
+from kvtwist.wire.commands import ObserveKeys
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.observations import KEYS_MAX, Observation, Observed, answer_of
 
@@ -81,43 +81,34 @@ class ObserveRequests:
     def __init__(self, router: Router, observe: Callable[[ObserveRequest, int], None]) -> None:
         self._router = router
         self._observe = observe
-        self._tally = router.tallies[GetMany]
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {ObserveKeys: self._respond}
 
     def _respond(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
         router, rights = self._router, connection.principal.reading
-        try:
-            _check(arguments["keys"], arguments["versions"])
-            numbers = [router.partition_for(rights, key, None) for key in arguments["keys"]]
-        except KvtwistError as error:
-            self._tally.at_once += 1
-            self._tally.add_error(error)
-            raise
+        _check(arguments["keys"], arguments["versions"])
+        numbers = [router.partition_for(rights, key, None) for key in arguments["keys"]]
         may_forward = arguments["may_forward"] and not arguments["forwarded"]
         if may_forward and len({*numbers}) == 1 and not router.partitions.leads(numbers[0]):
             leader, deadline = router.leader_of(numbers[0]), router.deadline(arguments)
             forwarding = router.forward(ObserveKeys, arguments, leader, numbers, deadline)
             return Deferred.fromCoroutine(forwarding)
-        request, began = ObserveRequest(arguments, numbers), router.seconds()
+        request = ObserveRequest(arguments, numbers)
         for number, positions in request.positions.items():
             try:
                 self._observe(request, number)
             except KvtwistError as error:
                 request.fail(positions, error)
         done = router.with_deadline(request.done, ObserveKeys, router.deadline(arguments))
-        return done.addBoth(self._answer, request, began)
+        return done.addBoth(self._answer, request)
 
-    def _answer(self, ended: object, request: ObserveRequest, began: float) -> Arguments:
+    def _answer(self, ended: object, request: ObserveRequest) -> Arguments:
         if isinstance(ended, Failure):
             if not isinstance(ended.value, KvtwistError):
                 ended.raiseException()
             self._time_out(request, ended.value)
         results = [request.results[position] for position in range(len(request.keys))]
-        self._tally.add_late(self._router.seconds() - began)
-        if errors := [each for each in results if isinstance(each, KvtwistError)]:
-            self._tally.add_error(errors[0])
         return answer_of(results, request.is_atomic())
 
     def _time_out(self, request: ObserveRequest, error: KvtwistError) -> None:

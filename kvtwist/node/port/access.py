@@ -26,6 +26,7 @@ from kvtwist.wire.commands import (
     ReadPolicy,
 )
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder, Responders
+from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.connection.requests import responders
 
 _log = Logger(namespace="kvtwist.node")
@@ -48,7 +49,9 @@ def refusing(
 
 
 def responders_by_kind(
-    all_of_them: Mapping[type[amp.Command], Responder], events: NodeEvents
+    all_of_them: Mapping[type[amp.Command], Responder],
+    events: NodeEvents,
+    tallies: Mapping[type[amp.Command], RequestTally],
 ) -> dict[Kind, Responders]:
     """The responders for each kind of caller.
 
@@ -59,7 +62,8 @@ def responders_by_kind(
             {
                 command: _for_kind(kind, command, responder, events)
                 for command, responder in all_of_them.items()
-            }
+            },
+            tallies,
         )
         for kind in Kind
     }

@@ -36,7 +36,7 @@ from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.partitions.memory_bulk import MemoryBulk
 from kvtwist.node.requests.router import Router, rights_for
-from kvtwist.wire.codecs.error_codec import pack_error, unpack_error
+from kvtwist.wire.codecs.error_codec import ANSWER_IS_FULL, pack_error, unpack_error
 from kvtwist.wire.commands import (
     ANSWER_BYTES_MAX,
     STALE,
@@ -49,7 +49,6 @@ from kvtwist.wire.commands import (
     PutMany,
 )
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
-from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.request_id import REQUEST_ID_BYTES
 from kvtwist.wire.retry_policy import is_retryable
 
@@ -164,7 +163,7 @@ class KeyResults:
                 continue
             if len(value) > room and room < ANSWER_BYTES_MAX:
                 self.versions[position], self.values[position] = 0, None
-                self.errors[position] = Overloaded("the answer is full: ask for this key again")
+                self.errors[position] = Overloaded(ANSWER_IS_FULL)
             else:
                 room -= len(value)
 
@@ -245,13 +244,7 @@ class BulkRequests:
             rights = rights_for(command, connection)
             if not rights.has_all and not all(map(rights.has, arguments["keys"])):
                 connection.report_forbidden(command.__name__)
-            try:
-                return self.submit(command, arguments, rights)
-            except KvtwistError as error:
-                tally = self._router.tally_of(command, arguments)
-                tally.at_once += 1
-                tally.add_error(error)
-                raise
+            return self.submit(command, arguments, rights)
 
         return respond
 
@@ -280,7 +273,6 @@ class BulkRequests:
                 else:
                     ttl_ms = arguments["ttl_ms"] or 0
                     results.versions = at_once.put(partitions, keys, values, ttl_ms)
-                self._router.tally_of(command, arguments).at_once += 1
                 return results.answer(command)
         return Deferred.fromCoroutine(self._run(command, arguments, results, rights))
 
@@ -316,7 +308,7 @@ class BulkRequests:
     ) -> Arguments:
         """Have all leaders work on their keys at the same time. Retry keys that were not carried
         out, until the deadline."""
-        began, deadline = self._router.seconds(), self._router.deadline(arguments)
+        deadline = self._router.deadline(arguments)
         positions = [*range(len(arguments["keys"]))]
         for attempt in count():
             keys_by_leader = self._submit(_SINGLE[command], results, arguments, positions, rights)
@@ -335,17 +327,7 @@ class BulkRequests:
                 break
             if not await self._router.pause(attempt, deadline):
                 break
-        tally = self._router.tally_of(command, arguments)
-        self._count(tally, results, self._router.seconds() - began)
         return results.answer(command)
-
-    def _count(self, tally: RequestTally, results: KeyResults, seconds: float) -> None:
-        """Count a request with several keys as one. It is done if all keys are."""
-        tally.add_late(seconds)
-        if results.errors:
-            errors = [*results.errors.values()]
-            unknown = [error for error in errors if isinstance(error, OutcomeUnknown)]
-            tally.add_error((unknown or errors)[0])
 
     def _submit(
         self,

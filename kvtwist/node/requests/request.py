@@ -36,7 +36,6 @@ from kvtwist.wire.amp.boxes import VALUE_BYTES_MAX
 from kvtwist.wire.codecs.fast_codec import NOT_FOUND, expiring_answer, get_answer, put_answer
 from kvtwist.wire.commands import STALE, Get, Put
 from kvtwist.wire.connection.connection import Arguments, PendingRequest
-from kvtwist.wire.connection.request_tally import RequestTally
 
 _WRITE_ID_BYTES: Final = 24
 """Generation, session and seq. The rest of a ``request_id`` can differ between attempts."""
@@ -67,7 +66,6 @@ class DataRequest(PendingRequest):
 
     :param partition: the partition of the key.
     :param command: a `kvtwist.wire.commands.DataCommand`.
-    :param tally: counts its outcome.
 
     :ivar is_read: whether it changes nothing, and has no log entry.
     :ivar is_stale: whether any voter may answer it, with what it has applied.
@@ -103,10 +101,8 @@ class DataRequest(PendingRequest):
         partition: int,
         command: Any,
         arguments: Arguments,
-        tally: RequestTally,
     ) -> None:
         self.router = router
-        self.tally = tally
         self.partition = partition
         self.command = command
         self.arguments = arguments

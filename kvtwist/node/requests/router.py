@@ -67,15 +67,12 @@ from kvtwist.wire.commands import (
     REQUEST_TIMEOUT_MS_MAX,
     WRITES,
     Batch,
-    DeleteMany,
     Get,
     GetMany,
-    PutMany,
     Transaction,
 )
 from kvtwist.wire.connection.call import Call
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
-from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.retry_policy import is_retryable
 
@@ -100,7 +97,6 @@ class Router:
     :param is_alive: whether this node has heard from a member recently.
 
     :ivar seconds: the clock of all deadlines.
-    :ivar tallies: by command, the outcomes of the requests from clients.
     :ivar forwarded_count: the number of requests that this node has sent to a leader.
     :ivar transactions: ``None`` on a node without Raft, where no key is ever locked.
     """
@@ -131,22 +127,8 @@ class Router:
         self._leaders: LeaderCache
         self._is_owned: list[bool] = []
         self._forwarded: dict[Call, tuple[set[int], str, bool]] = {}
-        counted: tuple[type[amp.Command], ...] = (*DATA_COMMANDS, GetMany, PutMany, DeleteMany)
-        self.tallies = {command: RequestTally() for command in counted}
         self.forwarded_count = 0
         self.transactions: Coordinating | None = None
-        self._not_counted = RequestTally()
-
-    def request_counts(self) -> Arguments:
-        """How many reads and writes clients have had answered, and how long they took."""
-        writes = [tally for command, tally in self.tallies.items() if command in WRITES]
-        reads = [self.tallies[Get], self.tallies[GetMany]]
-        durations = [tally.durations().counts for tally in (*reads, *writes)]
-        return {
-            "reads": sum(tally.count for tally in reads),
-            "writes": sum(tally.count for tally in writes),
-            "durations": [*map(sum, zip(*durations, strict=True))],
-        }
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {command: self._responder(command) for command in DATA_COMMANDS}
@@ -334,10 +316,6 @@ class Router:
         if self._topology is not None:
             self._load_topology()
 
-    def tally_of(self, command: type[amp.Command], arguments: Arguments) -> RequestTally:
-        """What counts the outcome of a request. The node that forwards it counts it already."""
-        return self._not_counted if arguments["forwarded"] else self.tallies[command]
-
     def _check_batch(self, rights: KeyRights, arguments: Arguments) -> None:
         """:raises Refused: when this batch can never be carried out."""
         parts = (*arguments["conditions"], *arguments["operations"])
@@ -351,39 +329,28 @@ class Router:
             arguments["conditions"],
             arguments["operations"],
         )
-        rights, tally = connection.principal.writing, self.tally_of(Transaction, arguments)
-        try:
-            check_size(conditions, operations)
-            for each in (*conditions, *operations):
-                self.partition_for(rights, each.key, getattr(each, "value", None))
-            home = self.partition_for(rights, key, None)
-            parts = split(conditions, operations, len(self._is_owned))
-            if home not in parts or key not in parts[home].unique_keys():
-                raise MalformedRequest("Transaction: key is none of its keys")
-            return TransactionRequest(self, home, arguments, tally, parts, self.transactions)
-        except KvtwistError as error:
-            tally.at_once += 1
-            tally.add_error(error)
-            raise
+        rights = connection.principal.writing
+        check_size(conditions, operations)
+        for each in (*conditions, *operations):
+            self.partition_for(rights, each.key, getattr(each, "value", None))
+        home = self.partition_for(rights, key, None)
+        parts = split(conditions, operations, len(self._is_owned))
+        if home not in parts or key not in parts[home].unique_keys():
+            raise MalformedRequest("Transaction: key is none of its keys")
+        return TransactionRequest(self, home, arguments, parts, self.transactions)
 
     def _responder(self, command: type[amp.Command]) -> Responder:
         if command is Transaction:
             return self._transaction
-        is_batch, is_read, counted = command is Batch, command in _READS, self.tallies[command]
+        is_batch, is_read = command is Batch, command in _READS
 
         def respond(connection: Connection, arguments: Arguments) -> DataRequest:
-            principal = connection.principal  # `rights_for` and `tally_of` would cost two calls
+            principal = connection.principal  # `rights_for` would cost a call
             rights = principal.reading if is_read else principal.writing
-            tally = self._not_counted if arguments["forwarded"] else counted
-            try:
-                if is_batch:
-                    self._check_batch(rights, arguments)
-                number = self.partition_for(rights, arguments["key"], arguments.get("value"))
-            except KvtwistError as error:
-                tally.at_once += 1
-                tally.add_error(error)
-                raise
-            return DataRequest(self, number, command, arguments, tally)
+            if is_batch:
+                self._check_batch(rights, arguments)
+            number = self.partition_for(rights, arguments["key"], arguments.get("value"))
+            return DataRequest(self, number, command, arguments)
 
         return respond
 

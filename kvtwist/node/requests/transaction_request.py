@@ -16,7 +16,6 @@ from kvtwist.node.replication.lock_waits import Resume
 from kvtwist.node.requests.request import DataRequest, Routing
 from kvtwist.wire.commands import Transaction, whose_write
 from kvtwist.wire.connection.connection import Arguments
-from kvtwist.wire.connection.request_tally import RequestTally
 
 
 class Coordinating(Protocol):
@@ -61,11 +60,10 @@ class TransactionRequest(DataRequest):
         router: Routing,
         partition: int,
         arguments: Arguments,
-        tally: RequestTally,
         parts: dict[int, Part],
         coordinator: Coordinating | None,
     ) -> None:
-        super().__init__(router, partition, Transaction, arguments, tally)
+        super().__init__(router, partition, Transaction, arguments)
         self.parts = parts
         self.age = self.conflicts = 0
         self.on_abandon: Callable[[], None] | None = None

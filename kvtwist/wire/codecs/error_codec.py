@@ -54,6 +54,8 @@ CLASSES: tuple[type[KvtwistError], ...] = (
     UnknownCommand,
     WrongGeneration,
 )
+ANSWER_IS_FULL = "the answer is full: ask for this key again"
+"""The `Overloaded` of a key that is left for the next request. Nothing has failed."""
 _BY_CODE = {cls.code.encode(): cls for cls in CLASSES}
 
 

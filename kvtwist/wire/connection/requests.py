@@ -7,6 +7,9 @@ total size of unanswered requests are limited. A single request may have any siz
 A request that waits for a later event is *parked* (`Parked`). The event may never come. So parked
 requests have a limit of their own, and this end does not wait for them when it stops.
 
+Each request ends in the `RequestTally` of its command, unless its connection is lost before. A
+forwarded one does not: the node that forwards it counts it.
+
 `kvtwist.wire.codecs.fast_codec` reads the most frequent requests. After that they take the same
 path as all others.
 """
@@ -16,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -62,6 +65,7 @@ from kvtwist.wire.connection.writer import BATCH_BYTES_MAX, ConnectionWriter
 
 Arguments: TypeAlias = Values
 _log = Logger(namespace="kvtwist.wire")
+_NOT_COUNTED: Final = RequestTally()
 
 
 class PendingRequest:
@@ -136,18 +140,25 @@ class Parked(NamedTuple):
 Responder: TypeAlias = (
     "Callable[[Any, Arguments], Arguments | Deferred[Arguments] | PendingRequest | Parked]"
 )
-Responders: TypeAlias = Mapping[bytes, tuple[Codec, Responder]]
+Responders: TypeAlias = Mapping[bytes, tuple[Codec, Responder, RequestTally]]
 
 
-def responders(named: Mapping[type[amp.Command], Responder]) -> Responders:
+def responders(
+    named: Mapping[type[amp.Command], Responder],
+    tallies: Mapping[type[amp.Command], RequestTally] | None = None,
+) -> Responders:
     """Make a table for `IncomingRequests`, with a responder for each command.
 
     A responder gets the `kvtwist.wire.connection.connection.Connection` and the command's
     arguments. It returns the answer, a Deferred of the answer, a `PendingRequest` or a `Parked`; or
     it raises an error. If the command has no answer, the responder returns an empty dictionary.
+
+    :param tallies: of the commands that are counted.
     """
+    counted = tallies or {}
     return {
-        command.commandName: (codec_of(command), responder) for command, responder in named.items()
+        command.commandName: (codec_of(command), responder, counted.get(command, _NOT_COUNTED))
+        for command, responder in named.items()
     }
 
 
@@ -208,12 +219,12 @@ class IncomingRequests:
         self._arrived_at = 0.0
         tag = box.get(ASK)
         try:
-            codec, responder = self._find(name, box)
+            codec, responder, tally = self._find(name, box)
             arguments = _read(codec, box)
         except Exception:
             self._failed(Failure(), name, tag)
         else:
-            self._execute(codec, responder, arguments, tag, size_bytes(box))
+            self._execute(codec, responder, tally, arguments, tag, size_bytes(box))
 
     def take_fast(self, stream: bytes, box_bytes_max: int) -> int:
         """Take the requests at the start of *stream* that the fast codec can read.
@@ -240,8 +251,8 @@ class IncomingRequests:
                 and (self.unanswered >= requests_max or self.request_bytes + size > bytes_max)
             ):
                 break
-            codec, responder = entry
-            self._execute(codec, responder, arguments, tag, size)
+            codec, responder, tally = entry
+            self._execute(codec, responder, tally, arguments, tag, size)
             at = end
             if writer.batched_bytes > BATCH_BYTES_MAX:
                 writer.flush()
@@ -251,20 +262,29 @@ class IncomingRequests:
         self,
         codec: Codec,
         responder: Responder,
+        tally: RequestTally,
         arguments: Arguments,
         tag: bytes | None,
         size: int,
     ) -> None:
+        began = self._arrived_at
+        if not began:  # one look at the clock for all requests that have arrived together
+            began = self._arrived_at = self._timeouts.seconds()
+        if arguments.get("forwarded"):
+            tally = _NOT_COUNTED
         try:
             answer = responder(self._connection, arguments)
             if isinstance(answer, PendingRequest):
                 answer.incoming, answer.codec, answer.tag = self, codec, tag
+                answer.tally, answer.began = tally, began
                 self._begin(answer, size, arguments["timeout_ms"])
                 return
             if isinstance(answer, dict):  # first, because this check is faster than the next
                 if tag is not None:
                     self._writer.write(codec.answer(tag, answer))
+                self._count(answer, tally, began)
                 return
+            is_parked = isinstance(answer, Parked)
             if isinstance(answer, Parked):
                 answer = answer.answer
                 self._park(answer, tag, arguments["timeout_ms"])
@@ -273,24 +293,42 @@ class IncomingRequests:
                 self.unanswered += 1
             else:
                 raise _invalid_answer(answer)
-        except Exception:
+        except Exception as error:
+            tally.at_once += 1
+            tally.add_error(error)
             self._failed(Failure(), codec.name, tag)
             return
         self.request_bytes += size
         answer.addCallback(self._answered_later, codec, tag)
+        answer.addBoth(self._count, tally, None if is_parked else began)
         answer.addErrback(self._failed, codec.name, tag)
         answer.addBoth(self._ended, answer, size)
+
+    def _count(
+        self, result: Arguments | Failure | None, tally: RequestTally, began: float | None
+    ) -> Failure | None:
+        """Count a request that is no `PendingRequest`. A failure passes through.
+
+        :param began: ``None`` for a long poll.
+        """
+        if tally is not _NOT_COUNTED and not self._is_over:
+            if began is None:
+                tally.parked += 1
+            else:
+                tally.add_late(self._timeouts.seconds() - began)
+            if isinstance(result, Failure):
+                assert result.value is not None
+                tally.add_error(result.value)
+            elif result and result.get("errors"):
+                tally.add_errors(result["errors"])
+        return result if isinstance(result, Failure) else None
 
     def _begin(self, request: PendingRequest, size: int, timeout_ms: int | None) -> None:
         """Start to work on *request*, and register it if it is not answered at once."""
         timeout_ms = timeout_ms or commands.REQUEST_TIMEOUT_MS
         if timeout_ms > commands.REQUEST_TIMEOUT_MS_MAX:
             timeout_ms = commands.REQUEST_TIMEOUT_MS_MAX
-        began = self._arrived_at
-        if not began:  # one look at the clock for all requests that have arrived together
-            began = self._arrived_at = self._timeouts.seconds()
-        request.began = began
-        request.deadline = began + timeout_ms / 1000
+        request.deadline = request.began + timeout_ms / 1000
         try:
             request.begin()
         except Exception as error:
@@ -396,8 +434,8 @@ class IncomingRequests:
         if not self._parked.count:
             self._timeouts.forget(self)
 
-    def _find(self, name: bytes, box: Box) -> tuple[Codec, Responder]:
-        """The codec and the responder for a request, if it is within the limits."""
+    def _find(self, name: bytes, box: Box) -> tuple[Codec, Responder, RequestTally]:
+        """The entry of the table for a request, if it is within the limits."""
         if isinstance(box, OversizedBox):
             raise _too_large(box)
         entry = self._table.get(name)
@@ -420,13 +458,14 @@ class IncomingRequests:
         if self.request_bytes + size > limits.request_bytes_in_flight_max:
             raise overloaded("request_bytes_in_flight_max", limits.request_bytes_in_flight_max)
 
-    def _answered_later(self, answer: Arguments, codec: Codec, tag: bytes | None) -> None:
+    def _answered_later(self, answer: Arguments, codec: Codec, tag: bytes | None) -> Arguments:
         if tag is None or self._is_over:
-            return
+            return answer
         data = codec.answer(tag, answer)
         if not self._writer.has_room_for(data):
             raise self._no_room()
         self._writer.write(data)
+        return answer
 
     def _no_room(self) -> OutcomeUnknown:
         limit = self._limits.answer_bytes_unread_max

@@ -40,6 +40,10 @@ class RateTests(SynchronousTestCase):
         rates = self.rates.update(1.0, {"a": counted(3, 0), "b": counted(7, 0)})
         self.assertEqual(rates.reads, 7.0)
 
+    def test_restarted_node_with_long_polls(self) -> None:
+        self.rates.update(0.0, {"a": counted(0, 0) | {"reads": 100}})
+        self.assertEqual(self.rates.update(1.0, {"a": counted(0, 0) | {"reads": 3}}), Rates())
+
     def test_syncs(self) -> None:
         """The slowest disk counts, but not its past, and not across a restart."""
 

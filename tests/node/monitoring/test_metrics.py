@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from kvtwist.core.address import Address
-from kvtwist.errors import KvtwistError, NotANumber, TooLarge
-from kvtwist.wire.commands import Delete, Get, Increment, Put, PutMany
+from kvtwist.errors import KvtwistError, NotANumber, NotLeader, TooLarge
+from kvtwist.wire.commands import Delete, Get, Increment, Put, PutMany, Scan
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase
-from tests.inside import router_of
+from tests.inside import router_of, tallies_of
 
 
 class RequestCountTests(DurableCase):
@@ -21,7 +21,7 @@ class RequestCountTests(DurableCase):
 
     def tally(self, number: int, command: type) -> tuple[int, int, int, int]:
         """The requests that were done, not done, refused, and unknown."""
-        tally = router_of(self.cluster.nodes[number]).tallies[command]
+        tally = tallies_of(self.cluster.nodes[number]).by_command[command]
         done, not_done, refused, unknown = tally.outcomes().values()
         return done, not_done, refused, unknown
 
@@ -59,6 +59,15 @@ class RequestCountTests(DurableCase):
             self.ask(2, PutMany, keys=[b"k"] * 50_000, values=[b""] * 50_000, forwarded=True)
         self.assertEqual([self.tally(2, Get), self.tally(2, PutMany)], [(0,) * 4] * 2)
 
+    def test_a_redirect_is_no_failure(self) -> None:
+        """No node forwards a scan. The client goes to the leader that the error names."""
+        key = self.cluster.key_of(2).encode()
+        partition = self.cluster.nodes[1].cluster.founded().partition_of(key)
+        with self.assertRaises(NotLeader):
+            self.ask(1, Scan, partition=partition)
+        self.ask(2, Scan, partition=partition)
+        self.assertEqual([self.tally(1, Scan), self.tally(2, Scan)], [(0, 0, 1, 0), (1, 0, 0, 0)])
+
     def test_many_keys(self) -> None:
         """A request for many keys counts once, and is done if all keys are."""
         keys = [self.cluster.key_of(number).encode() for number in (1, 2)]
@@ -80,6 +89,6 @@ class RequestCountTests(DurableCase):
                 self.ask(1, command, key=key, timeout_ms=300, **more)
         self.assertEqual(self.tally(1, Put), (0, 0, 0, 1))
         self.assertEqual(self.tally(1, Get), (0, 1, 0, 0))
-        late = router_of(self.cluster.nodes[1]).tallies[Put].durations()
+        late = tallies_of(self.cluster.nodes[1]).by_command[Put].durations()
         self.assertLess(abs(late.sum_seconds - 0.3), 0.1)
         self.assertEqual(sum(late.counts), 1)

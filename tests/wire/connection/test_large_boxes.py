@@ -141,8 +141,8 @@ class BothWaysTests(LargeTestCase):
         def get(*_: Any) -> Any:
             return {"version": 1, "value": next(values)}
 
-        codec, _ = server.protocol._requests._table[b"Get"]
-        server.protocol._requests._table = {b"Get": (codec, get)}
+        codec, _, tally = server.protocol._requests._table[b"Get"]
+        server.protocol._requests._table = {b"Get": (codec, get, tally)}
         server.say(b"".join(ask(Get, tag, key=b"k") for tag in (1, 2, 3)))
         boxes = boxes_in(server.take())
         self.assertEqual(tags(box for box in boxes if ANSWER in box), [1, 3])

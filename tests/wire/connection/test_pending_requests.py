@@ -25,7 +25,6 @@ from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.commands import CompareAndSet, Get, Ping, Put
 from kvtwist.wire.connection.connection import Arguments, Connection, PendingRequest, responders
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, ConnectionLimits
-from kvtwist.wire.connection.request_tally import RequestTally
 from kvtwist.wire.connection.timeouts import TICK_SECONDS, Timeouts
 from kvtwist.wire.connection.write_batch import WriteBatch
 from kvtwist.wire.connection.writer import BATCH_BYTES_MAX
@@ -46,7 +45,6 @@ class Waiting(PendingRequest):
     def __init__(self, disk: Disk, arguments: Arguments) -> None:
         self.disk = disk
         self.arguments = arguments
-        self.tally = RequestTally()
 
     def begin(self) -> None:
         self.disk.waiting.append(self.settle)
