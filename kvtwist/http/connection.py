@@ -175,8 +175,9 @@ class Connection(Protocol):
         self._state, self.deadline, self._connection = _RUNNING, math.inf, request.connection
         may_block = "index" in request.query and request.method == b"GET"
         self._started = None if may_block else self._owner.reactor.seconds()
+        body = bytes(request.body)
         self._answer = answer = self._owner.answer(
-            Request(request.method, request.path, request.query, bytes(request.body))
+            Request(request.method, request.path, request.query, body, request.headers)
         )
         answer.addCallbacks(self._respond, self._failed)
 

@@ -14,12 +14,14 @@ class Request(NamedTuple):
 
     :ivar path: percent-decoded, also ``%2F``.
     :ivar query: the first value of each name, which is empty for ``?name``.
+    :ivar headers: by name in lower case.
     """
 
     method: bytes
     path: bytes
     query: Mapping[str, str]
     body: bytes = b""
+    headers: Mapping[bytes, bytes] = {}
 
 
 class Response(NamedTuple):

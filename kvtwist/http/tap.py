@@ -31,6 +31,12 @@ def _host_names(text: str) -> tuple[str, ...]:
     return names
 
 
+def _datacenter(text: str) -> str:
+    if not re.fullmatch(r"[a-z0-9_-]+", text):
+        raise ValueError("--datacenter takes lower-case letters, digits, - and _, such as eu-1")
+    return text
+
+
 class Options(ProxyOptions):
     """The command line of ``twistd kvhttp``."""
 
@@ -57,6 +63,13 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
             _DEFAULTS.meta_prefix.decode(),
             "The prefix of the proxy's own records, such as sessions and flags.",
         ],
+        [
+            "datacenter",
+            None,
+            _DEFAULTS.datacenter,
+            "The name that the proxy reports, and accepts in ?dc.",
+            _datacenter,
+        ],
         ["token-file", None, None, "A file with the token for clients.", read_path],
         [
             "allowed-hosts",
@@ -68,6 +81,14 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
         ],
         *limit_parameters(ApiLimits),
         *limit_parameters(Limits),
+    ]
+    optFlags: ClassVar[list[list[Any]]] = [
+        *ProxyOptions.optFlags,
+        [
+            "clean-paths",
+            None,
+            "Redirect a//b and a/./b to a/b, as Consul does. Without it, they are different keys.",
+        ],
     ]
 
     config: ServerConfig
@@ -82,7 +103,12 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
         prefixes = self.as_bytes("prefix"), self.as_bytes("meta-prefix")
         Layout(*prefixes)  # refuses bad ones
         self.settings = Settings(
-            str(self.listen), *prefixes, self["timeout"], **limit_values(ApiLimits, self)
+            str(self.listen),
+            *prefixes,
+            self["timeout"],
+            datacenter=self["datacenter"],
+            clean_paths=bool(self["clean-paths"]),
+            **limit_values(ApiLimits, self),
         )
         self.config = ServerConfig(
             self.listen,

@@ -86,10 +86,11 @@ class ProtocolTests(ServerCase):
         data = head("GET /a%2Fb+%ff?recurse&s=;+%C3%A9&s=2&")
         data += head("POST /", form, "Content-Length: 3") + b"a=b"
         data += head("PUT /", CHUNKED) + b"1\r\nx\r\n2;e\r\nyz\r\n0\r\nT: 1\r\n\r\n"
+        form_headers = {b"content-type": form.split()[1].encode(), b"content-length": b"3"}
         expected = [
             Request(b"GET", b"/a/b+\xff", {"recurse": "", "s": "; é"}),
-            Request(b"POST", b"/", {}, b"a=b"),
-            Request(b"PUT", b"/", {}, b"xyz"),
+            Request(b"POST", b"/", {}, b"a=b", form_headers),
+            Request(b"PUT", b"/", {}, b"xyz", {b"transfer-encoding": b"chunked"}),
         ]
         socket = self.connect()
         for size in (1, 2, 7, 100, 1000):

@@ -30,6 +30,10 @@ class OptionTests(SynchronousTestCase):
         expected = Settings(prefix=b"a/", meta_prefix=b"m/", value_bytes_max=1024)
         self.assertEqual((options.settings, options.config.hosts), (expected, ("kv", "b")))
 
+    def test_consuls_habits(self):
+        settings = parsed("--datacenter=eu-1", "--clean-paths", "--insecure").settings
+        self.assertEqual(settings, Settings(datacenter="eu-1", clean_paths=True))
+
     def test_refusals(self):
         for word, text in (
             ("--addr=0.0.0.0:8500", "--token-file or --tls-client-ca; or --insecure"),
@@ -37,6 +41,7 @@ class OptionTests(SynchronousTestCase):
             ("--allowed-hosts=kv:8500", "without ports"),
             ("--held-bytes-max=4MiB", "--listing-bytes-max"),
             ("--meta-prefix=", "must not be empty"),
+            ("--datacenter=a.b", "lower-case letters"),
             ("--http=:8500", "another port"),
         ):
             with mock.patch.object(sys, "__stderr__", io.StringIO()) as errors:

@@ -70,6 +70,8 @@ class Side:
         reply = self.last = receive(connection)
         seen = {"status": reply.status}
         is_absent = reply.status == 404 and line.startswith("GET kv/")
+        if reply.status == 301:
+            return seen | {"location": reply.headers["Location"]}
         if reply.status not in (200, 409) and not is_absent:
             return seen | {"text": MATCHED_TEXTS.findall(reply.body.decode())}
         if line.startswith("GET"):
@@ -116,6 +118,8 @@ class Side:
             fields["ModifyIndex"] = _relation(self._indexes.get(subject, 0), index)
             fields["CreateIndex"] = 0 < value["CreateIndex"] <= index
             self._indexes[subject] = index
+        if value.get("What") == "missing session":  # the tests of Consul's client look for it
+            return fields
         return fields | {name: bool(value[name]) for name in ("Node", "What") if name in value}
 
 

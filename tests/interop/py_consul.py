@@ -36,6 +36,22 @@ def election(one, two, pool):
     check.assertTrue(two.kv.put("py/leader", "two", acquire=second))
 
 
+def agent(client):
+    from consul import ConsulException
+
+    itself = client.agent.self()
+    check.assertEqual(itself["Member"]["Name"], itself["Config"]["NodeName"])
+    check.assertEqual(client.status.peers(), [client.status.leader()])
+    check.assertEqual(client.catalog.datacenters(), ["dc1"])
+    check.assertRaisesRegex(ConsulException, "does not serve", client.agent.services)
+    for call in (client.agent.service.register, client.health.service):
+        check.assertRaisesRegex(ConsulException, "does not serve", call, "web")
+    check.assertTrue(client.kv.put("py/slash", "v"))
+    check.assertEqual(client.kv.get("py//slash")[1]["Value"], b"v")
+    check.assertTrue(client.kv.put("py//slash", "lost"))  # `requests` drops the body at a 301
+    check.assertIsNone(client.kv.get("py/slash")[1]["Value"])
+
+
 def add(client, times=25):
     while times:
         _, found = client.kv.get("py/count")
@@ -47,6 +63,7 @@ def main():
 
     one, two = (Consul(host="127.0.0.1", port=int(port)) for port in sys.argv[1:])
     keys(one, two)
+    agent(one)
     with ThreadPoolExecutor(2) as pool:
         election(one, two, pool)
         one.kv.put("py/count", "0")

@@ -14,7 +14,7 @@ def proxy_ports():
     cluster = Servers(1)
     atexit.register(cluster.close)
     cluster.found()
-    return [proxy(cluster, "--timeout=60").port for _ in range(2)]
+    return [proxy(cluster, "--timeout=60", "--clean-paths").port for _ in range(2)]
 
 
 @cache

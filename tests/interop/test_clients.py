@@ -86,12 +86,19 @@ class ClientTests(SynchronousTestCase):
         self.output(*one, *cas, "3")
         self.assertIn("CAS failed", self.output(*two, *cas, "4", status=1))
         self.assertEqual(self.output(*two, "get", "-keys", "cli/"), "cli/a\ncli/d/\n")
+        self.assertEqual(self.output(*two, "get", "cli//d/b"), "2\n")
         exported = self.output(*two, "export", "cli/")
         self.assertEqual([each["flags"] for each in json.loads(exported)], [7, 0])
         self.output(*one, "delete", "-recurse", "cli/")
         self.assertIn("No key exists", self.output(*two, "get", "cli/a", status=1))
         self.output(*one, "import", "-", stdin=exported)
         self.assertEqual(self.output(*two, "get", "-recurse", "cli/"), "cli/a:3\ncli/d/b:2\n")
+
+    def test_consul_info(self):
+        consul = self.through(self.one, "consul")
+        self.assertIn("version = 1.7.3", self.output(*consul, "info"))
+        self.assertEqual(self.output(*consul, "catalog", "datacenters"), "dc1\n")
+        self.assertIn("does not serve", self.output(*consul, "catalog", "nodes", status=1))
 
     def contend(self, limit):
         """Four jobs all run, *limit* at a time."""

@@ -13,7 +13,7 @@ from tests.interop.differential import (
     operation,
     txn,
 )
-from tests.interop.servers import eventually
+from tests.interop.servers import call, eventually
 from tests.interop.stores import consul_port, proxy_ports
 from tests.seeds import seeds
 
@@ -65,7 +65,8 @@ class AgreementTests(ComparisonCase):
         queries = (
             "recurse=false recurse= keys=1 keys&recurse recurse&raw keys&raw keys&separator= "
             "recurse&separator=/ recurse&pretty recurse&index=0 recurse&index= recurse&wait=1s "
-            "recurse&dc=dc1 stale&consistent index=x index=-1 wait=x wait=5"
+            "recurse&dc=dc1 stale&consistent index=x index=-1 wait=x wait=5 recurse&leader "
+            "keys&seperator=/ keys&seperator=/&separator=e keys&seperator=/&separator="
         )
         self.agree_on_each(*(f"GET kv/~?{each}" for each in queries.split()))
 
@@ -81,7 +82,7 @@ class AgreementTests(ComparisonCase):
 
     def test_bad_paths(self):
         wrong = (
-            "GET kv/, PUT kv/ v, DELETE kv/, POST kv/~a v, GET nothing, GET txn, "
+            "GET kv/, PUT kv/ v, DELETE kv/, POST kv/~a v, GET session/node/, GET txn, "
             "GET session/create, GET session/destroy/<s0>, GET session/renew/<s0>, PUT session/list"
         )
         lines = wrong.split(", ")
@@ -89,11 +90,37 @@ class AgreementTests(ComparisonCase):
             lines += [f"{start}/{each}" for each in ("", "<s9>")]
         self.agree({line: [line] for line in lines})
 
+    def test_redirects(self):
+        paths = (
+            "kv/~/a kv//~a kv/~./a kv/~d/../a kv/~d/. kv/~d//?recurse&wait=1s kv/~%2Fa kv/~%2E/a "
+            "kv/~/%20%3F%25%C3%A9+;:@ kv?keys&separator=/ kv/../../.. /kv/~a session/info "
+            "kv/~..a kv/~a./.b"
+        )
+        writes = "PUT kv/~/a?flags=1 v", "DELETE kv/~/a", "DELETE kv/~d/..?recurse"
+        self.agree_on_each(*(f"GET {each}" for each in paths.split()), *writes)
+
+    def test_agent(self):
+        """Each of our fields is one of Consul's, with its type."""
+        theirs, ours = (
+            call(e, "GET", "agent/self").json() for e in (consul_port(), proxy_ports()[0])
+        )
+        del ours["Stats"]["kvtwist"]
+        for part, fields in ours.items():
+            for name, value in fields.items():
+                self.assertIs(type(value), type(theirs[part][name]), name)
+        for part, name in (("Config", "Version"), ("Config", "Datacenter"), ("Member", "Addr")):
+            self.assertEqual(ours[part][name], theirs[part][name])
+        for port in (consul_port(), proxy_ports()[0]):
+            leader = call(port, "GET", "status/leader").json()
+            self.assertEqual(call(port, "GET", "status/peers").json(), [leader])
+            self.assertEqual(call(port, "GET", "catalog/datacenters").json(), ["dc1"])
+
     def test_sessions(self):
         fields = {
             "Name": '"n" 5 null',
             "ttl": '"10s" "15.5s" "1m30s" "20000ms" "24h" "25h" "9s" "0s" "" 10',
-            "lockdelay": '"0.001s" "90s" "x" 0 5 5000000000',
+            "lockdelay": '"0.001s" "90s" "x" 0 5 5000000000 1.5 999.9 1.5e10',
+            "Namespace": '"default"',
             "Behavior": '"delete" ""',
             "Checks": '[] ["serfHealth"]',
             "NodeChecks": '[] ["serfHealth"]',
@@ -122,6 +149,7 @@ class AgreementTests(ComparisonCase):
             *(txn(good, operation(verb, "~b")) for verb in ("lock", "unlock", "cas")),
             txn(good, operation("lock", "~b", Session="<s9>")),
             txn(good.lower()),
+            txn(operation("set", "~a", Namespace="default")),
         )
 
     def test_lock_delay(self):
@@ -208,6 +236,10 @@ class DifferenceTests(ComparisonCase):
     def test_nothing_is_ignored(self):
         self.differ(200, 400, "GET kv/~a?recures", "PUT txn null", "PUT txn [{}]")
         self.differ(200, 400, 'PUT session/create {"X":1}', CREATE.replace("0s", "-1s"))
+
+    def test_what_is_not_served_is_not_absent(self):
+        self.differ(404, 501, "GET nothing", "GET txn/")
+        self.differ(200, 501, "GET catalog/nodes", "GET health/service/web")
 
     def test_a_bad_operation_is_no_conflict(self):
         bad = operation("nothing", "~b"), operation("set", "")

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from kvtwist.client import Client
 from kvtwist.core.text import excerpt
 from kvtwist.errors import Forbidden, KvtwistError, OutcomeUnknown, Refused, TooLarge
-from kvtwist.http.consul import parsing, replies
+from kvtwist.http.consul import agent, parsing, paths, replies
 from kvtwist.http.consul.alarms import Subject
 from kvtwist.http.consul.layout import KEY_BYTES_MAX, entry_of
 from kvtwist.http.consul.parsing import Rejected, number, session_name
@@ -36,6 +36,8 @@ from kvtwist.http.messages import Request, Response
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 SMALL_BODY_BYTES_MAX: Final = 16 << 10
+_GET_PARAMETERS: Final = ("recurse", "keys", "separator", "seperator", "raw")
+"""Consul still takes its early misspelling."""
 _VERBS: Final = {"": "set", "cas": "cas", "acquire": "lock", "release": "unlock"}
 
 _log = Logger(namespace="kvtwist.http")
@@ -70,9 +72,11 @@ class Api:
         self._queries = Queries(store)
         self._warn = RateLimitedLog(_log, reactor.seconds).warn
         self._sweeping: Deferred[None] | None = None
-        agent = {"Config": {"NodeName": parsing.NODE, "Datacenter": parsing.DATACENTER}}
+        self._has_named_clean_paths = False
+        itself = replies.as_json(agent.describe(settings))
+        peers, datacenters = map(replies.as_json, ([settings.address], [settings.datacenter]))
         self._routes = (
-            _Route(b"GET", b"/v1/kv/", self._get, ("recurse", "keys", "separator", "raw")),
+            _Route(b"GET", b"/v1/kv/", self._get, _GET_PARAMETERS),
             _Route(b"PUT", b"/v1/kv/", self._put, ("flags", "cas", "acquire", "release")),
             _Route(b"DELETE", b"/v1/kv/", self._delete, ("cas", "recurse")),
             _Route(b"PUT", b"/v1/txn", self._transaction),
@@ -81,10 +85,13 @@ class Api:
             _Route(b"PUT", b"/v1/session/destroy/", self._destroy),
             _Route(b"GET", b"/v1/session/info/", self._info),
             _Route(b"GET", b"/v1/session/list", self._list_sessions),
-            _Route(b"GET", b"/v1/session/node/", self._list_sessions),
-            _Route(b"GET", b"/v1/agent/self", lambda *_: replies.as_json(agent)),
+            _Route(b"GET", b"/v1/session/node/", self._sessions_of_node),
+            _Route(b"GET", b"/v1/agent/self", lambda *_: itself),
+            _Route(b"GET", b"/v1/catalog/datacenters", lambda *_: datacenters),
             _Route(b"GET", b"/v1/status/leader", self._leader),
+            _Route(b"GET", b"/v1/status/peers", lambda *_: peers),
         )
+        self._paths = dict.fromkeys(each.path for each in self._routes)
 
     @property
     def waiters(self) -> int:
@@ -116,18 +123,32 @@ class Api:
         return answering.addErrback(self._explain)
 
     def _route(self, request: Request) -> Any:
+        if (clean := paths.cleaned(request.path, self._paths)) != request.path:
+            if self._settings.clean_paths:
+                return paths.redirect(clean, request.query)
+            self._name_clean_paths()
+        parsing.check_headers(request.headers)
         methods = []
         for method, path, handle, parameters in self._routes:
             if request.path.startswith(path) and (path.endswith(b"/") or request.path == path):
                 if method == request.method:
                     if request.query:
-                        parsing.check_query(request.query, parameters)
+                        parsing.check_query(request.query, parameters, self._settings.datacenter)
                     return handle(request, request.path[len(path) :])
                 methods.append(method)
         if allowed := b", ".join(methods):
             raise Rejected(f"this endpoint takes {allowed.decode()}", 405, (b"Allow", allowed))
-        paths = b", ".join(dict.fromkeys(each.path for each in self._routes)).decode()
-        raise Rejected(f"kvtwist does not serve {excerpt(request.path)}, only {paths}", 404)
+        # Not 404, which Consul's clients take for an absent key or an empty result.
+        served = b", ".join(self._paths).decode()
+        raise Rejected(f"kvtwist does not serve {excerpt(request.path)}, only {served}", 501)
+
+    def _name_clean_paths(self) -> None:
+        if not self._has_named_clean_paths:
+            self._has_named_clean_paths = True
+            _log.warn(
+                "a request has a path such as a//b, a/./b or /v1/kv, which Consul would redirect: "
+                "it was taken as it is, because the proxy runs without --clean-paths"
+            )
 
     def _explain(self, failure: Failure) -> Response:
         error = failure.value
@@ -155,7 +176,8 @@ class Api:
         query = request.query
         is_prefix = "keys" in query or "recurse" in query
         if "keys" in query:
-            form = Form("keys", parsing.text_of("separator", query.get("separator", "")))
+            separator = query.get("separator", query.get("seperator", ""))
+            form = Form("keys", parsing.text_of("separator", separator))
         else:
             form = Form("raw" if "raw" in query and not is_prefix else "entries")
         return self._query(request, Subject(self._key(name, is_prefix), is_prefix), form)
@@ -231,6 +253,11 @@ class Api:
     def _info(self, request: Request, name: bytes) -> Deferred[Response]:
         subject = Subject(self._layout.session(session_name(name)))
         return self._query(request, subject, Form("sessions"))
+
+    def _sessions_of_node(self, request: Request, node: bytes) -> Deferred[Response]:
+        if not node:
+            raise Rejected("the node is missing; GET /v1/session/list lists all sessions")
+        return self._list_sessions(request, node)
 
     def _list_sessions(self, request: Request, node: bytes) -> Deferred[Response]:
         form = Form("sessions", parsing.text_of("a node", node))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from base64 import b64decode
 from collections.abc import Collection, Mapping
@@ -11,17 +12,18 @@ from typing import Any, Final, TypeVar
 
 from kvtwist.core.text import excerpt
 from kvtwist.errors import TooLarge
-from kvtwist.http.consul.verbs import VERBS, WITH_SESSION, Operation
+from kvtwist.http.consul.verbs import MISSING_SESSION, VERBS, WITH_SESSION, Operation
 
-DATACENTER: Final = "dc1"
 NODE: Final = "kvtwist"
 SECOND_NS: Final = 10**9
 WAIT_SECONDS: Final = 300.0
 WAIT_SECONDS_MAX: Final = 600.0
 SESSION_LETTERS_MAX: Final = 64
 
-_COMMON: Final = {"token", "stale", "consistent", "max_stale", "cached", "pretty", "index", "wait"}
-_SCOPES: Final = {"dc": DATACENTER, "ns": "default", "partition": "default"}
+_CONSISTENCY: Final = {"stale", "consistent", "leader", "max_stale", "cached"}
+_COMMON: Final = {"token", "pretty", "index", "wait", *_CONSISTENCY}
+_SCOPES: Final = ("namespace", "partition")
+_SCOPE_HEADERS: Final = {f"x-consul-{each}".encode(): each for each in _SCOPES}
 _UNITS_NS: Final = {"ns": 1, "us": 10**3, "\xb5s": 10**3, "\u03bcs": 10**3, "ms": 10**6} | {
     unit: seconds * SECOND_NS for unit, seconds in (("s", 1), ("m", 60), ("h", 3600))
 }
@@ -42,14 +44,28 @@ class Rejected(Exception):
         self.headers = headers
 
 
-def check_query(query: Mapping[str, str], known: Collection[str]) -> None:
+def check_query(query: Mapping[str, str], known: Collection[str], datacenter: str) -> None:
     for name, value in query.items():
-        if name in _SCOPES:
-            if value not in ("", _SCOPES[name]):
-                raise Rejected(f"there is no {name} {excerpt(value)}, only {_SCOPES[name]}")
+        if name == "dc":
+            if value not in ("", datacenter):
+                raise Rejected(f"there is no dc {excerpt(value)}, only --datacenter={datacenter}")
+        elif name in ("ns", "partition"):
+            _check_scope(name, value)
         elif name not in known and name not in _COMMON:
             raise Rejected(f"this endpoint has no parameter {excerpt(name)}")
     one_of(query, "stale", "consistent")
+
+
+def check_headers(headers: Mapping[bytes, bytes]) -> None:
+    for header, name in _SCOPE_HEADERS.items():
+        if header in headers:
+            _check_scope(name, headers[header].decode(errors="replace"))
+
+
+def _check_scope(name: str, value: str) -> None:
+    """If it were ignored, tenants would share their keys."""
+    if value not in ("", "default"):
+        raise Rejected(f"there is no {name} {excerpt(value)}, only default")
 
 
 def one_of(query: Mapping[str, str], *names: str) -> str:
@@ -89,14 +105,16 @@ def text_of(name: str, data: bytes | str) -> str:
 
 def session_name(data: bytes | str) -> str:
     name = text_of("a session ID", data)
-    if not 0 < len(name) <= SESSION_LETTERS_MAX:
+    if not name:
+        raise Rejected(f"{MISSING_SESSION}: this needs an ID from /v1/session/create")
+    if len(name) > SESSION_LETTERS_MAX:
         raise Rejected(f"this needs an ID from /v1/session/create, not {excerpt(name)}")
     return name
 
 
 def session(body: bytes) -> dict[str, Any]:
     """The fields of a new session, as ``info`` shows them."""
-    fields = _object("a session", _json(body) if body else None, _SESSION_FIELDS)
+    fields = _scoped("a session", _json(body) if body else None, _SESSION_FIELDS)
     ttl, behavior = _field(fields, "TTL", ""), _field(fields, "Behavior", "") or "release"
     if behavior not in ("release", "delete"):
         raise Rejected(f"Behavior is release or delete, not {excerpt(behavior)}")
@@ -118,9 +136,11 @@ def session(body: bytes) -> dict[str, Any]:
 
 
 def _lock_delay_ns(given: object) -> int:
-    """As in Consul, a small number is in seconds."""
+    """As in Consul, a small number is in seconds, and loses its fraction."""
     if isinstance(given, str):
         return number("LockDelay", str(duration_ns("LockDelay", given)))
+    if isinstance(given, float) and math.isfinite(given):
+        given = math.floor(given)
     count = number("LockDelay", str(given))
     return count * SECOND_NS if count < 1000 else count
 
@@ -135,7 +155,7 @@ def transaction(body: bytes, operations_max: int) -> list[Operation]:
 
 
 def _operation(given: object) -> Operation:
-    fields = _object("KV", given, Operation._fields)
+    fields = _scoped("KV", given, Operation._fields)
     verb, name = _field(fields, "Verb", ""), _field(fields, "Session", "")
     if verb not in VERBS:
         raise Rejected(f"Verb is one of {', '.join(sorted(VERBS))}; not {excerpt(verb)}")
@@ -168,6 +188,15 @@ def _object(what: str, given: object, known: Collection[str]) -> dict[str, Any]:
         if value and name.lower() not in known:
             raise Rejected(f"{excerpt(name)} is not served in {what}, only: {', '.join(known)}")
     return {name.lower(): value for name, value in (given or {}).items() if value is not None}
+
+
+def _scoped(what: str, given: object, known: Collection[str]) -> dict[str, Any]:
+    """An `_object` that may name the default namespace and admin partition."""
+    fields = _object(what, given, (*known, *_SCOPES))
+    for name in _SCOPES:
+        if fields.get(name):
+            _check_scope(name, _field(fields, name, ""))
+    return fields
 
 
 def _field(fields: Mapping[str, Any], name: str, default: _Value) -> _Value:

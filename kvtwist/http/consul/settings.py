@@ -19,3 +19,5 @@ class Settings:
     operations_max: int = 128
     listing_bytes_max: int = 16 << 20
     waiters_max: int = 8192
+    datacenter: str = "dc1"
+    clean_paths: bool = False

@@ -18,6 +18,7 @@ UNKNOWN_INDEX: Final = 1
 """No ``cas`` matches it."""
 INVALID_SESSION: Final = "invalid session"
 """Patroni looks for these words."""
+MISSING_SESSION: Final = "missing session"
 
 
 class Extras(NamedTuple):
@@ -136,6 +137,8 @@ class View:
 
 def _check(operation: Operation, entry: Entry | None) -> None:
     verb, _, _, _, index, session = operation
+    if verb in ("lock", "unlock") and not session:
+        raise _Unmet(MISSING_SESSION)
     if entry is None:
         if verb in ("get", "unlock", "check-index", "check-session") or (verb == "cas" and index):
             raise _Unmet("the key doesn't exist")
@@ -144,7 +147,5 @@ def _check(operation: Operation, entry: Entry | None) -> None:
             raise _Unmet(f"index is stale: the key is not at {index}")
     elif verb == "check-not-exists":
         raise _Unmet("the key exists")
-    elif verb in ("unlock", "check-session") and (
-        session != entry.extras.session or (verb == "unlock" and not session)
-    ):
+    elif verb in ("unlock", "check-session") and session != entry.extras.session:
         raise _Unmet("this session does not hold the key")

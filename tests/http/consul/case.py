@@ -19,6 +19,7 @@ class Reply:
         self.json = json.loads(self.body) if kind == JSON else None
         self.index = int(dict(headers).get(b"X-Consul-Index", 0))
         self.outcome = dict(headers).get(b"X-Kvtwist-Outcome")
+        self.location = dict(headers).get(b"Location")
 
 
 class Proxy:
@@ -28,11 +29,12 @@ class Proxy:
             client._reactor, client.with_timeout(3), Settings(**settings), Random(0).random
         )
 
-    def send(self, method, target, body=""):
+    def send(self, method, target, body="", headers=()):
         path, _, query = target.partition("?")
         body = body if isinstance(body, str) else json.dumps(body)
         fields = dict(parse_qsl(query, keep_blank_values=True))
-        request = Request(method.encode(), unquote_to_bytes(f"/v1/{path}"), fields, body.encode())
+        path = unquote_to_bytes(f"/v1/{path}")
+        request = Request(method.encode(), path, fields, body.encode(), dict(headers))
         return self.api.answer(request).addCallback(Reply)
 
     def get(self, target):

@@ -98,7 +98,10 @@ class KeyTests(ProxyCase):
     @simulated
     async def test_bad_requests(self):
         for status, *request in (
-            (404, "GET", "catalog/nodes"),
+            (501, "GET", "catalog/nodes"),
+            (501, "PUT", "agent/service/register"),
+            (501, "GET", "kv?keys"),
+            (400, "GET", "session/node/"),
             (405, "POST", "kv/k"),
             (403, "PUT", "kv/kvhttp:s/x"),
             (403, "GET", "kv/kvhttp:?recurse"),
@@ -131,7 +134,8 @@ class KeyTests(ProxyCase):
                 (400, "PUT", "session/create", each)
                 for each in (
                     *([], {"TTL": 10}, {"TLL": "10s"}, {"Checks": ["web"]}),
-                    *({"Behavior": "x"}, {"LockDelay": -1}),
+                    *({"Behavior": "x"}, {"LockDelay": -1}, {"LockDelay": -0.5}),
+                    *('{"LockDelay": 1e999}', '{"LockDelay": NaN}', {"Namespace": "team"}),
                 )
             ),
         ):
