@@ -13,6 +13,7 @@ from kvtwist.storage.external import (
     Entry,
     EntryChange,
     EntryPage,
+    EntryScan,
     Forgotten,
     LeaseEnded,
     NewEntry,
@@ -122,16 +123,15 @@ class DictionaryEngine:
             raise OutcomeUnknown("the answer was lost")
         return self._revision
 
-    async def scan(
-        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
-    ) -> EntryPage:
+    async def scan(self, wanted: EntryScan) -> EntryPage:
         found: list[tuple[bytes, Entry]] = []
-        size_bytes = 0
-        matching = sorted((key for key in self.all_keys() if start <= key < end), reverse=reverse)
-        for key in matching:
-            found.append((key, self._entries[key][0]))
+        size_bytes, keys = 0, self.all_keys()
+        matching = [key for start, end in wanted.spans for key in keys if start <= key < end]
+        for key in reversed(matching) if wanted.reverse else matching:
+            data, revision = self._entries[key][0]
+            found.append((key, Entry(data[-(wanted.tail_bytes or 0) :], revision)))
             size_bytes += len(key) + len(found[-1][1].data)
-            if len(found) == entries_max or size_bytes > bytes_max:
+            if len(found) == wanted.entries_max or size_bytes > wanted.bytes_max:
                 break
         return EntryPage(found, len(found) == len(matching), self._revision)
 

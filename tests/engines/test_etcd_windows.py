@@ -7,7 +7,7 @@ from random import Random
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.storage.external import DATA
+from kvtwist.storage.external import DATA, EntryScan
 from kvtwist.storage.external.etcd import windows
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import Timeline
@@ -23,7 +23,7 @@ class Index:
         self.keys = sorted({DATA + key for key in keys})
         self.walked = self.requests = self.most_sorted = 0
 
-    async def read(self, ranges):
+    async def read(self, ranges, bytes_max=None):
         self.requests += 1
         return [*map(self.answer, ranges)], Timeline(), 1
 
@@ -48,7 +48,7 @@ class WindowTests(SynchronousTestCase):
         found, is_complete = [], False
         while not is_complete:
             start = found[-1] + b"\0" if found else DATA
-            page = self.successResultOf(etcd.scan(start, END, 1001, 1 << 20))
+            page = self.successResultOf(etcd.scan(EntryScan([(start, END)], 1001, 1 << 20)))
             found += [key for key, _ in page.entries]
             is_complete = page.is_complete
         self.assertEqual(found, index.keys)
@@ -58,12 +58,14 @@ class WindowTests(SynchronousTestCase):
 
     def check_reverse(self, etcd, index):
         index.walked = index.requests = 0
-        page = self.successResultOf(etcd.scan(DATA, END, 11, 1 << 20, reverse=True))
+        page = self.successResultOf(etcd.scan(EntryScan([(DATA, END)], 11, 1 << 20, reverse=True)))
         self.assertLess(index.walked, 8 * len(index.keys))
         self.assertLess(index.requests, 12)
         found = [key for key, _ in page.entries]
         while not page.is_complete:
-            page = self.successResultOf(etcd.scan(DATA, found[-1], 1001, 1 << 20, reverse=True))
+            page = self.successResultOf(
+                etcd.scan(EntryScan([(DATA, found[-1])], 1001, 1 << 20, reverse=True))
+            )
             found += [key for key, _ in page.entries]
         self.assertEqual(found, index.keys[::-1])
         self.assertLessEqual(index.most_sorted, 2 * LIMIT)
@@ -88,3 +90,24 @@ class WindowTests(SynchronousTestCase):
         random = Random(3)
         folders = [random.randbytes(16).hex().encode() for _ in range(COUNT // 100)]
         self.check(b"%s/field/%d" % (each, number) for each in folders for number in range(100))
+
+    def test_folders_are_skipped(self):
+        """A scan that seeks past each folder does not make etcd walk all the rest each time."""
+        keys = [b"%03d/%d" % (number // 100, number) for number in range(COUNT)]
+        for reverse in (False, True):
+            etcd, index = Etcd(Clock(), "etcd://127.0.0.1:1"), Index(keys)
+            etcd._epochs = index
+            for number in range(COUNT // 100)[:: -1 if reverse else 1]:
+                folder = DATA + b"%03d" % number
+                wanted = (DATA, folder + b"0") if reverse else (folder, END)
+                page = self.successResultOf(etcd.scan(EntryScan([wanted], 8, 1 << 20, reverse)))
+                self.assertEqual(page.entries[0][0][: len(folder)], folder)
+            self.assertLess(index.walked, 20 * COUNT)
+
+    def test_whole_page_ends_early(self):
+        """etcd's count tells that the range has too many entries."""
+        etcd, index = Etcd(Clock(), "etcd://127.0.0.1:1"), Index(b"%d" % n for n in range(COUNT))
+        etcd._epochs = index
+        wanted = EntryScan([(DATA, END)], COUNT - 1, 1 << 30, is_whole=True)
+        self.assertFalse(self.successResultOf(etcd.scan(wanted)).is_complete)
+        self.assertEqual(index.requests, 1)

@@ -29,7 +29,7 @@ from kvtwist.errors import (
     TooLarge,
     VersionMismatch,
 )
-from kvtwist.storage.external import DATA, Forgotten, NewEntry, Transaction, open_engine
+from kvtwist.storage.external import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
 from kvtwist.storage.external.etcd.connection import Response
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import FRESH_SECONDS
@@ -394,11 +394,26 @@ class LimitTests(EtcdCase):
         with mock.patch("json.loads", wraps=json.loads) as loads:
             while not is_complete:
                 start = found[-1] + b"\0" if found else DATA
-                entries, is_complete, _ = await engine.scan(start, END, 1000, 1 << 20)
+                entries, is_complete, _ = await engine.scan(
+                    EntryScan([(start, END)], 1000, 1 << 20)
+                )
                 self.assertLess(sum(len(entry.data) for _, entry in entries[:-1]), 1 << 20)
                 found += [key for key, _ in entries]
         self.assertEqual(found, keys)
         self.assertEqual(await engine.count(DATA, END), len(keys))
+        self.assertLess(max(len(call.args[0]) for call in loads.call_args_list), 9_000_000)
+
+    @with_reactor
+    async def test_whole_page_with_large_values(self):
+        """They follow so many small ones that the page asks for all of them at once."""
+        self.start()
+        engine, keys = self.engine(), [DATA + b"%03d" % number for number in range(500)]
+        for number, key in enumerate(keys):
+            await put(engine, key, bytes(100_000 if number >= 360 else 1))
+        wanted = EntryScan([(DATA, END)], 1000, 1 << 20, tail_bytes=2, is_whole=True)
+        with mock.patch("json.loads", wraps=json.loads) as loads:
+            entries, is_complete, _ = await engine.scan(wanted)
+        self.assertEqual(([key for key, _ in entries], is_complete), (keys, True))
         self.assertLess(max(len(call.args[0]) for call in loads.call_args_list), 9_000_000)
 
     @with_reactor

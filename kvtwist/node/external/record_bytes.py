@@ -14,6 +14,8 @@ NEW: Final = 1 << 62
 
 _PLAIN, _FULL = b"\0", b"\1"
 _FIELDS: Final = Struct(">QQ")
+TRAILER_BYTES_MAX: Final = _FIELDS.size + 1
+"""So many bytes at the end of an entry have all of its record but the value."""
 
 
 def write_record(record: StateRecord) -> bytes:

@@ -50,17 +50,19 @@ from kvtwist.core.state.execution import execute
 from kvtwist.core.state.operations import Put
 from kvtwist.core.state.outcomes import Changed, without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, FoundRecord, StateRecord, with_time_left
-from kvtwist.core.state.scan import FoundPage, ScanRange, scan_page
+from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.core.state.sessions import ANSWERS_MAX, IDLE_MS_MAX, SESSIONS_MAX
 from kvtwist.errors import ConfigurationError, Overloaded, Unavailable
 from kvtwist.node.external.expiry import ExpiredEntries
 from kvtwist.node.external.leases import RecordLeases
+from kvtwist.node.external.ranges import RangeReads
 from kvtwist.node.external.record_bytes import NEW, is_expired, stored_record, write_record
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.storage.external import (
     ABSENT,
     CLUSTER,
     DATA,
+    DATA_END,
     NO_LEASE,
     SESSIONS,
     Entry,
@@ -83,8 +85,6 @@ FORGET_EVERY: Final = 512
 """After so many writes of a session, the answers that its client has are deleted."""
 RENEW_SECONDS: Final = 10
 """The first write after so long does that too. Both renew the session."""
-
-_DATA_END: Final = b"kvtwist/data0"
 
 _SEQ: Final = Struct(">Q")
 _PUT_ANSWER: Final = encode_answer(Written((Changed(NEW + 1),)))
@@ -113,6 +113,7 @@ class ExternalRecords:
         self._random = random
         self._leases = RecordLeases(engine)
         self.expired = ExpiredEntries(reactor, engine)
+        self._ranges = RangeReads(reactor, engine, self.expired, self._now_ms)
         self._forgetting: set[int] = set()
         self._writing = SharedWork[Answer]()
         self._renewed_seconds: dict[int, float] = {}  # by session, the oldest first
@@ -140,7 +141,7 @@ class ExternalRecords:
 
     async def count(self) -> int:
         """The number of keys. Those that have expired count until the engine deletes them."""
-        return await self._engine.count(DATA, _DATA_END)
+        return await self._engine.count(DATA, DATA_END)
 
     async def get(self, keys: Sequence[bytes], is_stale: bool = False) -> list[FoundRecord | None]:
         names = [DATA + key for key in keys]
@@ -162,24 +163,16 @@ class ExternalRecords:
         raise Unavailable("keys expire as they are written: compare the clocks of the gateways")
 
     async def scan(self, wanted: ScanRange) -> FoundPage:
-        end = _DATA_END if wanted.end is None else DATA + wanted.end
-        start = DATA + wanted.start
-        if start >= end:
-            return FoundPage([], None, await self._engine.revision())
-        most = wanted.records_max + 1  # one more is the beginning of the next page
-        found = await self._engine.scan(start, end, most, wanted.bytes_max, wanted.reverse)
-        now_ms = self._now_ms()
-        names = [name for name, _ in found.entries]
-        entries = await self.expired.for_read(names, [each for _, each in found.entries], now_ms)
-        items = (
-            (name[len(DATA) :], stored_record(entry))
-            for name, entry in zip(names, entries, strict=True)
-            if entry is not None
-        )
-        page = scan_page(items, wanted, 0, found.revision)  # at time 0 it leaves out no more
-        if page.next_key is None and not found.is_complete:
-            page = page._replace(next_key=wanted.bound_after(names[-1][len(DATA) :]))
-        return page.found_at(now_ms)
+        return await self._ranges.scan(wanted)
+
+    async def snapshot(
+        self, ranges: Sequence[KeyRange], keys_only: bool, bytes_max: int
+    ) -> FoundPage:
+        """All records of disjoint, ascending *ranges* at one moment.
+
+        :raises TooLarge: when they count more than *bytes_max*.
+        """
+        return await self._ranges.snapshot(ranges, keys_only, bytes_max)
 
     # -- writing ----------------------------------------------------------------------------------
 

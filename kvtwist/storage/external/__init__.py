@@ -31,6 +31,7 @@ NO_LEASE: Final = 0
 CLUSTER: Final = b"kvtwist/cluster"
 DATA: Final = b"kvtwist/data/"
 """The prefix of the keys whose changes an engine reports."""
+DATA_END: Final = b"kvtwist/data0"
 SESSIONS: Final = b"kvtwist/sessions/"
 """No two transactions race to create a key with this prefix: either its name is new, or both have
 the same key in `Transaction.at_most`."""
@@ -79,10 +80,29 @@ class Transaction:
     is_expiry: bool = False
 
 
-class EntryPage(NamedTuple):
-    """A part of a range of keys, as it was at one moment.
+class EntryScan(NamedTuple):
+    """The entries that a page can have.
 
-    :ivar is_complete: whether the range has no more entries.
+    :ivar spans: (start, end), without the end. They are disjoint, ascending and not empty.
+    :ivar bytes_max: the entry that brings keys and data over it is the last one.
+    :ivar reverse: the highest key is the first.
+    :ivar tail_bytes: only so many bytes at the end of each entry's data are returned, and count.
+    :ivar is_whole: the caller needs all entries. So the page is incomplete only if they reach a
+        limit, and may end as soon as that is known.
+    """
+
+    spans: Sequence[tuple[bytes, bytes]]
+    entries_max: int
+    bytes_max: int
+    reverse: bool = False
+    tail_bytes: int | None = None
+    is_whole: bool = False
+
+
+class EntryPage(NamedTuple):
+    """The first entries of a scan, as they were at one moment.
+
+    :ivar is_complete: there are no more. Otherwise it has at least one.
     :ivar revision: the page has all writes up to this one, as `ExternalEngine.revision` says.
     """
 
@@ -143,11 +163,8 @@ class ExternalEngine(Protocol):
         :raises OutcomeUnknown: when nobody can say whether it was done.
         """
 
-    async def scan(
-        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
-    ) -> EntryPage:
-        """The first entries from *start* up to, but not including, *end*. The entry that brings
-        them over *bytes_max* is the last one. With *reverse*, the highest key is the first."""
+    async def scan(self, wanted: EntryScan) -> EntryPage:
+        """The first entries of some ranges."""
 
     async def count(self, start: bytes, end: bytes) -> int:
         """The number of keys in a range."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -28,6 +29,10 @@ class Broken(Exception):
 
 class Rejected(Broken):
     """TLS has failed in such a way that etcd has not seen the request."""
+
+
+class LongAnswer(Exception):
+    """The answer has more bytes than the request allowed. The connection is closed."""
 
 
 class Response(NamedTuple):
@@ -54,14 +59,19 @@ class HttpConnection(Protocol):
         self._buffer = bytearray()
         self._response: Response | None = None
         self._reader: Reader | None = None
+        self._bytes_left = inf
 
-    def request(self, data: bytes, reader: Reader | None = None) -> Deferred[Response]:
+    def request(
+        self, data: bytes, reader: Reader | None = None, bytes_max: float = inf
+    ) -> Deferred[Response]:
         """Send a whole request. If it fails or is cancelled, the connection is closed.
 
         :param reader: for the body of a successful answer.
+        :param bytes_max: a longer answer fails with `LongAnswer`.
         """
         waiting: Deferred[Response] = Deferred(lambda _: self._abort())
         self._waiting, self._reader, self._response = waiting, reader, None
+        self._bytes_left = bytes_max
         self.transport.write(data)
         return waiting
 
@@ -78,6 +88,9 @@ class HttpConnection(Protocol):
         self.close("it has closed the connection" + hint * (self._is_new and self.outer is self))
 
     def dataReceived(self, data: bytes) -> None:
+        self._bytes_left -= len(data)
+        if self._bytes_left < 0:
+            self._fail(LongAnswer())
         if self.is_open:
             self._buffer += data
             self._is_new = False
@@ -142,7 +155,7 @@ class HttpConnection(Protocol):
             if self.outer.transport is not None:
                 self.outer.transport.abortConnection()
 
-    def _fail(self, error: Broken) -> None:
+    def _fail(self, error: Broken | LongAnswer) -> None:
         self._abort()
         self._finish(Failure(error))
 

@@ -15,7 +15,7 @@ from kvtwist.storage.external import (
     ChangePage,
     Entry,
     EntryPage,
-    Forgotten,
+    EntryScan,
     LeaseEnded,
     Transaction,
 )
@@ -28,21 +28,14 @@ from kvtwist.storage.external.etcd.messages import (
     EXPIRY,
     Body,
     compare,
-    key_of,
     put,
     span,
     text,
-    value_of,
 )
+from kvtwist.storage.external.etcd.pages import entry_of, read_page
 from kvtwist.storage.external.etcd.settings import read_url
 from kvtwist.storage.external.etcd.windows import Windows
 
-FIRST_ENTRIES: Final = 8
-RANGE_ENTRIES_MAX: Final = 64
-"""etcd limits a range only by the number of entries, and each can have megabytes. So a scan asks
-for few at first, and never for more than these."""
-PAGE_SECONDS: Final = 1.0
-"""After so long, a page ends with the entries that it has."""
 SWEEP_LEASES_MAX: Final = 16
 
 
@@ -75,40 +68,10 @@ class Etcd:
     async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> list[Entry | None]:
         options = {"serializable": True} if is_stale else {}
         found, timeline, _ = await self._epochs.read([{"key": text(k), **options} for k in keys])
-        return [_entry(each["kvs"][0], timeline) if each.get("kvs") else None for each in found]
+        return [entry_of(each["kvs"][0], timeline) if each.get("kvs") else None for each in found]
 
-    async def scan(
-        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
-    ) -> EntryPage:
-        window, limit = self._windows.open(start, end, reverse), min(FIRST_ENTRIES, entries_max)
-        ends_at = self._reactor.seconds() + PAGE_SECONDS
-        answers, timeline, raw = await self._epochs.read(window.ranges(limit))
-        entries: list[tuple[bytes, Entry]] = []
-        size_bytes, largest_bytes = 0, 1
-        while True:
-            found = [(key_of(each), _entry(each, timeline)) for each in window.move(answers)]
-            for key, entry in found:
-                if size_bytes > bytes_max:
-                    return EntryPage(entries, False, timeline.revision(raw))
-                entries.append((key, entry))
-                size_bytes += len(key) + len(entry.data)
-                largest_bytes = max(largest_bytes, len(key) + len(entry.data))
-            page = EntryPage(entries, window.is_over, timeline.revision(raw))
-            is_full = len(entries) >= entries_max or size_bytes > bytes_max
-            if page.is_complete or is_full or (entries and self._reactor.seconds() > ends_at):
-                return page
-            if found:
-                fitting = (bytes_max - size_bytes) // largest_bytes + 1
-                limit = min(4 * limit, RANGE_ENTRIES_MAX, entries_max - len(entries), fitting)
-            wanted = [each | {"revision": str(raw)} for each in window.ranges(limit)]
-            try:
-                answers, later, _ = await self._epochs.read(wanted)
-            except (EngineUnavailable, Forgotten):  # the next page begins with few again
-                later = None
-            if later != timeline:
-                if not entries:
-                    raise EngineUnavailable(f"{self.name} has interrupted a scan")
-                return page
+    async def scan(self, wanted: EntryScan) -> EntryPage:
+        return await read_page(self._reactor, self._epochs, self._windows, wanted)
 
     async def count(self, start: bytes, end: bytes) -> int:
         answer = await self._members.ask("kv/range", span(start, end, count_only=True))
@@ -208,7 +171,3 @@ def _plan(transaction: Transaction, timeline: Timeline) -> tuple[list[Body], lis
 
 def _raw(revision: int, timeline: Timeline) -> int:
     return 0 if revision == ABSENT else timeline.raw(revision) or -1
-
-
-def _entry(found: Body, timeline: Timeline) -> Entry:
-    return Entry(value_of(found), timeline.revision(int(found["mod_revision"])))

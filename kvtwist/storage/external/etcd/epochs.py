@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown, Refused
@@ -96,14 +97,19 @@ class Epochs:
         self._highest = 0  # of all revisions that this gateway has seen
         self._entering = SharedWork[None]()
 
-    async def read(self, ranges: Sequence[Body]) -> tuple[list[Body], Timeline, int]:
-        """The answers to *ranges*, their timeline, and the current raw revision."""
+    async def read(
+        self, ranges: Sequence[Body], bytes_max: float = inf
+    ) -> tuple[list[Body], Timeline, int]:
+        """The answers to *ranges*, their timeline, and the current raw revision.
+
+        :raises LongAnswer: when they have more than *bytes_max*.
+        """
         for _ in range(ATTEMPTS_MAX):
             timeline = self._timeline
             # A transaction without a range is served from the member's own state.
             gets = [{"request_range": each} for each in ranges or [{"key": text(timeline.beat)}]]
             body = {"compare": [timeline.is_current()], "success": gets}
-            answer = await self._members.ask("kv/txn", body)
+            answer = await self._members.ask("kv/txn", body, bytes_max)
             if answer.get("succeeded"):
                 found = [each["response_range"] for each in answer["responses"]]
                 self._note(timeline, answer)

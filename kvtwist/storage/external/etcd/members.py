@@ -11,6 +11,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
+from math import inf
 from typing import Any, Final, TypeVar
 
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
@@ -74,9 +75,12 @@ class Members:
         self._is_dismissed = False  # a proxy may announce that it closes each connection
         self.contact = 0
 
-    async def ask(self, path: str, body: Body) -> Body:
-        """Send a request that may be repeated."""
-        return await self._as_user(lambda: self._ask_each(path, body))
+    async def ask(self, path: str, body: Body, bytes_max: float = inf) -> Body:
+        """Send a request that may be repeated.
+
+        :raises LongAnswer: when the answer has more than *bytes_max*.
+        """
+        return await self._as_user(lambda: self._ask_each(path, body, None, bytes_max))
 
     async def write(self, body: Body, contact: int) -> Body:
         """Send a transaction at most once.
@@ -156,13 +160,15 @@ class Members:
 
     # -- HTTP -------------------------------------------------------------------------------------
 
-    async def _ask_each(self, path: str, body: Body, contact: int | None = None) -> Body:
+    async def _ask_each(
+        self, path: str, body: Body, contact: int | None = None, bytes_max: float = inf
+    ) -> Body:
         """:param contact: only of a write."""
         troubles, asked = [], [*self._members]
         for member in asked:
             try:
                 async with self._turns:
-                    response = await self._post(member, path, body, contact)
+                    response = await self._post(member, path, body, contact, bytes_max)
                 return answer_of(response, is_write=contact is not None)
             except Denied:
                 raise
@@ -176,12 +182,14 @@ class Members:
                     asked.append(member)
         raise EngineUnavailable(f"etcd does not work ({', '.join(troubles)})")
 
-    async def _post(self, member: Address, path: str, body: Body, contact: int | None) -> Response:
+    async def _post(
+        self, member: Address, path: str, body: Body, contact: int | None, bytes_max: float
+    ) -> Response:
         connection = await self._connection(member)
         try:
             if contact not in (None, self.contact):
                 raise NewContact
-            asking = connection.request(self._request(member, path, body))
+            asking = connection.request(self._request(member, path, body), None, bytes_max)
             response = await self._in_time(asking, connection)
         except Broken as error:
             if contact is None or isinstance(error, Rejected):

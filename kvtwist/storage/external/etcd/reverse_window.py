@@ -44,9 +44,10 @@ class ReverseWindow:
     """
 
     def __init__(self, first: bytes, last: bytes, earlier: Iterable[ReverseWindow]) -> None:
+        self._first: bytes = first
         self._last: bytes = last
         self._end: bytes = last
-        known = next((each._pieces for each in earlier if each._end <= last < each._last), [])
+        known = next((each._pieces for each in earlier if each._leads_to(first, last)), [])
         cuts = [each.start for each in known if each.size != 0 and first < each.start < last]
         self._pieces: list[_Piece] = [_Piece(start) for start in (first, *cuts[-INHERITED_MAX:])]
         self._counting: list[bytes] = []  # the starts of the ranges, if they only count
@@ -54,6 +55,9 @@ class ReverseWindow:
     @property
     def is_over(self) -> bool:
         return not self._pieces
+
+    def _leads_to(self, first: bytes, last: bytes) -> bool:
+        return last < self._last and (self._end <= last or first == self._first)
 
     def ranges(self, limit: int) -> list[Body]:
         start, size, lowest = self._pieces[-1]

@@ -43,6 +43,10 @@ class Window:
     def is_over(self) -> bool:
         return self.start >= self._last
 
+    def leads_to(self, first: bytes, last: bytes) -> bool:
+        """Whether that range may be the next page of its scan, which may have skipped a folder."""
+        return self.first <= first <= self.start or (self.start < first and last == self._last)
+
     def ranges(self, limit: int) -> list[Body]:
         """What to ask etcd next, for up to *limit* entries."""
         return [span(self.start, self.end, limit=limit)]
@@ -71,7 +75,7 @@ class Windows:
         if reverse:
             self._latest_reverse.appendleft(ReverseWindow(first, last, self._latest_reverse))
             return self._latest_reverse[0]
-        depth = next((each.depth for each in self._latest if each.first <= first <= each.start), 0)
+        depth = next((each.depth for each in self._latest if each.leads_to(first, last)), 0)
         window = Window(first, last, depth)
         self._latest.appendleft(window)
         return window

@@ -24,6 +24,7 @@ from kvtwist.storage.external import (
     ChangePage,
     Entry,
     EntryPage,
+    EntryScan,
     Forgotten,
     LeaseEnded,
     Transaction,
@@ -72,12 +73,20 @@ WHERE CASE WHEN current_setting('synchronous_commit') = 'off'
     THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END
 """
 """Not in the function, because a database may keep that of an older gateway."""
+_SPAN: Final = """(
+    SELECT key, data, revision FROM kvtwist_entry WHERE key >= ${start} AND key < ${end}
+    ORDER BY key {order} LIMIT $1
+)"""
 _SCAN: Final = f"""
-SELECT key, CASE WHEN sum(size) OVER (ORDER BY key {{order}}) - size <= $4 THEN data END, revision
-FROM (
-    SELECT key, data, revision, octet_length(key) + octet_length(data) AS size {_RANGE}
-    ORDER BY key {{order}} LIMIT $3
-) AS page {_ON_STANDBY} ORDER BY 1 {{order}}
+SELECT key, substring(data FROM (octet_length(data) - data_bytes + 1)::int), revision FROM (
+    SELECT *, sum(octet_length(key) + data_bytes) OVER (
+        ORDER BY key {{order}} ROWS UNBOUNDED PRECEDING
+    ) AS total_bytes FROM (
+        SELECT *, least(octet_length(data), $3) AS data_bytes FROM ({{spans}}) AS spans
+        ORDER BY key {{order}} LIMIT $1
+    ) AS counted
+) AS page WHERE total_bytes - octet_length(key) - data_bytes <= $2 {_ON_STANDBY}
+ORDER BY 1 {{order}}
 """
 _CHANGES: Final = f"""
 SELECT revision, CASE WHEN dense_rank() OVER (ORDER BY revision) <= 2
@@ -216,14 +225,22 @@ class Postgresql:
 
         return self._changing_id.run(None, change)
 
-    async def scan(
-        self, start: bytes, end: bytes, entries_max: int, bytes_max: int, reverse: bool = False
-    ) -> EntryPage:
-        revision = await self.revision()
-        sql = _SCAN.format(order="DESC" if reverse else "ASC")
-        rows = await self._of_primary(sql, start, end, entries_max, bytes_max)
-        entries = [(key, Entry(data, at)) for key, data, at in rows if data is not None]
-        return EntryPage(entries, len(entries) == len(rows) < entries_max, revision)
+    async def scan(self, wanted: EntryScan) -> EntryPage:
+        revision, order = await self.revision(), "DESC" if wanted.reverse else "ASC"
+        bounds = [bound for span in wanted.spans for bound in span]
+        spans = " UNION ALL ".join(
+            _SPAN.format(start=4 + at, end=5 + at, order=order) for at in range(0, len(bounds), 2)
+        )
+        limits = wanted.entries_max, wanted.bytes_max, wanted.tail_bytes or 1 << 62
+        rows = await self._of_primary(_SCAN.format(spans=spans, order=order), *limits, *bounds)
+        entries: list[tuple[bytes, Entry]] = []
+        size_bytes = 0
+        async for turn in self._pool.in_turns(len(rows)):
+            for key, data, at in rows[turn.start : turn.stop]:
+                entries.append((key, Entry(data, at)))
+                size_bytes += len(key) + len(data)
+        is_complete = len(entries) < wanted.entries_max and size_bytes <= wanted.bytes_max
+        return EntryPage(entries, is_complete, revision)
 
     async def count(self, start: bytes, end: bytes) -> int:
         [[count]] = await self._run(f"SELECT count(*) {_RANGE}", start, end, seconds=LONG_SECONDS)

@@ -13,15 +13,17 @@ from __future__ import annotations
 import os
 import selectors
 import socket
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq.abc import PGresult
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReadWriteDescriptor
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from zope.interface import implementer
 
@@ -32,6 +34,7 @@ from kvtwist.storage.external.postgresql.hosts import with_addresses
 CONNECTIONS_MAX: Final = 8
 SILENT_SECONDS: Final = 3.0
 """A connection is closed when no byte has moved for so long during a statement."""
+ROWS_PER_TURN: Final = 2000
 
 _DEFAULTS: Final = {
     "connect_timeout": ("PGCONNECT_TIMEOUT", "2"),
@@ -129,7 +132,7 @@ class Pool:
             session = self._take_idle() or await self._connect()
             self._busy.add(session)
             try:
-                return await session.run(sql, arguments, seconds, limits_lock_waits)
+                result = await session.run(sql, arguments, seconds, limits_lock_waits)
             except NoAnswer:
                 self.drop_idle()  # they are lost or frozen, too
                 raise
@@ -139,6 +142,16 @@ class Pool:
                     self._idle.append(session)
         finally:
             self._turns.release()
+        if result.ntuples <= ROWS_PER_TURN:
+            return _rows(result, range(result.ntuples))
+        return [row async for turn in self.in_turns(result.ntuples) for row in _rows(result, turn)]
+
+    async def in_turns(self, row_count: int) -> AsyncIterator[range]:
+        """The numbers of so many rows, in parts. The reactor runs between two parts."""
+        for at in range(0, row_count, ROWS_PER_TURN):
+            if at:
+                await deferLater(self._reactor, 0)
+            yield range(at, min(at + ROWS_PER_TURN, row_count))
 
     def drop_idle(self) -> None:
         while self._idle:
@@ -197,8 +210,8 @@ class _Session:
         self._pq.nonblocking = 1
         # libpq closes its own when the connection breaks, while the reactor still has it.
         self._descriptor = socket.dup(self._pq.socket)
-        self._answer: Deferred[Rows] | None = None
-        self._result: Rows | StatementFailed = []
+        self._answer: Deferred[PGresult] | None = None
+        self._result: PGresult | StatementFailed | None = None
         self._timer: Any = None
         self._seconds = 0.0
         self._is_piped = False
@@ -214,9 +227,9 @@ class _Session:
         arguments: Sequence[Argument] | None,
         seconds: float,
         limits_lock_waits: bool,
-    ) -> Deferred[Rows]:
-        answer: Deferred[Rows] = Deferred(lambda _: self.close())
-        self._answer, self._result, self._seconds = answer, [], seconds
+    ) -> Deferred[PGresult]:
+        answer: Deferred[PGresult] = Deferred(lambda _: self.close())
+        self._answer, self._result, self._seconds = answer, None, seconds
         self._timer = self._reactor.callLater(seconds, self.lose, "it does not answer")
         self._reactor.addReader(self)
         self._is_piped = _IS_LIBPQ_14 and limits_lock_waits
@@ -261,12 +274,12 @@ class _Session:
         except (psycopg.Error, NoAnswer) as error:
             self.lose(_line(error))
             return
-        answer = self._end()
-        if answer is not None and isinstance(self._result, StatementFailed):
-            answer.errback(self._result)
-        elif answer is not None and isinstance(self._result, list):
-            rows, self._result = self._result, []
-            answer.callback(rows)
+        answer, result, self._result = self._end(), self._result, None
+        if answer is not None and isinstance(result, StatementFailed):
+            answer.errback(result)
+        elif answer is not None:
+            assert result is not None and not isinstance(result, StatementFailed)
+            answer.callback(result)
 
     def _take_results(self) -> bool:
         """Returns whether the answer is whole. In a pipeline, ``None`` ends only one statement."""
@@ -299,7 +312,7 @@ class _Session:
         self.is_open = False
         self._connection.close()
 
-    def _end(self) -> Deferred[Rows] | None:
+    def _end(self) -> Deferred[PGresult] | None:
         answer, self._answer = self._answer, None
         if answer is not None:
             self._reactor.removeReader(self)
@@ -326,7 +339,7 @@ def _binary(argument: Argument) -> Array:
     return Array(_INT8, argument.to_bytes(8, signed=True))
 
 
-def _outcome(result: pq.abc.PGresult) -> Rows | StatementFailed:
+def _outcome(result: PGresult) -> PGresult | StatementFailed:
     """:raises NoAnswer: for an error that ends the connection, also after a local commit."""
     if result.status == pq.ExecStatus.FATAL_ERROR:
         field = pq.DiagnosticField
@@ -335,6 +348,10 @@ def _outcome(result: pq.abc.PGresult) -> Rows | StatementFailed:
         if result.error_field(field.SEVERITY_NONLOCALIZED) != b"ERROR" or code.startswith(_UNSURE):
             raise NoAnswer(message or "the connection was lost")
         return StatementFailed(code, message)
+    return result
+
+
+def _rows(result: PGresult, numbers: range) -> Rows:
     columns = [(at, result.ftype(at) == _INT8) for at in range(result.nfields)]
     value = result.get_value
     return [
@@ -342,7 +359,7 @@ def _outcome(result: pq.abc.PGresult) -> Rows | StatementFailed:
             int.from_bytes(cell, signed=True) if (cell := value(row, at)) and is_number else cell
             for at, is_number in columns
         ]
-        for row in range(result.ntuples)
+        for row in numbers
     ]
 
 
