@@ -45,9 +45,9 @@ from kvtwist.client import Client as Core
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
-from kvtwist.client.dropped import close_watch_when_dropped
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
+from kvtwist.client.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, checked_queue
 
@@ -115,7 +115,7 @@ class Watch(AsyncIterator[Change]):
 
     def __init__(self, watch: CoreWatch) -> None:
         self._watch = watch
-        close_watch_when_dropped(self, watch, asyncio.get_running_loop())
+        close_with(self, watch)
 
     @property
     def cursor(self) -> bytes | None:

@@ -47,9 +47,9 @@ from kvtwist.client import Client as Core
 from kvtwist.client import Scan as CoreScan
 from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
-from kvtwist.client.dropped import close_watch_when_dropped
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import BlockingTransaction
+from kvtwist.client.watch import close_with
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, checked_queue
 
@@ -117,7 +117,7 @@ class Watch(Iterator[Change]):
     def __init__(self, watch: CoreWatch) -> None:
         self._watch = watch
         self._worker = calls.worker
-        close_watch_when_dropped(self, watch, calls.worker.loop)
+        close_with(self, watch)
         self._error: KvtwistError | None = None
         try:
             self._worker.call(lambda: Deferred.fromCoroutine(watch.__aenter__()))

@@ -13,16 +13,14 @@ from __future__ import annotations
 import os
 import warnings
 import weakref
-from asyncio import AbstractEventLoop
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.runner import RequestRunner
-from kvtwist.client.watch import Watch
 from kvtwist.wire.connection.timeouts import TICK_SECONDS
 
 
@@ -35,16 +33,17 @@ def close_when_dropped(client: object, reactor: Any, links: Links, runner: Reque
         weakref.finalize(client, _dropped, reactor, links, runner).atexit = False
 
 
-def close_watch_when_dropped(wrapper: object, watch: Watch, loop: AbstractEventLoop) -> None:
+def close_watch_when_dropped(watch: object, reactor: Any, close: Callable[[], None]) -> None:
     """A program that leaves its ``for`` loop would keep the watch's places at the nodes."""
-    weakref.finalize(wrapper, _watch_dropped, watch, loop, os.getpid()).atexit = False
+    if IReactorCore.providedBy(reactor):
+        weakref.finalize(watch, _watch_dropped, reactor, close, os.getpid()).atexit = False
 
 
-def _watch_dropped(watch: Watch, loop: AbstractEventLoop, pid: int) -> None:
+def _watch_dropped(reactor: Any, close: Callable[[], None], pid: int) -> None:
     """Runs on any thread. After a fork, the watch belongs to the parent."""
     if pid == os.getpid():
         with suppress(RuntimeError):  # the event loop is closed
-            loop.call_soon_threadsafe(lambda: Deferred.fromCoroutine(watch.aclose()))
+            reactor.callFromThread(close)
 
 
 def _dropped(reactor: Any, links: Links, runner: RequestRunner) -> None:

@@ -930,7 +930,8 @@ class Watch(amp.Command):
     * ``watched``: the partitions. Ask each leader for its own.
     * ``revisions`` (optional): for each of them, the one up to which you know the changes. Without
       them, the answer comes at once. It has the current revisions and no changes.
-    * ``timeout_ms``: if nothing has changed until then, the answer has later revisions only.
+    * ``timeout_ms``: if nothing has changed until then, the answer has later revisions only. Such
+      an answer comes earlier if many other keys change.
     * ``consistency`` (optional): with 1, any voter answers at once with the changes that it has.
       Use this when the leader has forgotten changes.
 

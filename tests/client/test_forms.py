@@ -19,8 +19,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import aio, blocking
-from kvtwist.client import Client, Condition, Delete, Put, Watch
+from kvtwist.client import Client, Condition, Delete, Put
 from kvtwist.client.loops.reactor import LoopReactor
+from kvtwist.client.watch_polls import Polls
 from kvtwist.errors import (
     ConfigurationError,
     NotANumber,
@@ -417,12 +418,50 @@ class DroppedWatchTests(SynchronousTestCase):
 
         asyncio.run(leave())
 
+    def test_twisted(self) -> None:
+        async def leave() -> None:
+            loop = asyncio.get_running_loop()
+            kv = Client(LoopReactor(loop), self.node.peers)
+            for number in range(5):
+                watch = await Deferred.fromCoroutine(kv.watch("k").__aenter__()).asFuture(loop)
+                await kv.put("k", f"{number}").asFuture(loop)
+                await Deferred.fromCoroutine(anext(watch)).asFuture(loop)
+                await kv.get("k").asFuture(loop)
+            await kv.close().asFuture(loop)
+
+        asyncio.run(leave())
+
     def test_blocking(self) -> None:
-        with blocking.Client(self.node.peers) as kv, mock.patch.object(Watch, "aclose") as aclose:
+        with blocking.Client(self.node.peers) as kv, mock.patch.object(Polls, "close") as close:
             closed = threading.Event()
-            aclose.side_effect = closed.set
+            close.side_effect = closed.set
             kv.watch("k")
             self.assertTrue(closed.wait(20))
+
+
+class BusyProgramTests(SynchronousTestCase):
+    """Between two changes, a program writes many times what the history holds."""
+
+    def setUp(self) -> None:
+        self.node = NodeThread(limits=Limits(watch_bytes_max=256_000))
+        self.addCleanup(self.node.stop)
+
+    def test_asyncio(self) -> None:
+        async def work() -> None:
+            async with aio.Client(self.node.peers) as kv, kv.watch("config/") as watch:
+                for _ in range(200):
+                    await kv.put("session/1", bytes(4000))
+                await kv.put("config/theme", "dark")
+                self.assertEqual((await anext(watch)).value, b"dark")
+
+        asyncio.run(work())
+
+    def test_blocking(self) -> None:
+        with blocking.Client(self.node.peers) as kv, kv.watch("config/") as watch:
+            for _ in range(200):
+                kv.put("session/1", bytes(4000))
+            kv.put("config/theme", "dark")
+            self.assertEqual(next(watch).value, b"dark")
 
 
 class ProgramTests(NodeCase):

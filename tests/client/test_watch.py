@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Change, Client, Watch
+from kvtwist.client.watch_polls import Polls
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state import changes
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
@@ -15,6 +16,10 @@ from kvtwist.errors import Compacted, Overloaded, Unavailable
 from kvtwist.node.limits import Limits
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of
+
+
+def forget(history):
+    history.forget_until(history.revision)
 
 
 class Watcher:
@@ -195,7 +200,7 @@ class MemoryTests(WatchCase):
         watcher = self.watch()
         self.result(Deferred.fromCoroutine(watcher.watch.aclose()))
         self.assertIsNone(self.successResultOf(watcher.following))
-        self.assertFalse(watcher.watch._working)
+        self.assertFalse(watcher.watch._polls._working)
         self.put("a")
         self.cluster.run(35.0)
         self.assertEqual(watcher.take(), [])
@@ -318,7 +323,7 @@ class FailureTests(WatchCase):
         for replica in sorted(replicas, key=lambda each: not each.leads):  # the leader first
             self.assertEqual(self.watch(after=cursor).take(), [("put", b"a", b"2")])
             assert replica.history is not None
-            replica.history.forget(9)
+            forget(replica.history)
         self.failureResultOf(self.watch(after=cursor).following, Compacted)
 
     def test_the_only_replica_that_remembers_is_away(self):
@@ -329,7 +334,7 @@ class FailureTests(WatchCase):
         self.cluster.run(0.5)
         group = group_of(self.cluster.nodes[1].cluster.founded().partition_of(key.encode()))
         for number in (2, 3):
-            replicas_of(self.cluster.nodes[number]).all()[group].history.forget(9)
+            forget(replicas_of(self.cluster.nodes[number]).all()[group].history)
         self.cluster.network.host(self.cluster.addresses[0].host).freeze()
         change = Deferred.fromCoroutine(anext(self.client.watch(after=cursor)))
         self.cluster.run(2.5)
@@ -342,17 +347,17 @@ class FailureTests(WatchCase):
         for number in range(22):
             self.put("a", f"{number:02}")
         self.cluster.run(0.5)
-        partition, ask = self.cluster.nodes[1].cluster.founded().partition_of(b"a"), Watch._ask
+        partition, ask = self.cluster.nodes[1].cluster.founded().partition_of(b"a"), Polls._ask
         for node in self.cluster.nodes.values():
             if (replica := replicas_of(node).all()[group_of(partition)]).leads:
-                replica.history.forget(22)
+                forget(replica.history)
 
         def noted(watch, address, numbers, *arguments, **stale):
             if partition in numbers:
                 on_request(address if stale else None)
             return ask(watch, address, numbers, *arguments, **stale)
 
-        self.patch(Watch, "_ask", noted)
+        self.patch(Polls, "_ask", noted)
         watcher = self.watch(after=cursor)
         self.cluster.run(5)
         self.assertEqual(watcher.take(), [("put", b"a", b"%02d" % each) for each in range(22)])

@@ -95,6 +95,22 @@ class WatchTests(SynchronousTestCase):
         self.engine.history.clear()
         self.assertRaises(Compacted, self.result, waiting)
 
+    def test_other_keys_and_a_failover(self):
+        """The engine compacts all but its last 40 revisions."""
+        for number in (1, 2):
+            self.restart(number, limits=Limits(watch_bytes_max=64_000))
+        waiting = Deferred.fromCoroutine(anext(self.gateways.client(1, 2).watch("config/")))
+        self.network.run(1)
+        writer = self.gateways.client(2)
+        for _ in range(100):
+            self.result(writer.put("other", bytes(800)))
+            self.network.run(0.02)
+            for revision in [*self.engine.history][:-40]:
+                del self.engine.history[revision]
+        self.network.crash(ip_of(1))
+        self.result(writer.put("config/theme", "dark"))
+        self.assertEqual(self.result(waiting).value, b"dark")
+
     def test_watchers_share_a_poll(self):
         polls, changes = [], self.engine.changes
         self.patch(self.engine, "changes", lambda first: polls.append(first) or changes(first))

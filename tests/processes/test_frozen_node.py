@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from kvtwist.client import Client, waits, watch
+from kvtwist.client import Client, waits, watch_polls
 from kvtwist.client.sending import links
 from kvtwist.wire.connection.link import Link, LinkTimes
 from tests.chaos.cluster import Cluster
@@ -34,7 +34,7 @@ class FrozenNodeTests(TestCase):
 
     async def test_calls_go_on(self):
         self.patch(links, "Link", partial(Link, times=LinkTimes(pings_unheard_max=1000)))
-        self.patch(watch, "WAIT_SECONDS", 1000.0)
+        self.patch(watch_polls, "WAIT_SECONDS", 1000.0)
         self.patch(waits, "PARKED_SECONDS", 1000.0)
         self.cluster = Cluster(3, None, ())
         self.addCleanup(self.cluster.close)

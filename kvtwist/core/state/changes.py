@@ -10,11 +10,16 @@ settings and its age. So the history is not a part of the state.
    history begins again (`ChangeHistory.restart`).
 4. **The latest removals are kept apart**, whatever the limit is. They show that an absent key has
    not come and gone, and no number of puts pushes them out.
+5. **The oldest changes of the node go first**, so a cursor that follows the checkpoints is never
+   forgotten. But each partition keeps its share of a quarter of the memory: its leader may be a
+   node with fewer writes, whose checkpoints are rare.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Final, TypeAlias
 from zlib import crc32
 
@@ -30,6 +35,10 @@ EXAMINED_MAX: Final = 5000
 """A `ChangeReader` looks at so many changes, also at those that do not match. That takes 1 ms."""
 READ_BYTES_MAX: Final = 256 << 10
 """A `ChangeReader` stops at the change that brings it over this size."""
+STEPS: Final = 16
+"""A node fills and frees its memory for changes in so many steps."""
+CHECKPOINT_STEPS: Final = 3
+"""After so many of them, waiting watches learn the current revisions."""
 UNWATCHED_BYTES_MAX: Final = 1 << 20
 """The history of a node that refuses watches. Snapshot scans read it, too."""
 REMOVALS_MIN: Final = 2048
@@ -70,18 +79,31 @@ class ChangeHistory:
     :param revision: of the partition now.
 
     :ivar forgotten: the revision of the last change that is not here any more.
+    :ivar began: each change after this revision was noted.
+    :ivar checkpoint: the revision at the node's latest checkpoint. An earlier cursor should move.
+    :ivar size_bytes: the memory for its changes, approximately.
 
     **Invariant:** change number *n* of the list has the revision ``forgotten + 1 + n``.
     """
 
-    __slots__ = ("_changes", "_node", "_partition", "_removals", "forgotten")
+    __slots__ = (
+        "_changes",
+        "_node",
+        "_partition",
+        "_removals",
+        "began",
+        "checkpoint",
+        "forgotten",
+        "size_bytes",
+    )
 
     def __init__(self, node: NodeHistory, partition: int, revision: int) -> None:
         self._node = node
         self._partition = partition
         self._changes: list[Change] = []
         self._removals = _Removals(revision)
-        self.forgotten = revision
+        self.forgotten = self.began = self.checkpoint = revision
+        self.size_bytes = 0
 
     @property
     def revision(self) -> int:
@@ -103,11 +125,13 @@ class ChangeHistory:
         else:
             self._changes.append((revision, kind, key, None))
             value_bytes = 0
-        node.size_bytes += CHANGE_BYTES + len(key) + value_bytes
-        if node.size_bytes > node.bytes_max:
+        size_bytes = CHANGE_BYTES + len(key) + value_bytes
+        self.size_bytes += size_bytes
+        node.room_bytes -= size_bytes
+        if node.room_bytes < 0:
             node.make_room()
         if node.on_change is not None:
-            node.on_change(self._partition, key)
+            node.on_change(self._partition, revision, key)
 
     def removed_by(self, key: bytes) -> int:
         """A revision after which *key* was neither deleted, nor removed as expired."""
@@ -120,23 +144,24 @@ class ChangeHistory:
         assert 0 <= first <= len(self._changes), (revision, self.forgotten, self.revision)
         return self._changes[first : first + count]
 
-    def forget(self, count: int) -> None:
-        """Forget the oldest *count* changes."""
-        forgotten = self._changes[:count]
+    def forget_until(self, revision: int, kept_bytes: int = 0) -> None:
+        """Forget the changes up to *revision*, but stop when *kept_bytes* or less are left."""
+        count, size_bytes = 0, self.size_bytes
+        for _, _, key, value in islice(self._changes, max(0, revision - self.forgotten)):
+            if size_bytes <= kept_bytes:
+                break
+            count += 1
+            size_bytes -= CHANGE_BYTES + len(key) + len(value or b"")
         del self._changes[:count]
-        self.forgotten += len(forgotten)
-        for _, _, key, value in forgotten:
-            self._node.size_bytes -= CHANGE_BYTES + len(key) + len(value or b"")
-
-    def forget_part(self) -> None:
-        """Forget the oldest sixteenth of the changes, and at least one."""
-        self.forget(len(self._changes) // 16 + 1)
+        self.forgotten += count
+        self.size_bytes = size_bytes
 
     def restart(self, revision: int) -> None:
         """A snapshot has replaced the data of the partition, which is at *revision* now."""
-        self.forget(len(self._changes))
+        self._changes.clear()
+        self.size_bytes = 0
         self._removals = _Removals(revision)
-        self.forgotten = revision
+        self.forgotten = self.began = self.checkpoint = revision
 
 
 def fills_page(examined: int, size_bytes: int) -> bool:
@@ -182,24 +207,44 @@ class ChangeReader:
 class NodeHistory:
     """The histories of all partitions of a node, with a common limit.
 
-    Beyond the limit, each of them forgets its oldest changes. So a busy partition mostly makes room
-    for its own changes.
-
     :param bytes_max: with 0, nobody may watch, and the limit is `UNWATCHED_BYTES_MAX`.
 
-    :ivar size_bytes: the memory for all changes, approximately.
-    :ivar on_change: called with the partition and the key of each change; ``None`` if no request
-        waits for one.
+    :ivar room_bytes: until the end of the current step.
+    :ivar on_change: called with the partition, the revision and the key of each change; ``None`` if
+        no request waits for one.
+    :ivar on_checkpoint: called after each checkpoint, while a change is being applied.
     """
 
-    __slots__ = ("_histories", "bytes_max", "is_watchable", "on_change", "size_bytes")
+    __slots__ = (
+        "_histories",
+        "_step_count",
+        "_steps",
+        "bytes_max",
+        "is_watchable",
+        "on_change",
+        "on_checkpoint",
+        "room_bytes",
+    )
 
     def __init__(self, bytes_max: int) -> None:
         self.is_watchable = bytes_max > 0
         self.bytes_max = bytes_max or UNWATCHED_BYTES_MAX
         self._histories: dict[int, ChangeHistory] = {}
-        self.size_bytes = 0
-        self.on_change: Callable[[int, bytes], None] | None = None
+        self._steps: deque[dict[ChangeHistory, int]] = deque(maxlen=STEPS)  # the revisions at each
+        self._step_count = 0
+        self.room_bytes = self.bytes_max // STEPS
+        self.on_change: Callable[[int, int, bytes], None] | None = None
+        self.on_checkpoint: Callable[[], None] | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory for all changes, approximately."""
+        return sum(history.size_bytes for history in self._histories.values())
+
+    def revisions(self, partitions: Iterable[int]) -> dict[int, int]:
+        """The current revisions of those *partitions* that this node has."""
+        histories = self._histories
+        return {number: histories[number].revision for number in partitions if number in histories}
 
     def begin(self, partition: int, revision: int) -> ChangeHistory:
         """A new history of *partition*, in the place of an old one."""
@@ -214,7 +259,17 @@ class NodeHistory:
             history.restart(0)
 
     def make_room(self) -> None:
-        """Forget old changes until the others are within the limit."""
-        while self.size_bytes > self.bytes_max:
-            for history in self._histories.values():
-                history.forget_part()
+        """End a step, and forget the changes of the oldest ones until the next one fits."""
+        now = {history: history.revision for history in self._histories.values()}
+        self._steps.append(now)
+        self.room_bytes = self.bytes_max // STEPS
+        kept_bytes = self.bytes_max // 4 // max(1, len(now))
+        while self._steps and self.size_bytes + self.room_bytes > self.bytes_max:
+            for history, revision in self._steps.popleft().items():
+                history.forget_until(revision, kept_bytes)
+        self._step_count += 1
+        if self._step_count % CHECKPOINT_STEPS == 0:
+            for history, revision in now.items():
+                history.checkpoint = revision
+            if self.on_checkpoint is not None:
+                self.on_checkpoint()

@@ -2,6 +2,9 @@
 
 While watchers wait, the feed polls the engine, and keeps what it gets in memory. A watcher that is
 further behind reads from the engine until it has caught up.
+
+Other keys' writes wake all watchers now and then, as the checkpoints of a node do. So their cursors
+stay ahead of the engine's compactions, and they can go on at another gateway.
 """
 
 from __future__ import annotations
@@ -14,7 +17,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.core.state.changes import CHANGE_BYTES, PUT, VALUE_BYTES_MAX, Change
+from kvtwist.core.state.changes import (
+    CHANGE_BYTES,
+    CHECKPOINT_STEPS,
+    PUT,
+    STEPS,
+    VALUE_BYTES_MAX,
+    Change,
+)
 from kvtwist.node.external.record_bytes import stored_record
 from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external import DATA, ChangePage, Entry, EntryChange, Forgotten
@@ -40,6 +50,7 @@ class ChangeFeed:
         self._bytes_max = bytes_max
         self._known: list[Revision] = []  # without a gap
         self._size_bytes = 0
+        self._since_checkpoint_bytes = 0
         self._waiting: dict[Deferred[int], tuple[bytes, int]] = {}
         self._polling: Deferred[None] | None = None
         self._polled_seconds = 0.0
@@ -65,7 +76,8 @@ class ChangeFeed:
             return await self._engine.changes(first)
 
     def wait(self, prefix: bytes, revision: int) -> Deferred[int]:
-        """Wait until a key with this prefix may have changed after *revision*, or until cancelled.
+        """Wait until a key with this prefix may have changed after *revision*, until a
+        checkpoint, or until cancelled.
 
         Fires with the revision up to which none has. Fails if the engine does.
         """
@@ -113,7 +125,9 @@ class ChangeFeed:
         first, last = revisions[0][0], revisions[-1][0]
         new = revisions[bool(self._known) :]
         self._known += new
-        self._size_bytes += sum(map(_size_of, new))
+        size_bytes = sum(map(_size_of, new))
+        self._size_bytes += size_bytes
+        self._since_checkpoint_bytes += size_bytes
         keys = sorted(key for _, changes in revisions[1:] for _, _, key, _ in changes)
         woken = []
         for waiting, (prefix, revision) in self._waiting.items():
@@ -122,6 +136,8 @@ class ChangeFeed:
                 self._waiting[waiting] = prefix, last
             elif revision < last:
                 woken.append(waiting)
+        if self._since_checkpoint_bytes > self._bytes_max * CHECKPOINT_STEPS // STEPS:
+            self._since_checkpoint_bytes, woken = 0, [*self._waiting]
         for waiting in woken:
             self._wake(waiting)
         count = 0

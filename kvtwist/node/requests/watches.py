@@ -6,20 +6,25 @@ the next one. After the answer the node remembers nothing about the client, whic
 **A put must not get slow because of a thousand watchers.** The waiting requests are in a dictionary
 by prefix. So a change costs one lookup for each length of a prefix. Watchers that wake together
 make the next ones wait a little (`WAKE_SECONDS`), and then get several changes at once.
+
+**Other keys' writes must not end a watch.** A request that waits is up to date until its prefix
+changes, so it skips those writes without reading them. The client's cursor must follow, because it
+may have to go to another replica. So a cursor from before the history's latest checkpoint gets an
+answer without changes: one for each watcher and 3/16 of ``watch_bytes_max``.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.state.changes import Change, ChangeReader
+from kvtwist.core.state.changes import Change, ChangeHistory, ChangeReader
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused
 from kvtwist.node.partitions.interface import Watchable
@@ -37,6 +42,9 @@ request cost about a fifth of it. So watchers use a fifth of the processor at mo
 WOKEN_PER_TURN_MAX: Final = 200
 """More in one turn of the reactor would delay the node's heartbeats."""
 
+Unchanged: TypeAlias = Mapping[int, int]
+"""By partition, a revision up to which a prefix has not changed since a request began to wait."""
+
 
 class WaitingRequests:
     """The requests that wait for a change.
@@ -51,16 +59,21 @@ class WaitingRequests:
         self._by_prefix: dict[bytes, dict[Deferred[None], frozenset[int]]] = {}
         self._lengths: Counter[int] = Counter()
         self._watched: Counter[int] = Counter()  # by partition, how many requests wait
-        self._changed: dict[bytes, None] = {}  # an ordered set of prefixes
-        self._due: dict[Deferred[None], None] = {}  # an ordered set
+        self._changed: dict[
+            bytes, dict[int, int]
+        ] = {}  # by prefix, `Unchanged` of the changed ones
+        self._due: dict[Deferred[None], Unchanged] = {}
+        self._is_checkpoint = False
         self._waking: Any = None
         self._next_turn: Any = None
         self._next_wake_seconds = 0.0
+        partitions.history.on_checkpoint = self._note_checkpoint
 
-    async def next_change(self, prefix: bytes, numbers: frozenset[int]) -> None:
-        """Wait until a key with this prefix changes, or this node does not lead one of these
-        partitions any more.
+    async def next_change(self, prefix: bytes, numbers: frozenset[int]) -> tuple[Unchanged, bool]:
+        """Wait until a key with this prefix changes, this node does not lead one of these
+        partitions any more, or the history has a checkpoint.
 
+        :returns: what the request can skip, and whether it was cancelled.
         :raises Overloaded: when the prefixes have too many different lengths.
         """
         if prefix not in self._by_prefix:
@@ -78,8 +91,17 @@ class WaitingRequests:
         self._timeouts.watch(self)
         try:
             await waiting
+            return self._due[waiting], False
+        except CancelledError:
+            if waiting in self._due:
+                return self._due[waiting], True
+            return self._unchanged(prefix, self._partitions.history.revisions(numbers)), True
         finally:
             self._forget(prefix, waiting)
+
+    def _unchanged(self, prefix: bytes, current: dict[int, int]) -> Unchanged:
+        """For the requests that are not due yet."""
+        return current | self._changed[prefix] if prefix in self._changed else current
 
     def _forget(self, prefix: bytes, waiting: Deferred[None]) -> None:
         self._due.pop(waiting, None)
@@ -92,23 +114,32 @@ class WaitingRequests:
         if not self._by_prefix:
             self._partitions.history.on_change = None
 
-    def _note(self, partition: int, key: bytes) -> None:
+    def _note(self, partition: int, revision: int, key: bytes) -> None:
         """A replica here has applied a change."""
         if partition not in self._watched:
             return  # clients ask its leader
         for length in self._lengths:
             if key[:length] in self._by_prefix:
-                self._changed[key[:length]] = None
+                self._changed.setdefault(key[:length], {}).setdefault(partition, revision - 1)
         if self._changed and self._waking is None:
             seconds = self._next_wake_seconds - self._timeouts.seconds()
             self._waking = self._reactor.callLater(max(0.0, seconds), self._wake_changed)
 
+    def _note_checkpoint(self) -> None:
+        """The requests wake without a delay: the history does not wait for them."""
+        if self._by_prefix and not self._is_checkpoint:
+            self._is_checkpoint = True
+            if self._waking is not None:
+                self._waking.cancel()
+            self._waking = self._reactor.callLater(0, self._wake_changed)
+
     def _wake_changed(self) -> None:
-        self._waking = None
-        changed, self._changed = self._changed, {}
-        woken = [each for prefix in changed for each in self._by_prefix.get(prefix, ())]
-        self._next_wake_seconds = self._timeouts.seconds() + WAKE_SECONDS * len(woken)
-        self._wake(woken)
+        changed = [prefix for prefix in self._changed if prefix in self._by_prefix]
+        count = sum(len(self._by_prefix[prefix]) for prefix in changed)
+        self._next_wake_seconds = self._timeouts.seconds() + WAKE_SECONDS * count
+        self._make_due([*changed, *self._by_prefix] if self._is_checkpoint else changed)
+        self._waking, self._changed, self._is_checkpoint = None, {}, False
+        self._wake()
 
     def expire(self, now: float) -> bool:
         """Wake the requests for partitions that have another leader now.
@@ -117,16 +148,20 @@ class WaitingRequests:
         """
         lost = {number for number in self._watched if not self._partitions.leads(number)}
         if lost and not self._due:  # otherwise the last look is still at work
-            self._wake(
-                waiting
-                for requests in tuple(self._by_prefix.values())
-                for waiting, numbers in tuple(requests.items())
-                if lost & numbers
-            )
+            self._make_due(self._by_prefix, lost)
+            self._wake()
         return bool(self._by_prefix)
 
-    def _wake(self, requests: Iterable[Deferred[None]]) -> None:
-        self._due.update(dict.fromkeys(requests))
+    def _make_due(self, prefixes: Iterable[bytes], only: set[int] | None = None) -> None:
+        """:param only: leave out the requests that have none of these partitions."""
+        current = self._partitions.history.revisions(self._watched)
+        for prefix in prefixes:
+            unchanged = self._unchanged(prefix, current)
+            for waiting, numbers in self._by_prefix[prefix].items():
+                if only is None or only & numbers:
+                    self._due.setdefault(waiting, unchanged)  # a later one may skip its change
+
+    def _wake(self) -> None:
         if self._next_turn is None:
             self._wake_due()
 
@@ -177,14 +212,19 @@ class Watches:
     ) -> Arguments:
         """:param revisions: by partition, up to which one the client knows all changes."""
         must_answer = is_stale or not await self._catch_up(revisions)
+        unchanged: Unchanged = {}
         while True:
-            answer = self._read(prefix, revisions, is_stale, must_answer)
+            answer = self._read(prefix, revisions, unchanged, is_stale, must_answer)
             if answer is not None:
                 return answer
-            try:
-                await self._waiting.next_change(prefix, frozenset(revisions))
-            except CancelledError:
-                must_answer = True
+            unchanged, must_answer = await self._waiting.next_change(prefix, frozenset(revisions))
+
+    def _history(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
+        """``None`` if this node does not lead the partition."""
+        try:
+            return self._partitions.changes(number, or_voter=or_voter)
+        except KvtwistError:
+            return None
 
     async def _catch_up(self, revisions: dict[int, int | None]) -> bool:
         """A client may know a later revision than this node, which has become the leader just now.
@@ -209,16 +249,14 @@ class Watches:
         return not failed
 
     def _is_behind(self, number: int, after: int | None) -> bool:
-        try:
-            history = self._partitions.changes(number)
-        except KvtwistError:
-            return False  # `_read` leaves it out
+        history = self._history(number)
         return history is not None and after is not None and after > history.revision
 
     def _read(
         self,
         prefix: bytes,
         revisions: dict[int, int | None],
+        unchanged: Unchanged,
         is_stale: bool,
         must_answer: bool,
     ) -> Arguments | None:
@@ -227,17 +265,19 @@ class Watches:
         reached: dict[int, int] = {}
         forgotten: list[int] = []
         for number, after in revisions.items():
-            try:
-                history = self._partitions.changes(number, or_voter=is_stale)
-            except KvtwistError:
-                continue
+            history = self._history(number, or_voter=is_stale)
             if history is None:
                 continue
             if after is None:
                 reached[number] = history.revision
                 must_answer = True
-            elif history.forgotten <= after <= history.revision:
-                reached[number] = reader.read(history, after)
+                continue
+            first = after
+            if history.began <= after:  # nobody has noted the changes in a snapshot
+                first = max(after, unchanged.get(number, 0))
+            if history.forgotten <= first <= history.revision:
+                reached[number] = reader.read(history, first)
+                must_answer = must_answer or after < history.checkpoint
             elif is_stale and after > history.revision:
                 reached[number] = after  # this replica is behind
             else:
@@ -245,7 +285,6 @@ class Watches:
         is_incomplete = len(reached) < len(revisions)
         if must_answer or is_incomplete or reader.changes or reader.is_full:
             return watch_answer(reader.changes, reached, forgotten)
-        revisions.update(reached)
         return None
 
 

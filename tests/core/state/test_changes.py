@@ -116,6 +116,29 @@ class NodeHistoryTests(SynchronousTestCase):
             node.end(number)
         self.assertEqual(node.size_bytes, 0)
 
+    def test_oldest_first(self) -> None:
+        """Whatever the partitions' rates are, the changes since the checkpoint before the latest
+        one are all there."""
+        random, node = Random(2), NodeHistory(4000 * CHANGE_BYTES)
+        histories = [begun(node, number) for number in range(8)]
+        checkpoints = [[0] * 8] * 2
+        node.on_checkpoint = lambda: checkpoints.append([each.checkpoint for each in histories])
+        for number in range(12_000):
+            weights = [4**at for at in range(8)][:: 1 if number < 6000 else -1]
+            (history,) = random.choices(histories, weights)
+            history.note(history.revision + 1, PUT, b"k", bytes(random.choice((0, 400))))
+            for each, revision in zip(histories, checkpoints[-2], strict=True):
+                self.assertLessEqual(each.forgotten, revision)
+        self.assertGreater(len(checkpoints), 20)
+
+    def test_a_quiet_partition_keeps_its_share(self) -> None:
+        node = NodeHistory(800 * CHANGE_BYTES)
+        quiet, busy = begun(node, 0), begun(node, 1)
+        for history, count in ((quiet, 300), (busy, 3000)):
+            for revision in range(1, count + 1):
+                history.note(revision, PUT, b"", b"")
+        self.assertEqual(quiet.revision - quiet.forgotten, 100)
+
     def test_off(self) -> None:
         """With a limit of 0 nobody may watch, but a small history stays."""
         node = NodeHistory(0)

@@ -155,6 +155,81 @@ class WatchTests(WatchCase):
         self.assertEqual(self.keys(answer), [b"a", b"b"])
 
 
+class CheckpointTests(WatchCase):
+    """What a client of any release gets while other keys are written."""
+
+    def setUp(self) -> None:
+        self.cluster = MemoryCluster(1, Limits(watch_bytes_max=64_000), partitions=1)
+        self.cluster.found()
+        self.client = self.cluster.client()
+        self.history = partitions_of(self.cluster.nodes[1]).changes(0)
+        self.first = self.put("a", "1")
+
+    def write(self, count: int) -> None:
+        """Each change takes about 1,000 bytes. All are applied in one turn."""
+        self.result(self.client.put_many({f"k{each}": bytes(800) for each in range(count)}))
+        self.cluster.run(0.01)
+
+    def test_answer_at_a_checkpoint(self) -> None:
+        answer = self.ask(after=self.first, prefix=b"user:")
+        self.write(8)
+        self.assertEqual(answer.ends, 0)
+        self.write(8)
+        self.assertEqual((self.keys(answer), answer.answer["revisions"]), ([], (self.first + 16,)))
+
+    def test_an_old_cursor_is_not_parked(self) -> None:
+        self.write(16)
+        answer = self.ask(after=self.first, prefix=b"user:")
+        self.assertEqual((self.keys(answer), answer.answer["revisions"]), ([], (self.first + 16,)))
+        self.assertEqual(self.ask(after=self.first + 16, prefix=b"user:").ends, 0)
+
+    def test_no_history_is_needed(self) -> None:
+        answer = self.ask(after=self.first, prefix=b"user:")
+        self.write(500)
+        self.assertGreater(self.history.forgotten, self.first)
+        self.assertEqual((self.keys(answer), answer.answer["revisions"]), ([], (self.first + 500,)))
+
+    def note(self, *keys: bytes) -> None:
+        for key in keys:
+            self.history.note(self.history.revision + 1, PUT, key, bytes(800))
+
+    def test_a_change_after_a_burst(self) -> None:
+        answer = self.ask(after=self.first, prefix=b"user:")
+        self.note(*[b"other"] * 500, b"user:1", b"other", b"user:2")
+        self.cluster.run(0.01)
+        self.assertEqual(self.keys(answer), [b"user:1", b"user:2"])
+
+    def test_a_change_before_a_burst_is_not_skipped(self) -> None:
+        answer = self.ask(after=self.first, prefix=b"user:")
+        self.note(b"user:1", *[b"other"] * 500, b"user:2")
+        self.cluster.run(0.01)
+        self.assertEqual(answer.answer["forgotten"], (0,))
+
+    def test_a_snapshot_is_not_skipped(self) -> None:
+        answer = self.ask(after=self.first, prefix=b"user:", timeout_ms=500)
+        self.history.restart(self.first + 5)
+        self.cluster.run(1.0)
+        self.assertEqual(answer.answer["forgotten"], (0,))
+
+    def test_a_change_while_its_request_is_held_back(self) -> None:
+        """The time of the request ends before the delay for busy keys does."""
+        self.patch(watches, "WAKE_SECONDS", 10.0)
+        self.ask(after=self.first)
+        answer = self.ask(after=self.put("a", "2"), prefix=b"user:", timeout_ms=500)
+        self.put("user:1", "1")
+        self.cluster.run(1.0)
+        self.assertEqual(self.keys(answer), [b"user:1"])
+
+    def test_a_change_while_others_are_woken(self) -> None:
+        """A request is due twice before its turn comes."""
+        self.patch(watches, "WOKEN_PER_TURN_MAX", 1)
+        answers = [self.ask(after=self.first, prefix=b"user:") for _ in range(6)]
+        self.note(b"user:1")
+        self.cluster.nodes[1]._reactor.callLater(0, self.note, *[b"other"] * 16)
+        self.cluster.run(0.1)
+        self.assertEqual([self.keys(each) for each in answers], [[b"user:1"]] * 6)
+
+
 class OffTests(WatchCase):
     def setUp(self) -> None:
         super().setUp()

@@ -10,7 +10,7 @@ from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from kvtwist.client import watch
+from kvtwist.client import watch_polls
 from kvtwist.client.sending import sessions
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
@@ -68,7 +68,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         patch.replace(scans, "RECORDS_MAX", instead(3))
         patch.replace(changes, "VALUE_BYTES_MAX", instead(WATCHED_VALUE_BYTES_MAX))
         patch.replace(changes, "EXAMINED_MAX", instead(5))
-        patch.replace(watch, "WAIT_SECONDS", instead(2.0))
+        patch.replace(watch_polls, "WAIT_SECONDS", instead(2.0))
         patch.replace(receiver, "BATCH_BYTES", instead(plan.snapshot_piece_bytes))
         patch.replace(receiver, "IDLE_SECONDS_MAX", instead(2.0))
         patch.replace(sessions, "IDLE_MS", instead(plan.session_idle_ms))

@@ -61,6 +61,7 @@ class Watcher:
         client, failures = self._new_client(host), 0
         cursor: bytes | None = None
         while True:
+            watch = None
             try:
                 if cursor is None:
                     cursor = await self._scan(client)
@@ -71,8 +72,6 @@ class Watcher:
                     if self.may_pause and self._random.random() < 0.05:
                         await deferLater(host, self._random.random(), lambda: None)
                         break  # another watch goes on from the cursor
-                # Not in a "finally": the garbage collector would run that at the end of the run.
-                await watch.aclose()
             except Compacted:
                 self.counts["compacted"] += 1
                 cursor = None
@@ -84,6 +83,9 @@ class Watcher:
                     client.close()
                     client = self._new_client(host)
                 await deferLater(host, PAUSE_SECONDS, lambda: None)
+            # Not in a "finally": the garbage collector would run that at the end of the run.
+            if watch is not None:
+                await watch.aclose()
 
     async def _scan(self, client: Client) -> bytes:
         scan = client.scan()
