@@ -151,6 +151,20 @@ class Connection:
         reply = yield request(b"PUT", b"session/create", b'{"TTL":"1h"}')
         self._session = json.loads(reply.body)["ID"].encode()
 
+    def become_active(self) -> Task:
+        """All connections get the session that holds Vault's lock."""
+        yield from self.open_session()
+        yield request(b"PUT", b"kv/vault/lock?acquire=" + self._session)
+        reply = yield request(b"GET", b"kv/vault/lock?consistent")
+        self._session = json.loads(reply.body)[0]["Session"].encode()
+
+    def vault(self) -> Task:
+        body = (
+            b'[{"KV":{"Verb":"check-session","Key":"vault/lock","Session":"%b"}},'
+            b'{"KV":{"Verb":"set","Key":"vault/%b","Value":"%b"}}]'
+        ) % (self._session, _any_key(), b64encode(self.new_value()))
+        (yield request(b"PUT", b"txn", body)).expect(b'"ModifyIndex"', 2)
+
     def lock(self) -> Task:
         for verb in (b"acquire", b"release"):
             yield from self.write(b"lock/%d?%b=%b" % (self.number, verb, self._session))
@@ -164,9 +178,14 @@ TASKS: dict[str, Callable[[Connection], Task]] = {
     "list": Connection.own_listing,
     "hot-list": Connection.listing,
     "txn": Connection.txn,
+    "vault": Connection.vault,
     "lock": Connection.lock,
 }
-_PREPARATIONS = {"cas": Connection.create, "lock": Connection.open_session}
+_PREPARATIONS = {
+    "cas": Connection.create,
+    "vault": Connection.become_active,
+    "lock": Connection.open_session,
+}
 WAKES = {"wake": b"kv/wake/key?consistent", "wake-prefix": b"kv/wake/?recurse&consistent"}
 
 

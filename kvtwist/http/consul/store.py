@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, DeferredList
 
 from kvtwist.client import Client, Condition, Delete, Get, Put, Record
 from kvtwist.errors import ConditionsFailed, ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.http.consul.hints import Hints
 from kvtwist.http.consul.layout import Layout, entry_of, pack
 from kvtwist.http.consul.plain import PlainKeys
 from kvtwist.http.consul.settings import Settings
@@ -55,6 +56,7 @@ class Store:
         self.random = random
         self.layout = Layout(settings.prefix, settings.meta_prefix)
         self.plain = PlainKeys()
+        self.hints = Hints()
         self.seconds: Callable[[], float] = reactor.seconds
 
     def deadline(self) -> float:
@@ -70,6 +72,11 @@ class Store:
         if deadline - self.seconds() < RESERVE_PART * self.settings.timeout_seconds:
             raise Unavailable(reason)
 
+    def note(self, key: bytes, entry: Entry | None) -> None:
+        """:param entry: ``None`` if the key is absent, or its index is unknown."""
+        self.plain.note(key, entry)
+        self.hints.note(key, entry)
+
     async def read(
         self, keys: Collection[bytes], deadline: float, more: Sequence[bytes] = ()
     ) -> Snapshot:
@@ -82,7 +89,7 @@ class Store:
             for key, sidecar in zip(keys, sidecars, strict=True):
                 record = records[key]
                 entries[key] = record and entry_of(key, record, records.get(sidecar))
-                self.plain.note(key, entries[key])
+                self.note(key, entries[key])
             if not await self.settle(filter(None, entries.values()), deadline):
                 return snapshot
         return Snapshot({}, {})

@@ -4,7 +4,8 @@
 2. Commit the changes, on condition that what they rest on is unchanged.
 3. After a conflict, begin again.
 
-Plain writes skip the first read, and assume that their keys have no sidecars.
+Plain writes skip the first read, and assume that their keys have no sidecars, and that a lock which
+fences them is as it was last seen.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.client import Condition
+from kvtwist.client import Condition, Delete, Put, Record
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
 from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
@@ -136,9 +137,8 @@ class Writes:
         looking = [each for each in operations if each.verb not in BLIND]
         locks = [each for each in looking if each.verb == "lock"]
         delays = {each.key: layout.delay(each.key) for each in locks}
-        if is_first and not looking and not any(each.flags for each in operations):
-            before = Snapshot(dict.fromkeys(keys), {})
-        else:
+        before = self._assumed(keys, operations) if is_first else None
+        if before is None:
             before = await store.read(keys, deadline, [*delays.values()])
         view = View(
             before.entries.copy(),
@@ -150,16 +150,17 @@ class Writes:
             _check_size(each, store.settings.listing_bytes_max)
         if not view.changed:
             return outcomes
-        when = [*map(before.unchanged, (*self._decisive(before, looking), *delays.values()))]
+        decisive = self._decisive(before, looking)
+        when = [*map(before.unchanged, (*decisive, *delays.values()))]
         if looking and len(keys) > 1:  # the end of a holder changes its key, before any settling
             holders = [each.extras.session for each in before.entries.values() if each]
             view.sessions.update(filter(None, holders))
         when += [Condition(layout.session(each), None) for each in sorted(view.sessions)]
         store.check_time(deadline, CONTENDED)
         versions = await self._commit(before, view, when, deadline)
-        for key in view.changed & versions.keys():
-            new = view.entries[key]
-            store.plain.note(key, new and Entry(*new[:3], 2 * versions[key]))
+        for key in view.changed:
+            new = view.entries[key] if versions else None
+            store.note(key, new and Entry(*new[:3], 2 * versions[key]))
         if jobs[0].needs_indexes:
             versions = versions or await self._read_back(view, deadline)
             for results, _ in outcomes:
@@ -167,6 +168,26 @@ class Writes:
                     if entry.key in versions and entry is view.entries[entry.key]:
                         results[at] = verb, entry._replace(index=2 * versions[entry.key])
         return outcomes
+
+    def _assumed(self, keys: Sequence[bytes], operations: Sequence[Operation]) -> Snapshot | None:
+        """What stands in for the first read; ``None`` if that is needed.
+
+        On it every operation succeeds and some key changes, so a commit checks the assumption.
+        """
+        hints, assumed, is_blind = self._store.hints, Snapshot(dict.fromkeys(keys), {}), False
+        for verb, key, _, flags, _, session in operations:
+            if verb == "check-session" and (lock := hints.lock(key, session)):
+                assumed.entries[key], assumed.records[key] = lock, Record(b"", lock.index // 2)
+            elif verb not in BLIND or flags:
+                return None
+            else:
+                is_blind = True
+        if assumed.records and any(
+            verb in ON_TREES or (verb in BLIND and key in assumed.records)
+            for verb, key, *_ in operations
+        ):
+            return None  # to write a lock, its value and its sidecar must be known
+        return assumed if is_blind else None
 
     def _decisive(self, before: Snapshot, looking: Sequence[Operation]) -> list[bytes]:
         """For each key, the record that must not change. Extras change only with the value."""
@@ -185,12 +206,13 @@ class Writes:
         self, before: Snapshot, view: View, when: list[Condition], deadline: float
     ) -> dict[Any, Any]:
         """Returns the new versions, if the cluster tells them."""
-        store, operations = self._store, []
+        store, operations = self._store, list[Put | Delete]()
         for key in sorted(view.changed):
             has_sidecar = bool(before.records and before.records.get(store.layout.sidecar(key)))
             operations += store.operations(key, view.entries[key], has_sidecar)
-        client, keys = store.within(deadline), view.entries
-        if view.sessions or len(keys) > BATCH_KEYS_MAX or len({*map(tag, keys)}) > 1:
+        client = store.within(deadline)
+        keys = [*view.entries, *map(store.layout.session, view.sessions)]
+        if len(keys) > BATCH_KEYS_MAX or len({*map(tag, keys)}) > 1:
             await client.transaction(*operations, when=when)
             return {}
         results = await client.batch(*operations, when=when)
