@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.cli.run import all_of
 from kvtwist.client import Client
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import KvtwistError, Refused, Unavailable, UnknownCommand
+from kvtwist.gather import all_of
 from kvtwist.wire.commands import ReadPolicy, ReadTopology, Status
 from kvtwist.wire.survey import ASK_SECONDS, brief
 

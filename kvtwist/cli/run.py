@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from twisted.internet import task
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 
 from kvtwist.cli.exit_codes import (
     EXIT_BROKEN_PIPE,
@@ -86,14 +86,6 @@ def running_reactor() -> Any:
         from twisted.internet import reactor
 
         return reactor
-
-
-async def all_of(asked: Iterable[Deferred[_Result]]) -> list[_Result]:
-    """All results, or the first error. A cancellation stays a `CancelledError`."""
-    try:
-        return await gatherResults(list(asked), consumeErrors=True)
-    except FirstError as error:
-        error.subFailure.raiseException()
 
 
 async def exit_code_after(work: Coroutine[Any, Any, int]) -> int:

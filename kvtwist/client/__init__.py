@@ -15,6 +15,8 @@ from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionRe
 from kvtwist.client.client import Client
 from kvtwist.client.mirror import Mirror
 from kvtwist.client.scan import Scan
+from kvtwist.client.snapshots.copy import RangeCopy
+from kvtwist.client.snapshots.rounds import ChangeProbe
 from kvtwist.client.watch import Watch
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
@@ -36,6 +38,7 @@ __all__ = [
     "Address",
     "BatchResult",
     "Change",
+    "ChangeProbe",
     "Client",
     "ClusterSettings",
     "Condition",
@@ -59,6 +62,7 @@ __all__ = [
     "PartitionMap",
     "Put",
     "Queue",
+    "RangeCopy",
     "Record",
     "Registration",
     "Scan",

@@ -63,6 +63,8 @@ from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.retries import ATTEMPT_SECONDS
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scan_pages import ScanPages
+from kvtwist.client.snapshots.copy import RangeCopy, snapshot
+from kvtwist.client.snapshots.rounds import ChangeProbe, Range, Rounds, Source
 from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, check_held, endless_lock
@@ -76,6 +78,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.deprecated import former_keywords
 from kvtwist.core.state.outcomes import Counted
+from kvtwist.core.state.scan import SNAPSHOT_BYTES_MAX
 from kvtwist.errors import (
     ConfigurationError,
     VersionMismatch,
@@ -180,7 +183,7 @@ class Client(Recipes):
         )
         self._runner = RequestRunner(reactor, self._links, random, self._timeout_seconds)
         self._calls = NodeCalls(self._runner)
-        self._pages = ScanPages(self._calls.read_page, seconds)
+        self._pages = ScanPages(self._calls, seconds)
         reads = AtomicReads(self._runner, random)
         self._transactions = Transactions(
             self._runner, self._calls, reads, self._timeout_seconds, self._locks
@@ -585,9 +588,11 @@ class Client(Recipes):
         end: bytes | str | None = None,
         helper_keys: bool = True,
     ) -> Deferred[int]:
-        """The number of keys that `scan` finds with these arguments. It reads all those keys."""
-        items = self.scan(prefix, start=start, end=end, keys_only=True, helper_keys=helper_keys)
-        return self._started(count_keys(items))
+        """The number of keys that `scan` finds with these arguments. The nodes read them all."""
+        wanted = checked_scan(
+            *self._whole_range(prefix, start, end), None, True, False, helper_keys
+        )
+        return self._started(self._count(wanted))
 
     def scan(
         self,
@@ -599,6 +604,8 @@ class Client(Recipes):
         keys_only: bool = False,
         reverse: bool = False,
         helper_keys: bool = True,
+        separator: bytes | str | None = None,
+        snapshot: bool = False,
     ) -> Scan:
         """Go through all keys that begin with *prefix*, in byte order::
 
@@ -606,7 +613,7 @@ class Client(Recipes):
                 print(item.key, item.value)
 
         A key that exists all the time comes exactly once. A key that is written or deleted during
-        the scan may come or not: a scan is not a snapshot.
+        the scan may come or not, unless you ask for a *snapshot*.
 
         :param start: the lowest key. Both bounds are whole keys, which include the prefix:
             ``scan("log/", start="log/0042")``.
@@ -617,13 +624,16 @@ class Client(Recipes):
             answer with `Refused`.
         :param helper_keys: ``False`` leaves out the keys that locks, semaphores and queues write
             for themselves. They then do not count for *limit*.
+        :param separator: list one level. Keys that have it after the prefix come as one *folder*:
+            an item whose key ends with the separator, with version 0 and no value.
+        :param snapshot: the keys of one moment, strictly serializable with transactions. The client
+            collects the whole range first, and raises `TooLarge` over 32 MiB, in which each key
+            counts 128 bytes more. Writers of a busy range wait for a few round trips.
         """
-        prefix = self._prefix + checked_bytes("prefix", prefix)
-        start = None if start is None else self._prefix + checked_bytes("start", start)
-        end = None if end is None else self._prefix + checked_bytes("end", end)
-        wanted = checked_scan(prefix, start, end, limit, keys_only, reverse, helper_keys)
+        keys = self._whole_range(prefix, start, end)
+        wanted = checked_scan(*keys, limit, keys_only, reverse, helper_keys, separator)
         position = Position()
-        return Scan(self._scan(wanted, position), position)
+        return Scan(self._scan(wanted, position, bool(snapshot)), position)
 
     def watch(
         self,
@@ -732,6 +742,17 @@ class Client(Recipes):
             self._whole(_key_list(keys)), self._timeout_seconds
         )
         return stripped(self._prefix, self._started(reading))
+
+    def range_copy(self, ranges: Iterable[Range], bytes_max: int) -> RangeCopy:
+        """For proxies: a snapshot of up to four disjoint ranges, which is cheap to take again.
+
+        :param ranges: each has the prefix, start and end of a `scan`. The items have whole keys.
+        """
+        return RangeCopy(self._rounds(ranges, False), self._random, bytes_max)
+
+    def change_probe(self, ranges: Iterable[Range]) -> ChangeProbe:
+        """For proxies: find out whether any key of such ranges has changed."""
+        return ChangeProbe(self._rounds(ranges, True))
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
@@ -859,11 +880,42 @@ class Client(Recipes):
         """`_kept_open` for a Deferred, which has this as its callback."""
         return result
 
-    async def _scan(self, wanted: ScanArguments, position: Position) -> AsyncGenerator[Item, None]:
+    def _whole_range(
+        self, prefix: bytes | str, start: bytes | str | None, end: bytes | str | None
+    ) -> tuple[bytes, bytes | None, bytes | None]:
+        return (
+            self._prefix + checked_bytes("prefix", prefix),
+            None if start is None else self._prefix + checked_bytes("start", start),
+            None if end is None else self._prefix + checked_bytes("end", end),
+        )
+
+    def _rounds(self, ranges: Iterable[Range], keys_only: bool) -> Rounds:
+        whole = (self._whole_range(*each) for each in ranges)
+        wanted = [checked_scan(*each, None, keys_only, False, True) for each in whole]
+        return Rounds(self._source(), wanted)
+
+    def _source(self) -> Source:
+        return Source(self._runner, self._calls, self._pages, self._timeout_seconds, self)
+
+    async def _count(self, wanted: ScanArguments) -> int:
+        seconds = self._timeout_seconds
+        count = (await self._runner.topology(seconds)).settings.partitions
+        return await count_keys(wanted, count, partial(self._pages.read, seconds), seconds)
+
+    async def _scan(
+        self, wanted: ScanArguments, position: Position, is_snapshot: bool
+    ) -> AsyncGenerator[Item, None]:
         partition_map = await self._runner.topology(self._timeout_seconds)
+        if wanted.limit == 0:
+            return
+        if is_snapshot:
+            rounds = Rounds(self._source(), [wanted._replace(separator=b"", reverse=False)])
+            items = snapshot(RangeCopy(rounds, self._random, SNAPSHOT_BYTES_MAX), wanted, position)
+        else:
+            read_pages = partial(self._pages.read, self._timeout_seconds)
+            items = scan(wanted, partition_map, read_pages, position)
         hidden = len(self._prefix)
-        read_page = partial(self._pages.read, self._timeout_seconds)
-        async for item in scan(wanted, partition_map, read_page, position):
+        async for item in items:
             yield Item(item.key[hidden:], *item[1:]) if hidden else item
 
 

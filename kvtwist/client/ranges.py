@@ -1,4 +1,4 @@
-"""Counts and deletes ranges of keys, with the client's public operations."""
+"""Counts and deletes ranges of keys."""
 
 from __future__ import annotations
 
@@ -7,9 +7,14 @@ from contextlib import aclosing
 from typing import Final
 
 from kvtwist.api.operations import checked_bytes
-from kvtwist.client.scan import Scan
+from kvtwist.client.scan import ReadPages, Scan, ScanArguments, partitions_of
+from kvtwist.client.sending.retries import whole_ms
+from kvtwist.client.sending.scan_pages import Bounds
 from kvtwist.errors import KvtwistError, ManyFailed, NotDone, OutcomeUnknown
+from kvtwist.recipes.arguments import HELPER_KEY
 
+COUNT_PART: Final = 0.2
+"""A node counts for this part of the timeout, and then says how far it has come."""
 KEYS_AT_ONCE: Final = 2000
 """In one ``delete_many``."""
 
@@ -22,10 +27,20 @@ def checked_prefix_to_delete(prefix: bytes | str) -> bytes:
     return checked
 
 
-async def count_keys(items: Scan) -> int:
-    count = 0
-    async for _ in items:
-        count += 1
+async def count_keys(
+    wanted: ScanArguments, partition_count: int, read_pages: ReadPages, timeout_seconds: float
+) -> int:
+    """The nodes count, unless helper keys are left out: they know nothing of recipes."""
+    arguments, count = wanted.page_arguments(), 0
+    if wanted.helper_keys:
+        arguments["count_ms"] = whole_ms(COUNT_PART * timeout_seconds)
+    bounds: Bounds = dict.fromkeys(partitions_of(wanted.prefix, partition_count))
+    while bounds:
+        pages = await read_pages(arguments, bounds)
+        for page in pages.values():
+            own = (not HELPER_KEY.search(key) for key in page.keys)
+            count += page.note if wanted.helper_keys else sum(own)
+        bounds = {n: page.next_key for n, page in pages.items() if page.next_key is not None}
     return count
 
 

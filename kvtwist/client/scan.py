@@ -1,8 +1,8 @@
 """Goes through the keys of the whole cluster in byte order, or in its reverse.
 
-Each partition has its own sequence of pages, which its leader reads (`kvtwist.wire.commands.Scan`).
-This module merges them. The next page of a partition is on its way while the caller goes through
-the current one, unless the scan may reach its limit without it.
+Each partition has its own sequence of pages, and this module merges them. The first pages take one
+request for each node (`kvtwist.wire.commands.ScanMany`). The next page of a partition is on its way
+while the caller goes through the current one, unless the scan may reach its limit without it.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
+    Iterable,
     Iterator,
     Sequence,
 )
 from functools import partial
 from heapq import heapify, heappop, heapreplace
+from itertools import groupby, islice, repeat
 from math import inf
+from sys import maxsize
 from typing import Any, Final, NamedTuple, Self
 
 from twisted.internet.defer import Deferred
@@ -26,13 +29,14 @@ from kvtwist.api.operations import checked_bytes
 from kvtwist.api.records import Item
 from kvtwist.client.cursor import Position
 from kvtwist.client.sending.links import abandon
+from kvtwist.client.sending.scan_pages import Bounds, Pages
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
-from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, after_prefix
-from kvtwist.errors import OutcomeUnknown
+from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, ScanRange, after_prefix
 from kvtwist.recipes.arguments import HELPER_KEY
 from kvtwist.semaphore import Semaphore
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.pages import Page
 
 AT_ONCE: Final = 16
 """So many pages are on their way at the same time."""
@@ -40,8 +44,8 @@ MEMORY_BYTES: Final = 32 << 20
 """About so much memory can all pages together use, apart from long values."""
 
 
-ReadPage = Callable[[int, Values], "Deferred[Values]"]
-"""Sends a `Scan` of a partition to its leader."""
+ReadPages = Callable[[Values, Bounds], "Deferred[Pages]"]
+"""`kvtwist.client.sending.scan_pages.ScanPages.read`."""
 
 
 class ScanArguments(NamedTuple):
@@ -58,6 +62,19 @@ class ScanArguments(NamedTuple):
     keys_only: bool
     reverse: bool
     helper_keys: bool
+    separator: bytes = b""
+
+    @property
+    def keys(self) -> ScanRange:
+        """The range, with its direction and its folders."""
+        folders = self.separator, len(self.prefix)
+        return ScanRange(self.start, self.end, RECORDS_MAX, BYTES_MAX, self.reverse, *folders)
+
+    def page_arguments(self) -> Values:
+        """Of `ScanMany`."""
+        arguments = {"start": self.start, "end": self.end, "keys_only": self.keys_only}
+        folders = {"separator": self.separator, "prefix_bytes": len(self.prefix)}
+        return {**arguments, "reverse": self.reverse, **(folders if self.separator else {})}
 
 
 def partitions_of(prefix: bytes, count: int) -> Sequence[int]:
@@ -75,6 +92,7 @@ def checked_scan(
     keys_only: bool,
     reverse: bool,
     helper_keys: bool,
+    separator: bytes | str | None = None,
 ) -> ScanArguments:
     """:raises TypeError, ValueError: when an argument is invalid."""
     first = checked_bytes("prefix", prefix)
@@ -92,7 +110,10 @@ def checked_scan(
     if count is not None and count != limit:
         raise ValueError(f"limit is {limit}: it must be a whole number")
     flags = bool(keys_only), bool(reverse), bool(helper_keys)
-    return ScanArguments(checked_bytes("prefix", prefix), first, last, count, *flags)
+    cut = b"" if separator is None else checked_bytes("separator", separator)
+    if separator is not None and not cut:
+        raise ValueError("separator is empty: leave it out to get all keys")
+    return ScanArguments(checked_bytes("prefix", prefix), first, last, count, *flags, cut)
 
 
 class Scan(AsyncIterator[Item]):
@@ -126,104 +147,114 @@ class Scan(AsyncIterator[Item]):
 
 
 async def scan(
-    wanted: ScanArguments, partition_map: PartitionMap, read_page: ReadPage, position: Position
+    wanted: ScanArguments, partition_map: PartitionMap, read_pages: ReadPages, position: Position
 ) -> AsyncGenerator[Item, None]:
     """Yield all items in the order of their keys."""
-    if wanted.limit == 0:
-        return
     numbers = partitions_of(wanted.prefix, partition_map.settings.partitions)
     position.begin(partition_map.cluster_id, numbers)
-    arguments: Values = {
-        "start": wanted.start,
-        "end": wanted.end,
-        "reverse": wanted.reverse,
-        "bytes_max": min(MEMORY_BYTES // (2 * len(numbers)), BYTES_MAX),
-        "keys_only": wanted.keys_only,
-    }
+    arguments = wanted.page_arguments() | {"bytes_max": MEMORY_BYTES // (2 * len(numbers))}
     turns = Semaphore(AT_ONCE)
 
-    def read(number: int, more: Values) -> Deferred[Values]:
-        page = turns.run(read_page, number, arguments | more)
-        return page.addCallback(note_revision, number)
+    def read(number: int, bound: bytes, limit: int) -> Deferred[Page]:
+        reading = turns.run(read_pages, arguments | {"limit": limit}, {number: bound})
+        return reading.addCallback(lambda pages: pages[number])
 
-    def note_revision(page: Values, number: int) -> Values:
-        position.revisions.setdefault(number, page["revision"])  # the first page has the lowest
-        return page
-
-    sources = [_Partition(partial(read, number), wanted, len(numbers)) for number in numbers]
+    first = await read_pages(arguments | {"limit": _first_limit(wanted)}, dict.fromkeys(numbers))
+    position.revisions = {number: first[number].revision for number in numbers}
     left = inf if wanted.limit is None else wanted.limit
+    sources = [_Partition(partial(read, number), wanted, len(numbers)) for number in numbers]
     head: type[tuple[Any, ...]] = _ReverseHead if wanted.reverse else tuple
     try:
-        for source in sources:
-            source.ask()
+        for number, source in zip(numbers, sources, strict=True):
+            source.take(first.pop(number), left)
         heads = [
-            head((item, source))
-            for source in sources
-            if (item := await source.next(left)) is not None
+            head((item.key, at, item))
+            for at, source in enumerate(sources)
+            if (item := source.following() or await source.next(left)) is not None
         ]
         heapify(heads)
+        last = None
         while heads:
-            item, source = heads[0]
-            if wanted.helper_keys or not HELPER_KEY.search(item.key):
+            key, at, item = heads[0]
+            if key != last and (wanted.helper_keys or not HELPER_KEY.search(key)):
                 yield item
                 left -= 1
                 if not left:
                     return
-            following = source.following() or await source.next(left)
+            last = key  # each partition may have a folder
+            following = sources[at].following() or await sources[at].next(left)
             if following is None:
                 heappop(heads)
             else:
-                heapreplace(heads, head((following, source)))
+                heapreplace(heads, head((following.key, at, following)))
     finally:
         for source in sources:
             source.end()
 
 
+def selected(items: Iterable[Item], wanted: ScanArguments) -> Iterator[Item]:
+    """What a scan yields of all the *items* of its range, which are in its order."""
+    unique = (each for each, _ in groupby(_folded(items, wanted)))
+    shown = (each for each in unique if wanted.helper_keys or not HELPER_KEY.search(each.key))
+    return islice(shown, None if wanted.limit is None else min(wanted.limit, maxsize))
+
+
+def items_of(page: Page) -> Iterator[Item]:
+    times = [ttl_ms / 1000 if ttl_ms else None for ttl_ms in page.ttls]
+    return map(Item, page.keys, page.values or repeat(b""), page.versions, times or repeat(None))
+
+
+def _folded(items: Iterable[Item], wanted: ScanArguments) -> Iterator[Item]:
+    if not wanted.separator:
+        return iter(items)
+    folder_of = wanted.keys.folder_of
+    return (Item(name, b"", 0, None) if (name := folder_of(each.key)) else each for each in items)
+
+
+def _first_limit(wanted: ScanArguments) -> int:
+    return min(wanted.limit or RECORDS_MAX, RECORDS_MAX)
+
+
 class _Partition:
     """The items of one partition, page by page.
 
-    :param read: reads a page.
+    :param read: reads the page at a bound, with a limit.
     :param partitions: how many the scan reads.
     """
 
     def __init__(
-        self, read: Callable[[Values], Deferred[Values]], wanted: ScanArguments, partitions: int
+        self, read: Callable[[bytes, int], Deferred[Page]], wanted: ScanArguments, partitions: int
     ) -> None:
         self._read = read
         self._wanted = wanted
         self._partitions = partitions
         self._items: Iterator[Item] = iter(())
-        self._page: Deferred[Values] | None = None
-        self._bound: Values | None = {}  # of the next page; ``None`` if there is none
-        self._page_limit = min(wanted.limit or RECORDS_MAX, RECORDS_MAX)
+        self._page: Deferred[Page] | None = None
+        self._bound: bytes | None = None  # of the next page, if there is one
+        self._page_limit = _first_limit(wanted)
 
-    def ask(self) -> Deferred[Values] | None:
-        """Ask for the next page, unless it is on its way. ``None`` if there is none."""
-        if self._page is None and self._bound is not None:
-            self._page = self._read(self._bound | {"limit": self._page_limit})
-            if not self._wanted.helper_keys:  # they can fill any number of small pages
-                self._page_limit = min(2 * self._page_limit, RECORDS_MAX)
-        return self._page
+    def take(self, page: Page, left: float) -> None:
+        """Make *page* the current one.
+
+        :param left: so many items does the scan still need.
+        """
+        self._page, self._bound, keys = None, page.next_key, self._wanted.keys
+        if self._bound is not None and page.keys and (folder := keys.folder_of(page.keys[-1])):
+            past = keys.bound_past(folder)  # a lock or an old node can end a page in a folder
+            self._bound = past if past is None or keys.precedes(self._bound, past) else self._bound
+        self._items = _folded(items_of(page), self._wanted)
+        if left > len(page.keys) * self._partitions:
+            self._ask()
 
     def following(self) -> Item | None:
         """The next item of the current page, if there is one."""
         return next(self._items, None)
 
     async def next(self, left: float) -> Item | None:
-        """The first item of the next page; ``None`` if there is no more.
-
-        :param left: so many items does the scan still need.
-        """
-        while (page := self.ask()) is not None:
-            answer = await page
-            self._page = self._bound = None
-            if answer["next_key"] is not None:
-                self._bound = {"end" if self._wanted.reverse else "start": answer["next_key"]}
-            if left > len(answer["keys"]) * self._partitions:
-                self.ask()
-            self._items = _items(answer)
-            item = self.following()
-            if item is not None:
+        """The first item of the next page; ``None`` if there is no more."""
+        while (page := self._ask()) is not None:
+            self.take(await page, left)
+            if (item := self.following()) is not None:
                 return item
         return None
 
@@ -232,20 +263,17 @@ class _Partition:
         if self._page is not None:
             abandon(self._page)
 
+    def _ask(self) -> Deferred[Page] | None:
+        """Ask for the next page, unless it is on its way. ``None`` if there is none."""
+        if self._page is None and self._bound is not None:
+            if not self._wanted.helper_keys:  # they can fill any number of small pages
+                self._page_limit = min(2 * self._page_limit, RECORDS_MAX)
+            self._page = self._read(self._bound, self._page_limit)
+        return self._page
 
-class _ReverseHead(tuple[Item, _Partition]):
+
+class _ReverseHead(tuple[bytes, int, Item]):
     """Brings the highest key to the top of a heap."""
 
     __slots__ = ()
     __lt__ = tuple.__gt__
-
-
-def _items(answer: Values) -> Iterator[Item]:
-    """:raises OutcomeUnknown: when the lists in the answer do not fit together."""
-    keys, versions = answer["keys"], answer["versions"]
-    values: Sequence[Any] = answer["values"] or (b"",) * len(keys)
-    ttls = answer["ttls"] or (0,) * len(keys)
-    if not len(keys) == len(values) == len(versions) == len(ttls):
-        raise OutcomeUnknown("the lists in the node's answer have different lengths")
-    times = [ttl_ms / 1000 if ttl_ms else None for ttl_ms in ttls]
-    return map(Item, keys, values, versions, times)

@@ -29,6 +29,7 @@ from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests.backup_server import BackupServer
 from kvtwist.node.requests.bulk_requests import BulkRequests
+from kvtwist.node.requests.range_changes import RangeChanges
 from kvtwist.node.requests.watches import Watches
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.pauses import Pauses
@@ -120,7 +121,7 @@ def assemble(
     liveness.send = controller.send_swim
 
     # The data path.
-    partitions = RaftPartitions(config.name, host, store, transport)
+    partitions = RaftPartitions(reactor, config.name, host, store, transport)
     router = shared.router(partitions, peers, host.is_alive)
     coordinator = Coordinator(config.name, router, partitions, versions)
     router.transactions = coordinator
@@ -158,6 +159,7 @@ def assemble(
             **BulkRequests(router, partitions, limits).responders(),
             **ObserveRequests(router, holds.observe).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
+            **RangeChanges(router, partitions).responders(),
             **Pauses(router, coordinator).responders(),
             **backups.responders(),
             commands.BackupDone: reports.backup_done,

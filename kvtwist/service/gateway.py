@@ -5,6 +5,7 @@ from __future__ import annotations
 from kvtwist.core.cluster.bootstrap import GatewayRules
 from kvtwist.node.external.partitions import ExternalPartitions
 from kvtwist.node.external.records import ExternalRecords
+from kvtwist.node.external.snapshot_requests import SnapshotRequests
 from kvtwist.node.external.start import GatewayStart
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.monitoring.responders import Reports
@@ -40,6 +41,7 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
         responders={
             **BulkRequests(router, partitions, limits).responders(),
             **ObserveRequests(router, partitions.observe).responders(),
+            **SnapshotRequests(router, records).responders(),
             commands.Watch: partitions.watch,
             **refusing(COPYING, f"{so} kvtwist makes no backup of it: use the engine's own tools"),
             **refusing(

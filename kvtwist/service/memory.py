@@ -18,6 +18,7 @@ from kvtwist.node.partitions.memory_bulk import MemoryBulk
 from kvtwist.node.port.access import refusing
 from kvtwist.node.requests.backup_server import COPYING
 from kvtwist.node.requests.bulk_requests import BulkRequests
+from kvtwist.node.requests.range_changes import RangeChanges
 from kvtwist.node.requests.watches import Watches
 from kvtwist.service.parts import Assembly
 from kvtwist.service.shared import Environment, Shared
@@ -68,6 +69,7 @@ def assemble(environment: Environment) -> Assembly:
             **BulkRequests(router, partitions, limits, MemoryBulk(partitions)).responders(),
             **ObserveRequests(router, partial(observe_memory, partitions)).responders(),
             **Watches(reactor, router, partitions, shared.timeouts).responders(),
+            **RangeChanges(router, partitions).responders(),
             # Without a log, a copy has no position to go on from.
             **refusing(
                 COPYING, "a cluster in memory cannot be backed up: only clusters on disk can"

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvtwist.core.state.answers import WriteAnswer, decode_answer, encode_answer
@@ -22,7 +23,7 @@ from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import RecordTuple
-from kvtwist.core.state.scan import ScanPage, ScanRange, scan_page
+from kvtwist.core.state.scan import ScanPage, ScanRange, by_folder, scan_page
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.state.steps import Begin, Commit, Decide
 from kvtwist.core.state.transactions import Item, Transactions, transactions_of
@@ -242,7 +243,8 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     start, end = wanted.start, wanted.end
     locks = load_transactions(view, group, header).locks
     locked = [key for key in locks if start <= key and (end is None or key < end)]
-    records = scan_records(view, group, header.data_version, wanted)
+    read = partial(scan_records, view, group, header.data_version)
+    records = by_folder(read, wanted, header.log_time_ms)
     page = scan_page(records, wanted, header.log_time_ms, header.revision)
     if not locked:
         return page
@@ -251,7 +253,7 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     if page.next_key is not None and wanted.precedes(page.next_key, bound):
         return page
     before = [each for each in page.records if wanted.precedes(each[0], first)]
-    return ScanPage(before, bound, page.revision)
+    return page._replace(records=before, next_key=bound)
 
 
 def load_state(

@@ -92,7 +92,7 @@ from kvtwist.errors import (
     Unavailable,
     WrongGeneration,
 )
-from kvtwist.wire.amp.arguments import Blob, Blobs, Int64, Natural, Numbers, Rows
+from kvtwist.wire.amp.arguments import NUMBERS_MAX, Blob, Blobs, Int64, Natural, Numbers, Rows
 from kvtwist.wire.amp.codec import former_names
 from kvtwist.wire.answer_shapes import (
     BATCH,
@@ -922,6 +922,110 @@ class ScanReverse(amp.Command):
     errors: ClassVar[_Errors] = Scan.errors
 
 
+_RANGES: _Pairs = [(b"starts", Blobs()), (b"ends", Blobs())]
+_PAGES: _Pairs = [
+    (b"keys", Blobs(items_max=NUMBERS_MAX)),
+    (b"values", Blobs(optional=True, items_max=NUMBERS_MAX)),
+    (b"versions", Numbers()),
+    (b"ttls", Numbers(optional=True)),
+    (b"numbers", Numbers()),
+    (b"next_keys", Blobs()),
+    (b"errors", Blobs(optional=True)),
+]
+
+
+class ScanMany(amp.Command):
+    """`Scan` for the partitions ``numbers`` at their leader. Unknown up to release 0.3.0.
+
+    The pages share 16,000 records and 2 MiB, apart from long first records.
+
+    * ``bounds`` (optional): for each partition, the ``next_key`` of its last page, if it had one.
+    * ``reverse`` (optional): as `ScanReverse`.
+    * ``separator`` (optional): of the keys that have it after their first ``prefix_bytes``, and are
+      equal up to its end, a page has only the first, without its value.
+    * ``count_ms`` (optional): count the keys for so long, 1 s at most, and send none.
+
+    ``keys``, ``values``, ``versions`` and ``ttls`` have one page after the other. Each page has an
+    item in ``next_keys`` and in ``errors`` (as for `GetMany`), and four ``numbers``: its length,
+    its revision, its log time, and the count (`kvtwist.wire.pages`).
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        (b"numbers", Numbers()),
+        *Scan.arguments[1:],
+        (b"bounds", Blobs(optional=True)),
+        (b"reverse", amp.Boolean(optional=True)),
+        (b"separator", Blob(optional=True)),
+        (b"prefix_bytes", Natural(optional=True)),
+        (b"count_ms", Natural(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = _PAGES
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
+class ReadChanges(amp.Command):
+    """Read the records that have changed in some ranges: one round of a snapshot. It is
+    linearizable, and does not wait for a change. Unknown up to release 0.3.0, and at gateways.
+
+    * ``starts`` and ``ends``: up to four ranges. An end may be missing.
+    * ``revisions`` and ``times``: for each of the partitions ``numbers``, those of its last page.
+    * ``advances`` (optional): keys that have expired by the leader's clock are gone. Without it,
+      only those that anybody can have found gone.
+    * ``changes_max`` (optional): with more changes of any keys, a partition has forgotten them.
+
+    The answer is as for `ScanMany`. A key that is gone has version 0. In the place of the count
+    there are flags: 1 (a key was put or deleted), 2 (ask again for more), 4 (the changes are
+    forgotten) and 8 (the partition's ranges are now those of one moment).
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        (b"numbers", Numbers()),
+        (b"revisions", Numbers()),
+        (b"times", Numbers()),
+        *_RANGES,
+        (b"keys_only", amp.Boolean(optional=True)),
+        (b"advances", amp.Boolean(optional=True)),
+        (b"changes_max", Natural(optional=True)),
+        (b"timeout_ms", Natural(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = _PAGES
+    errors: ClassVar[_Errors] = ScanMany.errors
+
+
+class HoldRanges(amp.Command):
+    """Ask a node to let new writes to some ranges wait, for 1 s at most. It has no answer.
+
+    * ``hold``: a random number. The same one without ranges ends the hold.
+    * ``stops_time`` (optional): let all writes wait if keys of the ranges are about to expire.
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        (b"hold", Natural()),
+        *_RANGES,
+        (b"stops_time", amp.Boolean(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = []
+    errors: ClassVar[_Errors] = {}
+    requiresAnswer = False
+
+
+class ReadSnapshot(amp.Command):
+    """Have a gateway read some ranges at one moment. Unknown up to release 0.3.0, and at nodes.
+
+    The answer is as for `ScanMany`, with one page. The error is ``TOO_LARGE`` over ``bytes_max``,
+    in which each key counts 128 bytes more, over 128 MiB, or over 262,144 keys.
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        *_RANGES,
+        (b"keys_only", amp.Boolean(optional=True)),
+        (b"bytes_max", Natural()),
+        (b"timeout_ms", Natural(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = _PAGES
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable, DiskFull)
+
+
 class Watch(amp.Command):
     """Read the latest changes of keys that begin with ``prefix``, or wait for the next one.
 
@@ -1309,6 +1413,10 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     DeleteMany: Kind.CLIENT,
     Scan: Kind.CLIENT,
     ScanReverse: Kind.CLIENT,
+    ScanMany: Kind.CLIENT,
+    ReadChanges: Kind.CLIENT,
+    HoldRanges: Kind.CLIENT,
+    ReadSnapshot: Kind.CLIENT,
     Watch: Kind.CLIENT,
     Wait: Kind.CLIENT,
     PauseTransactions: Kind.CLIENT,

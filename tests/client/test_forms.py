@@ -202,7 +202,7 @@ class MethodTests(SynchronousTestCase):
 
 
 FOR_KVCLI = {"ask", "ask_leader", "change_map", "is_inherited", "status", "topology"}
-FOR_PROXIES = {"get_available", "observe"}
+FOR_PROXIES = {"get_available", "observe", "range_copy", "change_probe"}
 
 
 def _public(form: type) -> Iterator[str]:

@@ -12,17 +12,33 @@ from kvtwist.client import Client, Item
 from kvtwist.client import scan as client_scan
 from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable, UnknownCommand
+from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
-from kvtwist.node.requests.scans import Scans
+from kvtwist.node.replication import range_reads
+from kvtwist.node.requests import scans
+from kvtwist.service import parts
 from kvtwist.testing.memory_engine import MemoryView
 from kvtwist.wire import commands
+from kvtwist.wire.pages import ANSWER_BYTES_MAX
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase, DurableCluster
-from tests.inside import partitions_of
+from tests.inside import partitions_of, tallies_of
 
 
 async def items_of(client: Client, *arguments: Any, **options: Any) -> list[Item]:
     return [item async for item in client.scan(*arguments, **options)]
+
+
+def without_commands(case, *unknown):
+    """Nodes that start from now on are as old as that."""
+    before = parts._responders
+
+    def older(*arguments):
+        return {
+            command: each for command, each in before(*arguments).items() if command not in unknown
+        }
+
+    return case.patch(parts, "_responders", older)
 
 
 class ScanCase(SynchronousTestCase):
@@ -110,9 +126,82 @@ class MemoryTests(ScanCase):
         self.assertEqual(self.keys("{user:42}:"), [key.encode() for key in keys])
         self.assertEqual(len({*read}), 1)
 
+    def test_folders(self):
+        """One level, as a model folds it, with any bounds, direction and separator."""
+        random = Random(2)
+        parts = (b"a", b"b", b"/", b"//", b"\xff", b"0")
+        keys = sorted({b"".join(random.choices(parts, k=random.randint(1, 6))) for _ in range(600)})
+        self.result(self.client.put_many(dict.fromkeys(keys, "v")))
+        self.patch(client_scan, "RECORDS_MAX", 3)
+        for prefix, separator, start, end in (
+            (b"", b"/", b"", None),
+            (b"a/", b"/", b"", None),
+            (b"a", b"//", b"", None),
+            (b"", b"\xff", b"", None),
+            (b"", b"/", b"a/b", b"b/b"),
+        ):
+            names = {}
+            for key in keys:
+                if key.startswith(prefix) and start <= key and (end is None or key < end):
+                    name, found, _ = key[len(prefix) :].partition(separator)
+                    names[prefix + name + found] = (b"", False) if found else (b"v", True)
+            for reverse, snapshot in ((False, False), (True, False), (True, True)):
+                options = {"start": start, "end": end, "reverse": reverse, "snapshot": snapshot}
+                found = self.scan(prefix, separator=separator, **options)
+                expected = sorted(names.items(), reverse=reverse)
+                self.assertEqual([(e.key, (e.value, e.version > 0)) for e in found], expected)
+                first = self.keys(prefix, separator=separator, limit=3, **options)
+                self.assertEqual(first, [name for name, _ in expected[:3]])
+
+    def test_a_folder_of_expired_keys(self):
+        gone = [f"{folder}/{{t}}{at:04}" for folder in "ab" for at in range(EXPIRED_MAX + 5)]
+        self.result(self.client.put_many(dict.fromkeys(gone, ""), ttl_seconds=5))
+        self.result(self.client.put("b/{t}z", ""))
+        self.patch(Expiry, "tick", lambda *_: None)
+        self.assertEqual(self.keys(separator="/"), [b"a/", b"b/"])
+        self.cluster.run(5.0)
+        self.assertEqual(self.keys(separator="/"), [b"b/"])
+        view = self.client.with_prefix("b")
+        self.assertEqual(
+            self.result(Deferred.fromCoroutine(items_of(view, separator="/")))[0].key, b"/"
+        )
+
+    def test_one_request_for_each_node(self):
+        keys = [f"k{at:04}" for at in range(5000)]
+        self.result(self.client.put_many(dict.fromkeys(keys, "x" * 1000)))
+        self.cluster.run(5.0)
+        leaders = {*self.result(self.client.topology()).leaders}
+        for call, result in (
+            (lambda: len(self.keys("k00")), 100),
+            (lambda: self.result(self.client.count("k")), 5000),
+        ):
+            before = self.reads()
+            self.assertEqual(call(), result)
+            self.assertEqual(self.reads() - before, len(leaders))
+
+    def reads(self):
+        return sum(tallies_of(each).status()["reads"] for each in self.cluster.nodes.values())
+
+    def test_an_answer_is_bounded(self):
+        """Long values of several partitions do not come together."""
+        values = {b"k%d" % at: bytes([at]) * ANSWER_BYTES_MAX for at in range(12)}
+        for key, value in values.items():
+            self.result(self.client.put(key, value))
+        sizes, answer_of = [], scans.answer_of
+
+        def measured(pages):
+            sizes.append(sum(each.size_bytes for each in pages))
+            return answer_of(pages)
+
+        self.patch(scans, "answer_of", measured)
+        self.assertEqual({each.key: each.value for each in self.scan()}, values)
+        self.assertLess(max(sizes), 2 * ANSWER_BYTES_MAX)
+
     def test_arguments(self) -> None:
         """Wrong arguments are errors at once, and not when the scan begins."""
         self.assertRaises(TypeError, self.client.scan, 42)
+        self.assertRaises(TypeError, self.client.scan, separator=1)
+        self.assertRaises(ValueError, self.client.scan, separator="")
         for limit in (-1, 1.5, float("nan")):
             self.assertRaises(ValueError, self.client.scan, limit=limit)
 
@@ -179,9 +268,9 @@ class WorkTests(ScanCase):
         self.pages = self.records = 0
         read_page, scan = self.client._pages.read, MemoryView.scan
 
-        def counted_page(*arguments: Any) -> Any:
-            self.pages += 1
-            return read_page(*arguments)
+        def counted_page(seconds, arguments, bounds):
+            self.pages += len(bounds)
+            return read_page(seconds, arguments, bounds)
 
         def counted_scan(*arguments: Any, **options: Any) -> Any:
             for key, value in scan(*arguments, **options):
@@ -199,6 +288,10 @@ class WorkTests(ScanCase):
                 found = self.keys(prefix, limit=10, reverse=reverse)
                 self.assertEqual(found, sorted(self.all, reverse=reverse)[:10])
                 self.assertEqual((self.pages, self.records), (pages, 11))
+
+    def test_a_folder_costs_one_record(self):
+        self.assertEqual(self.keys("{t}", separator="0"), [b"{t}0"])
+        self.assertEqual((self.pages, self.records), (1, 1))
 
     def test_prefetch(self) -> None:
         """The next page is on its way, unless it is beyond the limit."""
@@ -222,10 +315,24 @@ class WorkTests(ScanCase):
 
 
 class OldNodeTests(ScanCase):
+    def test_0_3_0(self):
+        """The client folds and counts, and reads only one page of a folder."""
+        without_commands(self, commands.ScanMany)
+        self.cluster = MemoryCluster(2, partitions=64)
+        self.cluster.found()
+        self.client = self.cluster.client()
+        keys = [b"a", *(b"b/{t}%04d" % at for at in range(3000)), b"c/d"]
+        self.result(self.client.put_many(dict.fromkeys(keys, "")))
+        self.assertEqual((self.keys(), self.keys(reverse=True)), (keys, keys[::-1]))
+        self.assertEqual(self.result(self.client.count()), len(keys))
+        tallies = [tallies_of(each).by_label["Scan"] for each in self.cluster.nodes.values()]
+        before = sum(each.count for each in tallies)
+        self.assertEqual(self.keys(separator="/"), [b"a", b"b/", b"c/"])
+        self.assertEqual(sum(each.count for each in tallies) - before, 64 + 1)
+
     def test_reverse(self) -> None:
         """The error says what to upgrade."""
-        before = Scans.responders
-        self.patch(Scans, "responders", lambda scans: {commands.Scan: before(scans)[commands.Scan]})
+        without_commands(self, commands.ScanMany, commands.ScanReverse)
         self.cluster = MemoryCluster(1)
         self.cluster.found()
         self.client = self.cluster.client()
@@ -238,6 +345,7 @@ class TurnTests(DurableCase):
     def test_few_at_once(self) -> None:
         """A node reads few pages at the same time, however many are asked for."""
         now = most = 0
+        self.patch(range_reads, "PAGES_PER_JOB_MAX", 4)
         store = partitions_of(self.cluster.nodes[1])._store
         before = store.read
 

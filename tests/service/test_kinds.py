@@ -41,6 +41,9 @@ PutMany             ok                  ok                  ok
 DeleteMany          ok                  ok                  ok
 Scan                ok                  ok                  ok
 ScanReverse         ok                  ok                  ok
+ScanMany            ok                  ok                  ok
+ReadChanges         ok                  ok                  UnknownCommand
+ReadSnapshot        UnknownCommand      UnknownCommand      ok
 Watch               ok                  ok                  ok
 Wait                ok                  ok                  ok
 PauseTransactions   ok                  UnknownCommand      UnknownCommand
@@ -62,7 +65,9 @@ SnapshotPiece       Unavailable         UnknownCommand      UnknownCommand
 VALUES = {
     **dict.fromkeys(("key", "value", "entry", "configuration", "piece"), b"1"),
     **dict.fromkeys(("keys", "values"), (b"1",)),
-    **dict.fromkeys(("watched", "numbers"), (0,)),
+    **dict.fromkeys(("watched", "numbers", "revisions", "times"), (0,)),
+    "starts": (b"2",),
+    "ends": (None,),
     "member": "nobody",
     "change": "pause",
     "subjects": (),

@@ -215,6 +215,16 @@ class CommandTests(SynchronousTestCase):
                 "ScanReverse": [
                     "partition", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
                 ],
+                "ScanMany": [
+                    "numbers", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
+                    "bounds", "reverse", "separator", "prefix_bytes", "count_ms",
+                ],
+                "ReadChanges": [
+                    "numbers", "revisions", "times", "starts", "ends", "keys_only", "advances",
+                    "changes_max", "timeout_ms",
+                ],
+                "HoldRanges": ["hold", "starts", "ends", "stops_time"],
+                "ReadSnapshot": ["starts", "ends", "keys_only", "bytes_max", "timeout_ms"],
                 "Watch": ["watched", "revisions", "prefix", "timeout_ms", "consistency"],
                 "Wait": ["key", "version", "timeout_ms"],
                 "PauseTransactions": ["paused"],
@@ -296,6 +306,13 @@ class CommandTests(SynchronousTestCase):
                 "DeleteMany": ["versions", "errors?", "answered_by?"],
                 "Scan": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
                 "ScanReverse": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
+                **{
+                    name: [
+                        "keys", "values?", "versions", "ttls?", "numbers", "next_keys", "errors?",
+                    ]
+                    for name in ("ScanMany", "ReadChanges", "ReadSnapshot")
+                },
+                "HoldRanges": [],
                 "Watch": [
                     "watched", "revisions", "forgotten", "versions", "kinds", "keys", "values",
                 ],
@@ -371,6 +388,7 @@ class CommandTests(SynchronousTestCase):
             self.assertIs(command.responseType, amp.Box)
             unanswered = (
                 commands.Unpark,
+                commands.HoldRanges,
                 commands.Fragment,
                 commands.Gossip,
                 commands.RaftMessages,

@@ -30,8 +30,19 @@ _helper_keys_option = click.option(
     is_flag=True,
     help="Leave out the keys that locks, semaphores and queues write for themselves.",
 )
+_snapshot_option = click.option(
+    "--snapshot",
+    is_flag=True,
+    help="Read all keys at one moment. Fails over 32 MiB, in which each key counts 128 bytes more.",
+)
 _start_option = click.option("--start", metavar="KEY", help="The lowest key, with its PREFIX.")
 _end_option = click.option("--end", metavar="KEY", help="The first key that is too high.")
+
+
+def _not_empty(_: click.Context, __: click.Parameter, given: str | None) -> bytes | None:
+    if given == "":
+        raise click.BadParameter("it is empty: leave it out to get all keys")
+    return None if given is None else os.fsencode(given)
 
 
 def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> bytes | None:
@@ -50,6 +61,13 @@ def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> b
 @_start_option
 @_end_option
 @click.option("--reverse", is_flag=True, help="Go from the highest key down.")
+@click.option(
+    "--separator",
+    metavar="TEXT",
+    callback=_not_empty,
+    help="List one level: keys with TEXT after PREFIX come as one folder, which has no value.",
+)
+@_snapshot_option
 @_helper_keys_option
 @json_too
 async def scan(
@@ -62,12 +80,14 @@ async def scan(
     end: str | None = None,
     reverse: bool = False,
     no_helper_keys: bool = False,
+    separator: bytes | None = None,
+    snapshot: bool = False,
 ) -> int:
     """Print all keys with PREFIX, and their values.
 
     They come in the order of their bytes, with a tab between key and value. Keys that are written
-    or deleted meanwhile may be missing. Tabs, line ends, backslashes and bytes that are no text are
-    escaped as in Python.
+    or deleted meanwhile may be missing, unless you ask for --snapshot. Tabs, line ends, backslashes
+    and bytes that are no text are escaped as in Python.
     """
     items = client.scan(
         prefix,
@@ -77,12 +97,17 @@ async def scan(
         keys_only=keys_only,
         reverse=reverse,
         helper_keys=not no_helper_keys,
+        separator=separator,
+        snapshot=snapshot,
     )
     async for item in items:
-        if printer.as_json:
+        is_folder = not item.version
+        if printer.as_json and is_folder:
+            printer.object(json_of("folder", item.key))
+        elif printer.as_json:
             value = {} if keys_only else json_of("value", item.value)
             printer.object({**json_of("key", item.key), **value, **version_fields(item)})
-        elif keys_only:
+        elif keys_only or is_folder:
             printer.line(field_of(item.key))
         else:
             printer.line(f"{field_of(item.key)}\t{field_of(item.value)}")
@@ -105,7 +130,7 @@ async def count(
 ) -> int:
     """Print the number of keys with PREFIX.
 
-    It reads all those keys, without their values. The exit code is 0 also if there is none.
+    The nodes read all those keys. The exit code is 0 also if there is none.
     """
     number = await client.count(
         prefix,
@@ -122,14 +147,15 @@ async def count(
 
 @data_command()
 @bytes_argument("prefix", default="")
+@_snapshot_option
 @json_too
-async def export(client: Client, _: Printer, prefix: bytes) -> int:
+async def export(client: Client, _: Printer, prefix: bytes, snapshot: bool) -> int:
     """Write the keys with PREFIX as JSON lines.
 
-    `kvcli import` reads them again, also into another cluster. Keys that are written meanwhile may
-    be missing, so this is no backup: see `kvcli backup`.
+    `kvcli import` reads them again, also into another cluster. Without --snapshot, keys that are
+    written meanwhile may be missing. This is no backup: see `kvcli backup`.
     """
-    return await scan(client, Printer(as_json=True), prefix, False, None)
+    return await scan(client, Printer(as_json=True), prefix, False, None, snapshot=snapshot)
 
 
 @data_command()

@@ -30,11 +30,11 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.protocols import amp
 
-from kvtwist.cli.run import all_of
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import KvtwistError, NotLeader, Refused, Unavailable, UnknownCommand
+from kvtwist.gather import all_of
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 

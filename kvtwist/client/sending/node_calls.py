@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import NoReturn
+from typing import NoReturn, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
@@ -35,11 +35,18 @@ from kvtwist.errors import (
     Unavailable,
     UnknownCommand,
 )
+from kvtwist.gather import all_of
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.values import read_topology
 
 NO_LEADER = "it knows no leader: an election is under way, or there is no quorum"
+
+_Result = TypeVar("_Result")
+AskNode: TypeAlias = Callable[
+    [Address, Sequence[int], float], Awaitable[Sequence[_Result | KvtwistError]]
+]
+"""Asks a node for some partitions, with a timeout in seconds. Each has a result or an error."""
 
 
 class NodeCalls:
@@ -53,35 +60,79 @@ class NodeCalls:
     async def ask_leader(
         self, number: int, command: type[amp.Command], arguments: Values, timeout_seconds: float
     ) -> tuple[Member, Values]:
-        """An attempt may take all the time: the size of its answer is unknown. It ends earlier if
-        it is recalled (`kvtwist.client.sending.leaders`)."""
-        deadline, locked = self._seconds() + timeout_seconds, None
+        async def ask(address: Address, _: object, seconds: float) -> list[tuple[Member, Values]]:
+            member = self._leader(number)
+            return [(member, await self.ask(address, command, {**arguments}, seconds, (number,)))]
+
+        return (await self.ask_leaders([number], ask, timeout_seconds))[number]
+
+    async def ask_leaders(
+        self, numbers: Sequence[int], ask: AskNode[_Result], timeout_seconds: float
+    ) -> dict[int, _Result]:
+        """A result for each partition, with one request for each node while none fails.
+
+        An attempt may take all the time: the size of its answer is unknown. It ends earlier if it
+        is recalled (`kvtwist.client.sending.leaders`).
+        """
+        deadline, results = self._seconds() + timeout_seconds, dict[int, _Result]()
+        locked: KeyLocked | None = None
         for failures in count(1):
-            known = await self._runner.topology(timeout_seconds)
-            partition = self._leaders.partitions[number]
-            route, seconds = partition.leader, max(0.0, deadline - self._seconds())
-            member = known.member(route.member) or partition.replicas[0]
-            try:
-                asking = self.ask(member.address, command, dict(arguments), seconds, (number,))
-                return member, await asking
-            except (NotLeader, Unavailable, Overloaded) as error:
-                if isinstance(error, Overloaded) and not is_crowded(error):
-                    raise
-                if isinstance(error, KeyLocked | NotLeader):
-                    locked = error if isinstance(error, KeyLocked) else None
-                if not (locked and self._seconds() >= deadline):  # which has cut it short
-                    self._leaders.learn(partition, route, error)
-                if await self.pause(failures, deadline, error):
-                    continue
-                if locked or isinstance(error, Overloaded):
-                    raise locked or error from None
-                why = NO_LEADER if isinstance(error, NotLeader) and not error.leader else error
-                raise Unavailable(
-                    f"partition {number} cannot be read from {member.name} at "
-                    f"{member.address}: {why}{self._runner.timeout_note(timeout_seconds)}",
-                    waiting_for=[member.name],
-                ) from error
+            await self._runner.topology(timeout_seconds)
+            by_route: dict[Route, list[int]] = {}
+            for number in numbers:
+                by_route.setdefault(self._leaders.partitions[number].leader, []).append(number)
+            asking = (
+                Deferred.fromCoroutine(self._ask_node(route, led, ask, deadline, results, locked))
+                for route, led in by_route.items()
+            )
+            failed = [each for some in await all_of(asking) for each in some]
+            if not failed:
+                return results
+            numbers = [number for number, _, _ in failed]
+            number, member, error = max(failed, key=lambda each: _weight(each[2]))
+            if isinstance(error, KeyLocked | NotLeader):
+                locked = error if isinstance(error, KeyLocked) else None
+            if await self.pause(failures, deadline, error):
+                continue
+            if locked or isinstance(error, Overloaded):
+                raise locked or error from None
+            why = NO_LEADER if isinstance(error, NotLeader) and not error.leader else error
+            raise Unavailable(
+                f"partition {number} cannot be read from {member.name} at "
+                f"{member.address}: {why}{self._runner.timeout_note(timeout_seconds)}",
+                waiting_for=[member.name],
+            ) from error
         raise AssertionError("unreachable: counting never ends")
+
+    async def _ask_node(
+        self,
+        route: Route,
+        numbers: Sequence[int],
+        ask: AskNode[_Result],
+        deadline: float,
+        results: dict[int, _Result],
+        locked: KeyLocked | None,
+    ) -> list[tuple[int, Member, KvtwistError]]:
+        """Adds to *results*. Returns the partitions that must be asked again, and why."""
+        member, failed = self._leader(numbers[0]), []
+        try:
+            answers = await ask(member.address, numbers, max(0.0, deadline - self._seconds()))
+        except KvtwistError as error:
+            answers = [error] * len(numbers)
+        for number, each in zip(numbers, answers, strict=True):
+            if not isinstance(each, KvtwistError):
+                results[number] = each
+                continue
+            if not (isinstance(each, NotLeader | Unavailable) or is_crowded(each)):
+                raise each
+            if not (locked and self._seconds() >= deadline):  # which has cut it short
+                self._leaders.learn(self._leaders.partitions[number], route, each)
+            failed.append((number, member, each))
+        return failed
+
+    def _leader(self, number: int) -> Member:
+        partition, known = self._leaders.partitions[number], self._leaders.maps.current
+        return (known and known.member(partition.leader.member)) or partition.replicas[0]
 
     async def pause(self, failures: int, deadline: float, error: KvtwistError) -> bool:
         """`RequestRunner.pause` for a command that no node forwards. A map may name its leader."""
@@ -89,13 +140,6 @@ class NodeCalls:
             with suppress(KvtwistError):
                 await self._leaders.maps.fetch(min(deadline, self._seconds() + ATTEMPT_SECONDS))
         return self._seconds() < deadline and not self._links.is_stopped
-
-    def read_page(self, partition: int, arguments: Values, seconds: float) -> Deferred[Values]:
-        """`ask_leader` with a `Scan`, or with a `ScanReverse` if ``reverse`` is true."""
-        arguments = {"partition": partition, **arguments}
-        command = commands.ScanReverse if arguments.pop("reverse") else commands.Scan
-        asking = self.ask_leader(partition, command, arguments, seconds)
-        return Deferred.fromCoroutine(asking).addCallback(lambda pair: pair[1])
 
     async def change_map(
         self, change: str, subjects: Sequence[str], timeout_seconds: float
@@ -181,6 +225,11 @@ class NodeCalls:
         elif command is commands.DescribeTopology and self._leaders.maps.current is None:
             self._leaders.maps.install(read_topology(answer))  # the caller will ask these members
         return answer
+
+
+def _weight(error: KvtwistError) -> tuple[bool, bool]:
+    """Of the errors of one attempt, the heaviest decides on the pause, and is reported."""
+    return lesson_of(error) != "redirected", not isinstance(error, KeyLocked)
 
 
 def _cannot_reverse(failure: Failure, address: Address) -> NoReturn:

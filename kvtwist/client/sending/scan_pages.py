@@ -1,33 +1,49 @@
 """Queues the pages of a client's scans, so that a thousand scans are slow instead of failing.
 
-Each partition has its own queue. The timeout of a page counts only while its partition fails.
+Each partition has its own queue, and reads of several share one. The timeout of a read counts only
+while those before it in its queue fail.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
+from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.client.sending.node_calls import NodeCalls
+from kvtwist.core.address import Address
+from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
+from kvtwist.gather import all_of
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
+from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
 
 PAGES_MAX: Final = 8
-"""In flight, for each partition."""
+"""Reads in flight, for each queue."""
+OLD_PAGES_AT_ONCE: Final = 16
+_SEVERAL: Final = -1
+
+Bounds: TypeAlias = Mapping[int, bytes | None]
+"""By partition, the ``next_key`` of its last page; ``None`` for the first."""
+Pages: TypeAlias = dict[int, Page]
 
 
 @dataclass(slots=True, eq=False)
-class _Page:
+class _Read:
     arguments: Values
+    bounds: Bounds
     began: float
     timeout_seconds: float
-    reading: Deferred[Values] | None = None
+    reading: Deferred[Pages] | None = None
 
-    def cancel(self, _: Deferred[Values]) -> None:
+    def cancel(self, _: Deferred[Pages]) -> None:
         if self.reading is not None:
             self.reading.cancel()
 
@@ -36,7 +52,7 @@ class _Page:
 class _Queue:
     """:ivar trouble: the error of the last page, if it has failed."""
 
-    waiting: deque[tuple[_Page, Deferred[Values]]] = field(default_factory=deque)
+    waiting: deque[tuple[_Read, Deferred[Pages]]] = field(default_factory=deque)
     in_flight: int = 0
     answered_at: float = 0.0
     trouble: KvtwistError | None = None
@@ -44,46 +60,48 @@ class _Queue:
 
 
 class ScanPages:
-    """:param ask: reads a page of a partition. Its last argument is the timeout in seconds."""
+    """Those of one client."""
 
-    def __init__(
-        self,
-        ask: Callable[[int, Values, float], Deferred[Values]],
-        seconds: Callable[[], float],
-    ) -> None:
-        self._ask = ask
+    def __init__(self, calls: NodeCalls, seconds: Callable[[], float]) -> None:
+        self._calls = calls
         self._seconds = seconds
         self._queues: defaultdict[int, _Queue] = defaultdict(_Queue)
 
-    def read(self, timeout_seconds: float, partition: int, arguments: Values) -> Deferred[Values]:
-        page = _Page(arguments, self._seconds(), timeout_seconds)
-        answer: Deferred[Values] = Deferred(page.cancel)
-        self._queues[partition].waiting.append((page, answer))
-        self._drain(partition)
+    def read(self, timeout_seconds: float, arguments: Values, bounds: Bounds) -> Deferred[Pages]:
+        """The next page of each partition in *bounds*.
+
+        :param arguments: of `ScanMany`.
+        """
+        read = _Read(arguments, bounds, self._seconds(), timeout_seconds)
+        answer: Deferred[Pages] = Deferred(read.cancel)
+        name = next(iter(bounds)) if len(bounds) == 1 else _SEVERAL
+        self._queues[name].waiting.append((read, answer))
+        self._drain(name)
         return answer
 
-    def _drain(self, partition: int) -> None:
-        queue = self._queues[partition]
-        if queue.is_draining:  # a page can end at once
+    def _drain(self, name: int) -> None:
+        queue = self._queues[name]
+        if queue.is_draining:  # a read can end at once
             return
         queue.is_draining = True
         while queue.waiting and queue.in_flight < PAGES_MAX:
-            page, answer = queue.waiting.popleft()
+            read, answer = queue.waiting.popleft()
             if answer.called:
                 continue
-            seconds = page.timeout_seconds
+            seconds = read.timeout_seconds
             if queue.trouble is not None:
-                seconds -= self._seconds() - max(page.began, queue.answered_at)
+                seconds -= self._seconds() - max(read.began, queue.answered_at)
                 if seconds <= 0:
                     answer.errback(Failure(queue.trouble))
                     continue
             queue.in_flight += 1
-            page.reading = self._ask(partition, page.arguments, seconds)
-            page.reading.addBoth(self._ended, partition, answer)
+            asking = self._calls.ask_leaders([*read.bounds], partial(self._ask, read), seconds)
+            read.reading = Deferred.fromCoroutine(asking)
+            read.reading.addBoth(self._ended, name, answer)
         queue.is_draining = False
 
-    def _ended(self, result: Any, partition: int, answer: Deferred[Values]) -> None:
-        queue = self._queues[partition]
+    def _ended(self, result: Any, name: int, answer: Deferred[Pages]) -> None:
+        queue = self._queues[name]
         queue.in_flight -= 1
         if not isinstance(result, Failure):
             queue.answered_at, queue.trouble = self._seconds(), None
@@ -91,4 +109,44 @@ class ScanPages:
             queue.trouble = result.value
         if not answer.called:
             answer.callback(result)  # of a failure, its errback
-        self._drain(partition)
+        self._drain(name)
+
+    async def _ask(
+        self, read: _Read, address: Address, numbers: Sequence[int], seconds: float
+    ) -> Sequence[Paged]:
+        bounds, deadline = [read.bounds[number] for number in numbers], self._seconds() + seconds
+        arguments = read.arguments | {"bounds": None if {*bounds} == {None} else bounds}
+        with suppress(UnknownCommand):
+            return await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
+        pages: list[Paged] = []
+        for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
+            some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
+            asking = (self._ask_old(read, address, each, max(0.0, seconds)) for each in some)
+            pages += await all_of(map(Deferred.fromCoroutine, asking))
+        return pages
+
+    async def _ask_old(self, read: _Read, address: Address, number: int, seconds: float) -> Paged:
+        """A node of release 0.3.0 or before reads one partition, and knows no folders or counts."""
+        is_reverse, arguments = read.arguments["reverse"], read.arguments | {"partition": number}
+        if (bound := read.bounds[number]) is not None:
+            arguments["end" if is_reverse else "start"] = bound
+        try:
+            command = ScanReverse if is_reverse else Scan
+            answer = await self._calls.ask(address, command, arguments, seconds, (number,))
+        except KvtwistError as error:
+            return error
+        ends = answer["next_key"], answer["revision"]
+        return Page(*checked_columns(answer), *ends, note=len(answer["keys"]))
+
+
+async def ask_for_pages(
+    calls: NodeCalls,
+    address: Address,
+    command: type[amp.Command],
+    arguments: Values,
+    numbers: Sequence[int],
+    seconds: float,
+) -> list[Paged]:
+    """Send a command whose answer has a page for each of these partitions."""
+    answer = await calls.ask(address, command, arguments | {"numbers": numbers}, seconds, numbers)
+    return pages_of(answer, len(numbers))

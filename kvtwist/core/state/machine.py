@@ -28,7 +28,7 @@ same generation and revision.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from kvtwist.core.state import begin_decide, two_phase
@@ -61,8 +61,8 @@ from kvtwist.core.state.outcomes import (
     Changed,
 )
 from kvtwist.core.state.partition_state import PartitionState
-from kvtwist.core.state.records import KEEP_TTL, NEVER, REVISION_MAX, RecordTuple
-from kvtwist.core.state.scan import EVERYTHING, ScanPage, ScanRange, scan_page
+from kvtwist.core.state.records import KEEP_TTL, NEVER, REVISION_MAX, RecordTuple, StateRecord
+from kvtwist.core.state.scan import EVERYTHING, ScanPage, ScanRange, by_folder, scan_page
 from kvtwist.core.state.sessions import Session
 from kvtwist.core.state.snapshot import Snapshot
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve, key_uses
@@ -278,10 +278,8 @@ class StateMachine:
     def is_in_doubt(self, key: bytes, index: int) -> bool:
         """Whether a read must wait for the lock on *key*: for a change that was prepared up to
         *index*, or because the record has expired under it."""
-        held = self._state.transactions
-        if held.is_exclusive(key) and held.intents[held.holder(key)].vote <= index:
-            return True
-        return self._state.is_kept_alive(key)
+        state = self._state
+        return state.transactions.is_prepared_by(key, index) or state.is_kept_alive(key)
 
     def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
         """Of a write that was applied before."""
@@ -291,8 +289,15 @@ class StateMachine:
     def scan(self, wanted: ScanRange = EVERYTHING) -> ScanPage:
         """The first page of the records in this range."""
         state = self._state
-        items = state.items(wanted.start, wanted.end, wanted.reverse)
+        items = by_folder(self._items, wanted, state.log_time_ms)
         return scan_page(items, wanted, state.log_time_ms, state.revision)
+
+    def _items(self, wanted: ScanRange) -> Iterator[tuple[bytes, StateRecord]]:
+        return self._state.items(wanted.start, wanted.end, wanted.reverse)
+
+    def expiring(self, after_ms: int, until_ms: int) -> Iterator[bytes]:
+        """The stored keys that expire after one log time, and up to another."""
+        return self._state.expiring(after_ms, until_ms)
 
     def snapshot(self) -> Snapshot:
         """A snapshot of the data as it is now. Entries can be applied while it is sent or

@@ -189,6 +189,12 @@ class PartitionState:
         end = (until_ms + 1).to_bytes(9, "big")
         return [index_key[9:] for index_key in islice(self._due(end), limit)]
 
+    def expiring(self, after_ms: int, until_ms: int) -> Iterator[bytes]:
+        """The keys of the records that expire in this span of log time, whether locked or not."""
+        start, end = _expiry_key(after_ms + 1, b""), _expiry_key(until_ms + 1, b"")
+        for index_key, _ in self._expiries.items(start, end):
+            yield index_key[9:]
+
     def next_expiry_ms(self) -> int | None:
         """The log time at which the next record or session expires. It can be in the past."""
         times = [int.from_bytes(key[:9], "big") for key in islice(self._due(None), 1)]

@@ -10,7 +10,7 @@ The client turns the key into the folder's name.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from kvtwist.core.state.records import NEVER, FoundRecord, RecordTuple, with_time_left
 
@@ -34,9 +34,6 @@ class KeyRange(NamedTuple):
 
     start: bytes
     end: bytes | None
-
-    def has(self, key: bytes) -> bool:
-        return self.start <= key and (self.end is None or key < self.end)
 
 
 class ScanRange(NamedTuple):
@@ -98,11 +95,13 @@ class ScanPage(NamedTuple):
     :ivar next_key: the ``start`` of the next page, or in reverse its ``end``; ``None`` on the last
         page. A page can be empty and not the last.
     :ivar revision: of the partition at the moment that the page shows.
+    :ivar log_time_ms: of that moment.
     """
 
     records: list[tuple[bytes, RecordTuple]]
     next_key: bytes | None
     revision: int
+    log_time_ms: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether one of its records has expired at log time *now_ms*."""
@@ -114,7 +113,7 @@ class ScanPage(NamedTuple):
             (key, record if record[2] == NEVER else with_time_left(record, now_ms))
             for key, record in self.records
         ]
-        return FoundPage(found, self.next_key, self.revision)
+        return FoundPage(found, self.next_key, self.revision, self.log_time_ms)
 
 
 class FoundPage(NamedTuple):
@@ -123,6 +122,7 @@ class FoundPage(NamedTuple):
     records: list[tuple[bytes, FoundRecord]]
     next_key: bytes | None
     revision: int
+    log_time_ms: int = 0
 
 
 def scan_page(
@@ -137,25 +137,32 @@ def scan_page(
         bytes_left -= len(key) + len(value)
         is_full = len(records) == wanted.records_max or (records and bytes_left < 0)
         if is_full or expired == EXPIRED_MAX:
-            return ScanPage(records, wanted.bound_before(key), revision)
+            return ScanPage(records, wanted.bound_before(key), revision, log_time_ms)
         if expires_at_ms != NEVER and expires_at_ms <= log_time_ms:
             expired += 1
         else:
             records.append((key, record))
-    return ScanPage(records, None, revision)
+    return ScanPage(records, None, revision, log_time_ms)
+
+
+_Read: TypeAlias = Callable[[ScanRange], Iterable[tuple[bytes, RecordTuple]]]
 
 
 def by_folder(
-    read: Callable[[ScanRange], Iterable[tuple[bytes, RecordTuple]]],
-    wanted: ScanRange,
-    log_time_ms: int,
+    read: _Read, wanted: ScanRange, log_time_ms: int
 ) -> Iterator[tuple[bytes, RecordTuple]]:
     """The records of a range, but of each folder only those up to the first that has not expired.
     That one comes without its value."""
+    if not wanted.separator:
+        return iter(read(wanted))
+    return _by_folder(read, wanted, log_time_ms)
+
+
+def _by_folder(read: _Read, wanted: ScanRange, now_ms: int) -> Iterator[tuple[bytes, RecordTuple]]:
     while True:
         for key, record in read(wanted):
             folder, expires_at_ms = wanted.folder_of(key), record[2]
-            if folder is None or (expires_at_ms != NEVER and expires_at_ms <= log_time_ms):
+            if folder is None or NEVER != expires_at_ms <= now_ms:
                 yield key, record
                 continue
             yield key, (b"", record[1], expires_at_ms)

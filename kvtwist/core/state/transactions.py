@@ -116,6 +116,10 @@ class Transactions:
         """*key* is locked."""
         return next(iter(self.locks[key].values()))
 
+    def is_prepared_by(self, key: bytes, index: int) -> bool:
+        """Whether an entry up to *index* has prepared a change of the locked *key*."""
+        return self.is_exclusive(key) and self.intents[self.holder(key)].vote <= index
+
     def has_found_alive(self, key: bytes, expires_at_ms: int) -> bool:
         """Whether a holder has locked *key* before this log time."""
         return any(self.intents[id].log_time_ms < expires_at_ms for id in self.locks[key])

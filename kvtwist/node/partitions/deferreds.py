@@ -21,13 +21,12 @@ class DeferredWriter(Deferred[Answer]):
 
 
 class DeferredReader(Deferred["FoundRecord | None"]):
-    """A `ReadCallback` that is a Deferred. The read is linearizable."""
+    """A `ReadCallback` that is a Deferred."""
 
-    is_stale = False
-
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, is_stale: bool = False) -> None:
         super().__init__()
         self.key = key
+        self.is_stale = is_stale
 
     def found(self, record: FoundRecord | None) -> None:
         self.callback(record)

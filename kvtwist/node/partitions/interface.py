@@ -6,13 +6,16 @@ in memory, and `kvtwist.node.external.partitions` over another database.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Sequence
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
-from kvtwist.core.state.scan import FoundPage, ScanRange
+from kvtwist.core.state.machine import StateMachine
+from kvtwist.core.state.records import FoundRecord
+from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.errors import (
     DiskFull,
     StorageError,
@@ -22,7 +25,7 @@ from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 
 PAGES_AT_ONCE: Final = 2
-"""A node reads so many pages of scans at the same time. More would take the processor from all
+"""A node has so many reads of pages under way. More would take the processor from all
 other requests. A page that waits for other nodes does not count."""
 
 
@@ -81,6 +84,22 @@ class Watchable(Partitions, Protocol):
 
         :raises NotLeader: when another node leads it.
         """
+
+    def settled(
+        self, number: int, ranges: Sequence[KeyRange], advances: bool
+    ) -> Awaitable[StateMachine]:
+        """`catch_up`, and wait for the transactions in *ranges* that may be decided by now. Use
+        the result at once, and only to read what it has in memory.
+
+        :param advances: first bring log time up to the clock, if a key of *ranges* expires by that.
+        :raises KeyLocked: when one does not end in time.
+        """
+
+    def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
+        """A stale read at the leader."""
+
+    def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
+        """Whether a key of *ranges* may expire so soon in a partition that this node leads."""
 
 
 def readable(result: Any) -> Any:

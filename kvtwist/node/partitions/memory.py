@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
@@ -15,8 +15,9 @@ from kvtwist.core.state.commands import Advance, Command, SinglePut, stored_byte
 from kvtwist.core.state.logtime import LogClock
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
+from kvtwist.core.state.range_changes import is_due
 from kvtwist.core.state.records import FoundRecord, RecordTuple, with_time_left
-from kvtwist.core.state.scan import FoundPage, ScanRange
+from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.errors import (
     NotLeader,
     TooLarge,
@@ -206,6 +207,25 @@ class MemoryPartitions:
     def catch_up(self, number: int) -> Deferred[None]:
         self._owned(number)
         return succeed(None)
+
+    def settled(
+        self, number: int, ranges: Sequence[KeyRange], advances: bool
+    ) -> Deferred[StateMachine]:
+        partition = self._owned(number)
+        if advances:
+            partition.apply_command(Advance(partition.stamp_ms()))
+        return succeed(partition.machine)
+
+    def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
+        partition = self._owned(number)
+        record = partition.machine.get(key)
+        if record is not None and record[2]:
+            record = with_time_left(record, partition.stamp_ms())
+        return succeed(record)
+
+    def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
+        partitions = self._partitions.values()
+        return any(is_due(each.machine, ranges, each.stamp_ms() + span_ms) for each in partitions)
 
     def _owned(self, number: int) -> MemoryPartition:
         if not self.leads(number):

@@ -9,7 +9,8 @@ confirmed the leader, so it sees all earlier writes.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Awaitable, Sequence
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
@@ -17,21 +18,20 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.commands import Command, SinglePut, Write, uses_of
+from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Delete, Touch
-from kvtwist.core.state.scan import FoundPage, ScanPage, ScanRange
+from kvtwist.core.state.range_changes import is_due
+from kvtwist.core.state.records import FoundRecord
+from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import DiskFull, NotLeader, Overloaded, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
-from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.range_reads import PageReader, read_applied, settled
 from kvtwist.node.replication.replica import MakeCommand, Replica
 from kvtwist.node.replication.transport import RaftTransport
-from kvtwist.semaphore import Semaphore
-from kvtwist.storage.engine import Engine
-from kvtwist.storage.layout import TRANSACTION, group_key
-from kvtwist.storage.states import scan_end, scan_group
 from kvtwist.storage.store import Store, StoreCondition
 
 _OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum
@@ -44,7 +44,7 @@ class RaftPartitions:
     """
 
     def __init__(
-        self, name: str, host: ReplicaHost, store: Store, transport: RaftTransport
+        self, reactor: Any, name: str, host: ReplicaHost, store: Store, transport: RaftTransport
     ) -> None:
         self.history = host.history
         self.replicas = host.replicas
@@ -52,7 +52,7 @@ class RaftPartitions:
         self._host = host
         self._store = store
         self._transport = transport
-        self._pages = Semaphore(PAGES_AT_ONCE)
+        self._pages = PageReader(reactor, store, host.replicas)
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""
@@ -156,28 +156,19 @@ class RaftPartitions:
         return Deferred.fromCoroutine(opened())
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        replica = self.leading_replica(number)
+        return Deferred.fromCoroutine(self._pages.scan(self.leading_replica(number), wanted))
 
-        def read(engine: Engine) -> ScanPage:
-            items_end = group_key(TRANSACTION, replica.group + 1)
-            with engine.view(scan_end(engine, replica.group, wanted), items_end) as view:
-                return scan_group(view, replica.group, wanted)
+    def settled(
+        self, number: int, ranges: Sequence[KeyRange], advances: bool
+    ) -> Awaitable[StateMachine]:
+        return settled(self.leading_replica(number), ranges, advances)
 
-        def read_in_turn() -> Deferred[ScanPage]:
-            if self.replicas.all().get(replica.group) is not replica:  # its data may be gone
-                raise NotLeader(f"{self._name} no longer has partition {number}")
-            return self._store.read(read)
+    def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
+        return read_applied(self.leading_replica(number), key)
 
-        async def scan() -> FoundPage:
-            await replica.when_saved()
-            page = await self._pages.run(read_in_turn)
-            if page.has_expired(replica.stamp_ms()) and await replica.advance_time():
-                # It is read again, because an entry before the `Advance` may have been a touch.
-                await replica.applied_is_saved()
-                page = await self._pages.run(read_in_turn)
-            return page.found_at(replica.stamp_ms())
-
-        return Deferred.fromCoroutine(scan())
+    def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
+        led = [each for each in self.replicas.all().values() if each.leads]
+        return any(is_due(each.applier.machine, ranges, each.stamp_ms() + span_ms) for each in led)
 
     def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
         return self.leading_replica(number, or_voter).history

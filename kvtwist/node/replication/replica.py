@@ -192,10 +192,9 @@ class Replica:
         is_watched = history is not None and history.is_watched
         return is_watched or bool(self.lock_waits.waiting or self.parked_reads.by_key)
 
-    def read(self, key: bytes) -> Deferred[FoundRecord | None]:
-        """The record of *key*. The read is linearizable: it sees all writes that were answered
-        before."""
-        return self._started(DeferredReader(key))
+    def read(self, key: bytes, is_stale: bool = False) -> Deferred[FoundRecord | None]:
+        """The record of *key*, with all writes that were answered before, unless it *is_stale*."""
+        return self._started(DeferredReader(key, is_stale))
 
     def catch_up(self) -> Deferred[None]:
         """Fires when it has applied all writes that were answered before this call."""

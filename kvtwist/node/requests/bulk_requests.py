@@ -35,6 +35,7 @@ from kvtwist.errors import (
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.partitions.memory_bulk import MemoryBulk
+from kvtwist.node.requests.range_holds import held_error
 from kvtwist.node.requests.router import Router, rights_for
 from kvtwist.wire.codecs.error_codec import ANSWER_IS_FULL, pack_error, unpack_error
 from kvtwist.wire.commands import (
@@ -265,7 +266,7 @@ class BulkRequests:
         results = KeyResults(len(keys))
         at_once, is_owned = self._at_once, self._router.ownership()
         is_simple = command is not DeleteMany and arguments.get("request_ids") is None
-        if at_once is not None and is_simple and rights.has_all:
+        if at_once is not None and is_simple and rights.has_all and not self._router.holds.by_id:
             partitions = self._owned_partitions(is_owned, keys, values)
             if partitions is not None:
                 if values is None:
@@ -310,6 +311,8 @@ class BulkRequests:
         out, until the deadline."""
         deadline = self._router.deadline(arguments)
         positions = [*range(len(arguments["keys"]))]
+        if command is not GetMany and self._router.holds.by_id:
+            await self._wait_for_holds(arguments["keys"], deadline)
         for attempt in count():
             keys_by_leader = self._submit(_SINGLE[command], results, arguments, positions, rights)
             parts: list[Deferred[Any]] = [
@@ -328,6 +331,15 @@ class BulkRequests:
             if not await self._router.pause(attempt, deadline):
                 break
         return results.answer(command)
+
+    async def _wait_for_holds(self, keys: Sequence[bytes], deadline: float) -> None:
+        """:raises KeyLocked: at the deadline."""
+        released: Deferred[Any] = Deferred()
+        if self._router.holds.delays(keys, released.callback):
+            try:
+                await self._router.with_deadline(released, GetMany, deadline)
+            except Unavailable:
+                raise held_error() from None
 
     def _submit(
         self,

@@ -26,15 +26,17 @@ from typing import Any, Final, Protocol
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.cluster.topology import Member
+from kvtwist.core.state import operations
 from kvtwist.core.state.answers import Answer, Locked, Written
 from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.core.state.outcomes import Changed
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import KvtwistError
 from kvtwist.node.partitions.interface import Partitions
+from kvtwist.node.requests.range_holds import RangeHolds, held_error
 from kvtwist.wire.amp.boxes import VALUE_BYTES_MAX
 from kvtwist.wire.codecs.fast_codec import NOT_FOUND, expiring_answer, get_answer, put_answer
-from kvtwist.wire.commands import STALE, Get, Put
+from kvtwist.wire.commands import STALE, WRITES, Get, Put, Touch
 from kvtwist.wire.connection.connection import Arguments, PendingRequest
 
 _WRITE_ID_BYTES: Final = 24
@@ -50,6 +52,7 @@ class Routing(Protocol):
 
     partitions: Partitions
     late_writes: dict[tuple[int, bytes], DataRequest]
+    holds: RangeHolds
 
     def retry_or_fail(self, request: DataRequest, error: KvtwistError) -> None:
         """The replica here has no answer. Try the next leader, or fail *request* with *error*."""
@@ -129,7 +132,7 @@ class DataRequest(PendingRequest):
     def begin(self) -> None:
         router = self.router
         try:
-            if router.late_writes:
+            if router.late_writes or router.holds.by_id:
                 self.submit()
             else:  # the same without a call, for nearly all requests
                 self.is_proposed = True
@@ -139,10 +142,37 @@ class DataRequest(PendingRequest):
             router.retry_or_fail(self, error)
 
     def submit(self) -> None:
-        """Give the request to the replica here.
+        """Give the request to the replica here, as soon as no snapshot holds its keys.
 
         :raises KvtwistError: when nothing was done.
         """
+        router = self.router
+        may_wait = router.holds.by_id and self.command in WRITES
+        if (
+            may_wait
+            and router.partitions.leads(self.partition)
+            and router.holds.delays(self._changed_keys(), self._released)
+        ):
+            self.last_error = held_error()
+        else:
+            self.pass_on()
+
+    def _changed_keys(self) -> list[bytes]:
+        if "operations" not in self.arguments:
+            return [] if self.command is Touch else [self.key]
+        kept = operations.Touch, operations.Get
+        return [each.key for each in self.arguments["operations"] if not isinstance(each, kept)]
+
+    def _released(self, _: None) -> None:
+        if self.incoming is not None:
+            self.last_error = ""
+            try:
+                self.pass_on()
+            except KvtwistError as error:
+                self.router.retry_or_fail(self, error)
+
+    def pass_on(self) -> None:
+        """`submit`, whatever is held."""
         router = self.router
         if not (router.late_writes and self._join_late_write()):
             self.is_proposed = True

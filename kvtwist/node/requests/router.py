@@ -56,6 +56,7 @@ from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
 from kvtwist.node.partitions.interface import Partitions
 from kvtwist.node.requests.leader_cache import LeaderCache
+from kvtwist.node.requests.range_holds import RangeHolds
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.node.requests.transaction_request import Coordinating, TransactionRequest
 from kvtwist.node.ticks import LOCK_WAIT_TICKS, TICK_SECONDS
@@ -117,6 +118,7 @@ class Router:
         self._cluster = cluster
         self.partitions = partitions
         self.late_writes: dict[tuple[int, bytes], DataRequest] = {}
+        self.holds = RangeHolds(timeouts)
         self._peers = peers
         self._limits = limits
         self._timeouts = timeouts
@@ -140,6 +142,7 @@ class Router:
         """Refuse new requests."""
         self._stopping = True
         self._topology = None
+        self.holds.end_all()
 
     def retry_or_fail(self, request: DataRequest, error: KvtwistError) -> None:
         """The replica here does not lead, or has lost the leadership.

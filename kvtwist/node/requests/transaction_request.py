@@ -90,9 +90,9 @@ class TransactionRequest(DataRequest):
         except KvtwistError as error:
             self.router.retry_or_fail(self, error)
 
-    def submit(self) -> None:
+    def pass_on(self) -> None:
         if self._coordinator is None or not self._coordinator.take_over(self):
-            super().submit()
+            super().pass_on()
 
     def abandon(self) -> None:
         super().abandon()

@@ -201,6 +201,10 @@ class Blobs(Blob):
     faster to read and write.
     """
 
+    def __init__(self, optional: bool = False, items_max: int = BLOBS_MAX) -> None:
+        super().__init__(optional)
+        self._items_max = items_max
+
     def to_bytes(self, value: Sequence[bytes | None]) -> bytes:
         present: Sequence[Any] = value
         try:
@@ -213,9 +217,9 @@ class Blobs(Blob):
 
     def from_bytes(self, data: bytes) -> Sequence[bytes | None]:
         count = int.from_bytes(data[:4], "big")
-        if count > BLOBS_MAX:
+        if count > self._items_max:
             raise ValueError(
-                f"the list has {count:,} items; no node accepts more than {BLOBS_MAX:,}"
+                f"the list has {count:,} items; no node accepts more than {self._items_max:,}"
             )
         start = 4 + 4 * count
         if len(data) < start:

@@ -139,6 +139,22 @@ async def scan_in_reverse(t):
     assert [item.key async for item in t.kv.scan(t.prefix, reverse=True)] == t.listed[::-1]
 
 
+@row("scan")
+async def snapshot(t):
+    await t.fault()
+    assert [item.key async for item in t.kv.scan(t.prefix, snapshot=True)] == t.listed
+
+
+@row("range_copy", "change_probe")
+async def kept_copy(t):
+    ranges = [(t.prefix, None, None)]
+    copy, probe = t.kv.range_copy(ranges, 1 << 20), t.kv.change_probe(ranges)
+    await t.fault()
+    await copy.refresh()
+    assert [item.key for item in copy.items()] == t.listed
+    assert await probe.has_changed(0) is None
+
+
 async def ends_after(t, waiting, act):
     """The result of a call that waits since before the fault, until another client acts."""
     waiting = Deferred.fromCoroutine(_awaited(waiting))

@@ -62,6 +62,10 @@ PutMany           yes    -     -        -      -        no     yes     no     ye
 DeleteMany        yes    -     -        -      -        no     yes     no     yes    yes
 Scan              yes    -     -        -      -        yes    yes     no     yes    yes
 ScanReverse       yes    -     -        -      -        yes    yes     no     yes    yes
+ScanMany          yes    -     -        -      -        yes    yes     no     yes    yes
+ReadChanges       yes    -     -        -      -        yes    yes     no     yes    yes
+HoldRanges        yes    -     -        -      -        yes    yes     no     yes    yes
+ReadSnapshot      yes    -     -        -      -        yes    yes     yes    yes    yes
 Watch             yes    -     -        -      -        yes    yes     no     yes    yes
 Wait              yes    -     -        -      -        yes    yes     no     yes    yes
 PauseTransactions yes    -     -        -      -        no     no      no     yes    yes
@@ -88,6 +92,7 @@ revoked; clients that may read ``a:``,
 write ``a:``, and write ``b:``; an admin; a node. ``-`` means that there is no connection."""
 
 KEY = b"a:1"
+RANGES = {"starts": [b"a:"], "ends": [b"a;"]}
 ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.Hello: Handshake().arguments(),
     commands.Ping: {},
@@ -119,6 +124,10 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.DeleteMany: {"keys": [KEY]},
     commands.Scan: {"partition": 0, "start": b"a:", "end": b"a;"},
     commands.ScanReverse: {"partition": 0, "start": b"a:", "end": b"a;"},
+    commands.ScanMany: {"numbers": [0], "start": b"a:", "end": b"a;"},
+    commands.ReadChanges: {"numbers": [0], "revisions": [0], "times": [0], **RANGES},
+    commands.HoldRanges: {"hold": 1, **RANGES},
+    commands.ReadSnapshot: {"bytes_max": 1000, **RANGES},
     commands.Watch: {"watched": [0], "prefix": b"a:"},
     commands.Wait: {"key": KEY, "version": 77, "timeout_ms": 1},
     commands.PauseTransactions: {"paused": False},

@@ -5,6 +5,8 @@ from __future__ import annotations
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.errors import NotLeader
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE
+from kvtwist.node.replication.range_reads import PAGES_PER_JOB_MAX
 from tests.durable import DurableCase
 from tests.inside import partitions_of
 
@@ -20,6 +22,6 @@ class QueueTests(DurableCase):
         others = {id: each for id, each in self.replicas().all().items() if id != group_of(0)}
         self.patch(self.replicas(), "all", lambda: others)
         self.cluster.run(1.0)
-        for page in pages[2:]:
+        for page in pages[PAGES_AT_ONCE * PAGES_PER_JOB_MAX :]:
             self.failureResultOf(page, NotLeader)
         self.assertEqual(self.result(partitions.scan(1, wanted)).records, [])

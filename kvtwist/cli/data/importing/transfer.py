@@ -15,7 +15,6 @@ from kvtwist.cli.data.many_keys import AT_ONCE
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.extent import Extent, reworded
 from kvtwist.cli.progress import ProgressLine
-from kvtwist.cli.run import all_of
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
@@ -27,6 +26,7 @@ from kvtwist.errors import (
     OutcomeUnknown,
     TooLarge,
 )
+from kvtwist.gather import all_of
 from kvtwist.node.limits import Limits
 
 CHUNK_BYTES: Final = 8 << 20

@@ -1,0 +1,257 @@
+"""A copy of some ranges that can be brought to one moment, without a log entry or a right to write.
+
+1. Scan each partition, and note the revision and log time of its first page.
+2. In a *round*, ask all leaders for the changes since then, and apply them.
+3. If a round changes nothing, each partition was as in the copy when that round began. One round is
+   enough for a single partition that says so. Otherwise repeat it.
+4. After `PLAIN_ROUNDS`, have new writes wait (`kvtwist.node.requests.range_holds`). Safety does not
+   depend on that.
+
+A long scan has rounds between its pages, or other keys' writes could push its changes out of the
+history. A partition that has lost them all the same is scanned again.
+
+A gateway reads the ranges from one moment of its engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+from itertools import count
+from typing import Final
+
+from kvtwist.api.records import Item
+from kvtwist.client.cursor import Position
+from kvtwist.client.scan import ScanArguments, items_of, selected
+from kvtwist.client.sending.retries import whole_ms
+from kvtwist.client.sending.scan_pages import ask_for_pages
+from kvtwist.client.snapshots.old_nodes import was_written
+from kvtwist.client.snapshots.rounds import UNKNOWN_COMMAND, Mark, Rounds
+from kvtwist.core.address import Address
+from kvtwist.core.state.scan import ITEM_BYTES
+from kvtwist.errors import TooLarge, Unavailable, UnknownCommand
+from kvtwist.gather import all_of
+from kvtwist.wire.commands import ReadSnapshot
+from kvtwist.wire.pages import ATOMIC, FORGOTTEN, WRITTEN, Page, Paged, range_arguments
+
+PLAIN_ROUNDS: Final = 3
+HELD_ROUNDS_MIN: Final = 5
+"""So many are tried, however slow they are."""
+_EXPIRED: Final = 1 << 17
+"""A flag of the client's own: keys of the copy have expired, and none was written."""
+
+
+class RangeCopy:
+    """Use one `refresh` at a time. After an error, the next one begins anew.
+
+    :ivar bytes_max: over this `size_bytes`, `refresh` raises `TooLarge`.
+    :ivar size_bytes: of the keys and values, with `ITEM_BYTES` for each.
+    :ivar position: from where a watch misses nothing.
+    """
+
+    def __init__(self, rounds: Rounds, random: Callable[[], float], bytes_max: int) -> None:
+        self._rounds = rounds
+        self._source = rounds.source
+        self._random = random
+        self._items: dict[int, dict[bytes, Item]] = {}
+        self._marks: dict[int, Mark] = {}
+        self._has_changed = False
+        self.bytes_max = bytes_max
+        self.size_bytes = 0
+        self.position = Position()
+
+    def items(self) -> list[Item]:
+        """In the order of their keys. TTLs are those at which each key was last read."""
+        return sorted([item for each in self._items.values() for item in each.values()])
+
+    @property
+    def revision(self) -> int | None:
+        """If all keys are in one partition: later changes get higher versions than this."""
+        return next(iter(self._marks.values())).revision if len(self._marks) == 1 else None
+
+    async def refresh(self, is_atomic: bool = True) -> bool:
+        """Bring it to a moment within this call. Returns whether it may have changed.
+
+        :param is_atomic: if not, each partition may be of another moment, which is cheaper.
+        """
+        marks, self._marks, self._has_changed = self._marks, {}, not self._marks
+        partition_map, numbers = await self._rounds.locate()
+        if not (partition_map.engine and await self._read_gateway(marks)):
+            key_count = sum(map(len, self._items.values())) if marks else None
+            await self._scan([each for each in numbers if each not in marks], marks)
+            await self._converge(marks, is_atomic and len(numbers) > 1, key_count)
+        self._marks = marks
+        self.position.begin(partition_map.cluster_id, numbers)
+        self.position.revisions = {number: mark.revision for number, mark in marks.items()}
+        return self._has_changed
+
+    async def _converge(
+        self, marks: dict[int, Mark], is_together: bool, key_count: int | None
+    ) -> None:
+        """:param key_count: if the copy was kept."""
+        seconds, timeout_seconds = self._source.runner.seconds, self._source.timeout_seconds
+        numbers, deadline = [*marks], seconds() + timeout_seconds
+        hold = 0
+        try:
+            for tries in count(1):
+                own = {number: marks[number] for number in numbers}
+                pages = await self._rounds.read(own, tries == 1, key_count if tries == 1 else None)
+                notes = await self._take(pages, marks)
+                unsettled = [each for each in numbers if not _is_settled(notes[each], is_together)]
+                if not unsettled:
+                    return
+                numbers = numbers if is_together else unsettled
+                if tries > PLAIN_ROUNDS + HELD_ROUNDS_MIN and seconds() > deadline:
+                    raise _restless(notes.values(), timeout_seconds)
+                if tries >= PLAIN_ROUNDS:
+                    hold = hold or 1 + int(self._random() * 2**53)
+                    self._rounds.hold(hold, _only_expired(notes.values()))
+        except GeneratorExit:  # the garbage collector must send nothing
+            hold = 0
+            raise
+        finally:
+            if hold:
+                self._rounds.release(hold)
+
+    async def _take(self, pages: dict[int, Page], marks: dict[int, Mark]) -> dict[int, int]:
+        """Finish a round. Returns the flags of each partition; none if it has not changed."""
+        notes = {}
+        for number, page in pages.items():
+            notes[number] = page.note
+            if not page.note & (FORGOTTEN | UNKNOWN_COMMAND):
+                marks[number] = Mark(page.revision, page.time_ms)
+                if self._apply(number, page):
+                    self._has_changed = True
+                    notes[number] |= 0 if page.note & WRITTEN else _EXPIRED
+                if not notes[number] & ~ATOMIC:
+                    notes[number] = 0
+        await self._scan([each for each in pages if notes[each] & FORGOTTEN], marks)
+        if old := [each for each in pages if notes[each] & UNKNOWN_COMMAND]:
+            notes |= await self._compare(old, marks)
+        return notes
+
+    async def _compare(self, numbers: Sequence[int], marks: dict[int, Mark]) -> dict[int, int]:
+        """A round with leaders of release 0.3.0, which have only scans and watches."""
+        before = {number: (marks[number], self._versions(number)) for number in numbers}
+        await self._scan(numbers, marks)
+        notes = dict.fromkeys(numbers, UNKNOWN_COMMAND)
+        for number, (mark, versions) in before.items():
+            if versions == self._versions(number):
+                revisions = mark.revision, marks[number].revision
+                if not await was_written(self._rounds, number, *revisions):
+                    notes[number] = 0
+        return notes
+
+    async def _scan(self, numbers: Sequence[int], marks: dict[int, Mark]) -> None:
+        """Replace the items and the marks of these partitions."""
+        if not numbers:
+            return
+        self._has_changed = True
+        for number in numbers:
+            self._clear(number)
+            marks.pop(number, None)
+        source, wanted = self._source, self._rounds.wanted
+        bounds: list[dict[int, bytes | None]] = [dict.fromkeys(numbers) for _ in wanted]
+        while any(bounds):
+            reading = (
+                source.pages.read(source.timeout_seconds, each.page_arguments(), own)
+                for each, own in zip(wanted, bounds, strict=True)
+            )
+            waves, first = await all_of(reading), dict[int, Mark]()
+            for number, page in [pair for wave in waves for pair in wave.items()]:
+                mark = Mark(page.revision, page.time_ms)
+                first[number] = Mark(*map(min, mark, first.get(number, mark)))
+                self._apply(number, page)
+            marks |= first | marks
+            bounds = [
+                {n: p.next_key for n, p in wave.items() if p.next_key is not None} for wave in waves
+            ]
+            if any(bounds):
+                await self._keep_up(numbers, marks)
+
+    async def _keep_up(self, numbers: Sequence[int], marks: dict[int, Mark]) -> None:
+        """Apply the changes so far. A partition that has forgotten some says so again later."""
+        pages = await self._rounds.read({number: marks[number] for number in numbers}, False)
+        for number, page in pages.items():
+            if not page.note & (FORGOTTEN | UNKNOWN_COMMAND):
+                marks[number] = Mark(page.revision, page.time_ms)
+                self._apply(number, page)
+
+    async def _read_gateway(self, marks: dict[int, Mark]) -> bool:
+        """Returns false if it runs release 0.3.0 or an earlier one."""
+        calls, rounds = self._source.calls, self._rounds
+        common = range_arguments(sorted(rounds.ranges, key=lambda each: each.start))
+        common |= {"keys_only": rounds.keys_only, "bytes_max": self.bytes_max}
+
+        async def ask(address: Address, numbers: Sequence[int], seconds: float) -> Sequence[Paged]:
+            arguments = common | {"timeout_ms": whole_ms(seconds)}
+            return await ask_for_pages(calls, address, ReadSnapshot, arguments, numbers, seconds)
+
+        try:
+            page = (await calls.ask_leaders([0], ask, self._source.timeout_seconds))[0]
+        except UnknownCommand:
+            return False
+        before = self._versions(0)
+        self._clear(0)
+        self._apply(0, page)
+        self._has_changed = self._has_changed or before != self._versions(0)
+        marks[0] = Mark(page.revision, 0)
+        return True
+
+    def _versions(self, number: int) -> dict[bytes, int]:
+        return {key: item.version for key, item in self._items.get(number, {}).items()}
+
+    def _clear(self, number: int) -> None:
+        self.size_bytes -= sum(map(_size_bytes, self._items.pop(number, {}).values()))
+
+    def _apply(self, number: int, page: Page) -> bool:
+        """Returns whether a key was new, had another version, or is gone."""
+        items, has_changed = self._items.setdefault(number, {}), False
+        for item in items_of(page):
+            old = items.pop(item.key, None)
+            has_changed = has_changed or item.version != (old.version if old else 0)
+            if old:
+                self.size_bytes -= _size_bytes(old)
+            if item.version:
+                items[item.key] = item
+                self.size_bytes += _size_bytes(item)
+        if self.size_bytes > self.bytes_max:
+            raise TooLarge(
+                f"a snapshot has at most {self.bytes_max:,} bytes, in which each key counts "
+                f"{ITEM_BYTES} more: use a longer prefix, or scan without a snapshot",
+                limit=self.bytes_max,
+            )
+        return has_changed
+
+
+async def snapshot(
+    copy: RangeCopy, wanted: ScanArguments, position: Position
+) -> AsyncGenerator[Item, None]:
+    """`kvtwist.client.scan.scan` of one moment."""
+    copy.position = position
+    await copy.refresh()
+    items = copy.items()
+    del copy
+    for item in selected(reversed(items) if wanted.reverse else items, wanted):
+        yield item
+
+
+def _is_settled(note: int, is_together: bool) -> bool:
+    return not note or (not is_together and bool(note & ATOMIC))
+
+
+def _only_expired(notes: Collection[int]) -> bool:
+    return any(each & _EXPIRED for each in notes) and not any(each & WRITTEN for each in notes)
+
+
+def _size_bytes(item: Item) -> int:
+    return len(item.key) + len(item.value) + ITEM_BYTES
+
+
+def _restless(notes: Iterable[int], timeout_seconds: float) -> Unavailable:
+    is_old = any(each & UNKNOWN_COMMAND for each in notes)
+    why = (
+        "release 0.3.0 cannot make writers wait: upgrade all nodes" if is_old else "it is too slow"
+    )
+    return Unavailable(
+        f"the keys of the snapshot kept changing for {timeout_seconds:g} s, and {why}"
+    )

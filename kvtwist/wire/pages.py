@@ -1,0 +1,129 @@
+"""The pages of several partitions in an answer to `ScanMany`, `ReadChanges` or `ReadSnapshot`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from kvtwist.core.state.scan import FoundPage, KeyRange
+from kvtwist.errors import KvtwistError, MalformedRequest, OutcomeUnknown
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.codecs.error_codec import pack_error, unpack_error
+
+ANSWER_RECORDS_MAX: Final = 16_000
+ANSWER_BYTES_MAX: Final = 2 << 20
+"""The pages of an answer share these. The page that goes over the bytes is the last with keys."""
+RANGES_MAX: Final = 4
+
+WRITTEN: Final = 1
+"""A key of the ranges was put or deleted. Without it, the keys of the page have only expired."""
+MORE: Final = 2
+"""There may be further changes."""
+FORGOTTEN: Final = 4
+"""The changes are unknown. The page has no keys, and the present revision and log time."""
+ATOMIC: Final = 8
+"""With these changes, the ranges are as they were at one moment in this partition."""
+
+
+class Page(NamedTuple):
+    """Records of one partition, in columns.
+
+    :ivar values: empty if they were not wanted.
+    :ivar versions: 0 for a key that is gone.
+    :ivar ttls: in ms, 0 for a key that stays. Empty if all do.
+    :ivar time_ms: with *revision*, where `ReadChanges` goes on.
+    :ivar note: the flags of `ReadChanges`, or the number of keys that `ScanMany` has counted.
+    """
+
+    keys: Sequence[bytes] = ()
+    values: Sequence[bytes] = ()
+    versions: Sequence[int] = ()
+    ttls: Sequence[int] = ()
+    next_key: bytes | None = None
+    revision: int = 0
+    time_ms: int = 0
+    note: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(map(len, self.keys)) + sum(map(len, self.values))
+
+
+Paged: TypeAlias = Page | KvtwistError
+
+_FAILED: Final = Page()
+_NUMBERS: Final = 4
+
+
+def page_of(found: FoundPage, keys_only: bool, note: int = 0) -> Page:
+    ends = found.next_key, found.revision, found.log_time_ms, note
+    if not found.records:
+        return Page((), (), (), (), *ends)
+    keys, records = zip(*found.records, strict=True)
+    values, versions, ttls = zip(*records, strict=True)
+    return Page(keys, () if keys_only else values, versions, ttls if any(ttls) else (), *ends)
+
+
+def answer_of(results: Sequence[Paged]) -> Values:
+    pages = [each if isinstance(each, Page) else _FAILED for each in results]
+    answer: Values = {
+        "keys": [key for each in pages for key in each.keys],
+        "values": [value for each in pages for value in each.values] or None,
+        "versions": [version for each in pages for version in each.versions],
+        "next_keys": [each.next_key for each in pages],
+        "numbers": [number for each in pages for number in (len(each.keys), *each[-3:])],
+    }
+    if any(each.ttls for each in pages):
+        answer["ttls"] = [ttl for each in pages for ttl in each.ttls or (0,) * len(each.keys)]
+    if any(each is _FAILED for each in pages):
+        answer["errors"] = [None if isinstance(r, Page) else pack_error(r) for r in results]
+    return answer
+
+
+def pages_of(answer: Values, count: int) -> list[Paged]:
+    """The reverse of `answer_of`.
+
+    :raises OutcomeUnknown: when its lists do not fit together, or are not those of *count* pages.
+    """
+    numbers, next_keys = answer["numbers"], answer["next_keys"]
+    errors = answer["errors"] or (None,) * count
+    columns = checked_columns(answer)
+    is_whole = len(numbers) / _NUMBERS == len(next_keys) == len(errors) == count
+    if not is_whole or sum(numbers[::_NUMBERS]) != len(columns[0]):
+        raise OutcomeUnknown("the node's answer contradicts itself: another number of pages")
+    pages: list[Paged] = []
+    end = 0
+    for at, error in enumerate(errors):
+        size, revision, time_ms, note = numbers[_NUMBERS * at : _NUMBERS * (at + 1)]
+        start, end = end, end + size
+        keys, values, versions, ttls = (each[start:end] for each in columns)
+        page = Page(keys, values, versions, ttls, next_keys[at], revision, time_ms, note)
+        pages.append(page if error is None else unpack_error(error))
+    return pages
+
+
+def checked_columns(answer: Values) -> tuple[Any, Any, Any, Any]:
+    """Keys, values, versions and TTLs.
+
+    :raises OutcomeUnknown: when they do not fit together.
+    """
+    keys, versions = answer["keys"], answer["versions"]
+    values, ttls = answer["values"] or (), answer["ttls"] or ()
+    if not len(keys) == len(versions) == len(values or keys) == len(ttls or keys):
+        raise OutcomeUnknown("the lists in the node's answer have different lengths")
+    return keys, values, versions, ttls
+
+
+def range_arguments(ranges: Sequence[KeyRange]) -> Values:
+    return {"starts": [each.start for each in ranges], "ends": [each.end for each in ranges]}
+
+
+def ranges_of(arguments: Values) -> list[KeyRange]:
+    """The reverse of `range_arguments`.
+
+    :raises MalformedRequest: when they are too many, or not whole.
+    """
+    starts, ends = arguments["starts"], arguments["ends"]
+    if len(starts) != len(ends) or len(starts) > RANGES_MAX or None in starts:
+        raise MalformedRequest(f"a request has up to {RANGES_MAX} starts, and an end for each")
+    return [*map(KeyRange, starts, ends)]
