@@ -20,7 +20,9 @@ class ApiLimits:
 
     value_bytes_max: int = setting(_API.value_bytes_max, "The largest value.")
     operations_max: int = setting(_API.operations_max, "Operations in one transaction.")
-    listing_bytes_max: int = setting(_API.listing_bytes_max, "The largest listing.")
+    listing_bytes_max: int = setting(
+        _API.listing_bytes_max, "The largest listing. One of names may be 3 times as large."
+    )
     waiters_max: int = setting(_API.waiters_max, "Blocking queries at the same time.")
 
 

@@ -14,8 +14,8 @@ from typing import Any, Final, Generic, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.errors import OutcomeUnknown, Unavailable
-from kvtwist.semaphore import Semaphore
+from kvtwist.errors import KeyLocked, OutcomeUnknown, Unavailable
+from kvtwist.http.consul.turns import Turns
 
 QUEUE_SECONDS_MAX: Final = 30.0
 
@@ -23,24 +23,20 @@ _Job = TypeVar("_Job")
 _Result = TypeVar("_Result")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Member(Generic[_Job]):
     job: _Job
     answer: Deferred[Any]
     writes: bool
+    is_last: bool
     has_begun: bool = False
     timer: Any = None
-
-    def stop_timer(self, result: _Result) -> _Result:
-        if self.timer.active():
-            self.timer.cancel()
-        return result
 
 
 class Groups(Generic[_Job, _Result]):
     """:param work: returns a result for each job of a group, within *timeout_seconds*.
-    :param at_once: so many groups run at most; 0: all. Jobs then outlast their timeouts while
-        others succeed, by up to `QUEUE_SECONDS_MAX`.
+    :param at_once: so many groups run at most; 0: all. *work* may then take longer while the
+        cluster answers, and so may jobs that wait, by up to `QUEUE_SECONDS_MAX`.
     """
 
     def __init__(
@@ -53,35 +49,61 @@ class Groups(Generic[_Job, _Result]):
         self._reactor = reactor
         self._work = work
         self._timeout_seconds = timeout_seconds
-        self._turns = Semaphore(at_once) if at_once else None
-        self._progress_deadline = -inf
+        self._turns = Turns(at_once) if at_once else None
+        self._failed_at = -inf
+        self._overdue: dict[_Member[_Job], None] = {}
         self._waiting: dict[Hashable, list[_Member[_Job]]] = {}
 
-    def run(self, subject: Hashable, job: _Job, writes: bool = False) -> Deferred[_Result]:
-        """A job that is cancelled before its turn is left out."""
-        member, is_first = _Member(job, Deferred(), writes), subject not in self._waiting
+    def has(self, subject: Hashable) -> bool:
+        """Whether a group of *subject* runs or waits."""
+        return subject in self._waiting
+
+    def run(
+        self, subject: Hashable, job: _Job, writes: bool = False, is_last: bool = False
+    ) -> Deferred[_Result]:
+        """A job that is cancelled before its turn is left out.
+
+        :param is_last: whether it gives way to other jobs.
+        """
+        member, is_first = _Member(job, Deferred(), writes, is_last), subject not in self._waiting
         self._waiting.setdefault(subject, []).append(member)
-        if not is_first or (self._turns and not self._turns.tokens):
-            self._time(member, self._reactor.seconds() + self._timeout_seconds)
-            member.answer.addBoth(member.stop_timer)
+        if not is_first or (self._turns and not self._turns.free):
+            arrived_at = self._reactor.seconds()
+            member.timer = self._reactor.callLater(
+                self._timeout_seconds, self._is_overdue, member, arrived_at
+            )
+            member.answer.addBoth(self._answered, member)
         if is_first:
             Deferred.fromCoroutine(self._serve(subject))
         return member.answer
 
-    def _time(self, member: _Member[_Job], deadline: float, reached: float = -inf) -> None:
-        end = max(deadline, min(self._progress_deadline, deadline + QUEUE_SECONDS_MAX))
-        if end > reached:
-            seconds = max(0, end - self._reactor.seconds())
-            member.timer = self._reactor.callLater(seconds, self._time, member, deadline, end)
-            return
+    def _answered(self, result: _Result, member: _Member[_Job]) -> _Result:
+        self._overdue.pop(member, None)
+        if member.timer.active():
+            member.timer.cancel()
+        return result
+
+    def _is_overdue(self, member: _Member[_Job], arrived_at: float) -> None:
+        if self._turns and self._failed_at < arrived_at:
+            self._overdue[member] = None
+            member.timer = self._reactor.callLater(QUEUE_SECONDS_MAX, self._give_up, member)
+        else:
+            self._give_up(member)
+
+    def _give_up(self, member: _Member[_Job]) -> None:
         error = OutcomeUnknown if member.writes and member.has_begun else Unavailable
         why = "the cluster has no quorum, or is too busy"
-        member.answer.errback(error(f"no answer within {self._timeout_seconds:g} s: {why}"))
+        if not member.answer.called:
+            member.answer.errback(error(f"no answer within {self._timeout_seconds:g} s: {why}"))
 
     async def _serve(self, subject: Hashable) -> None:
         waiting, turns = self._waiting[subject], self._turns
         while waiting:
-            await (turns.run(self._run_group, waiting) if turns else self._run_group(waiting))
+            if turns:
+                await turns.take(all(each.is_last for each in waiting))
+            await self._run_group(waiting)
+            if turns:
+                turns.give_back()
         del self._waiting[subject]
 
     async def _run_group(self, waiting: list[_Member[_Job]]) -> None:
@@ -91,12 +113,16 @@ class Groups(Generic[_Job, _Result]):
             return
         for each in group:
             each.has_begun = True
+        is_outage = False
         try:
             results = await self._work([each.job for each in group])
-            if self._turns:
-                self._progress_deadline = self._reactor.seconds() + self._timeout_seconds
-        except Exception:
+        except Exception as error:
             results = [Failure()] * len(group)
+            is_outage = isinstance(error, Unavailable) and not isinstance(error, KeyLocked)
         for each, result in zip(group, results, strict=True):
             if not each.answer.called:
                 each.answer.callback(result)
+        if is_outage:
+            self._failed_at = self._reactor.seconds()
+            for each in [*self._overdue]:
+                self._give_up(each)

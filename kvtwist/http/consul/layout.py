@@ -11,6 +11,8 @@
     Outlives the session by its lock-delay.
 ``v/HASH``
     A hash of the last listing of a prefix. Its version gives the index.
+``r/HASH``
+    The same and a revision, which gives the index, if ``--prefix`` has a hash tag.
 """
 
 from __future__ import annotations
@@ -48,8 +50,9 @@ class Layout:
         if _has_braces(prefix) and tag(prefix) == prefix:
             raise ConfigurationError("braces in --prefix must be a hash tag, as in {app}:")
         self.prefix = prefix
+        self.has_tag = _has_braces(prefix)
         self.hidden = meta_prefix
-        self._own = meta_prefix + (b"{%s}" % tag(prefix) if _has_braces(prefix) else b"")
+        self._own = meta_prefix + (b"{%s}" % tag(prefix) if self.has_tag else b"")
         self.sidecars = self._own + b"m/"
         self.sessions = self._own + b"s/"
 
@@ -73,8 +76,12 @@ class Layout:
     def grace(self, session: str) -> bytes:
         return b"%sg/{%s}" % (self._own, session.encode())
 
-    def view(self, prefix: bytes) -> bytes:
-        return self._own + b"v/" + blake2b(prefix, digest_size=16).hexdigest().encode()
+    def view(self, prefix: bytes, separator: bytes = b"") -> bytes:
+        """No prefix has a byte that is not UTF-8."""
+        return self._own + b"v/" + _hashed(prefix + b"\xff" + separator if separator else prefix)
+
+    def revision(self, prefix: bytes) -> bytes:
+        return self._own + b"r/" + _hashed(prefix)
 
 
 def entry_of(key: bytes, record: Record | Item, sidecar: Record | Item | None) -> Entry:
@@ -93,6 +100,10 @@ def unpack(sidecar: bytes) -> Extras:
             case [int(flags), int(lock_index), str(session), str(behavior), *_]:
                 return Extras(flags, lock_index, session, behavior)
     return PLAIN
+
+
+def _hashed(name: bytes) -> bytes:
+    return blake2b(name, digest_size=16).hexdigest().encode()
 
 
 def _has_braces(key: bytes) -> bool:

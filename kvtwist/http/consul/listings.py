@@ -1,167 +1,225 @@
-"""The keys of a prefix at one moment, and their index.
-
-A scan is no snapshot. So a second scan has to find the same versions. If it does not, the keys are
-read atomically, and a further scan has to find no others.
-
-Versions of different partitions cannot be compared, and a deleted key has none. So the index comes
-from a record with a hash of the listing, which whoever finds another hash replaces. All proxies
-then agree, the index grows with deletions too, and writes to other keys do not change it.
-"""
+"""The keys of a prefix. A listing is kept, so reading it again costs only a look at the changes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from hashlib import blake2b
-from typing import Final
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
+from typing import Final, NamedTuple
 
-from kvtwist.client import Client, Item, Scan
-from kvtwist.errors import (
-    DiskFull,
-    Forbidden,
-    OutcomeUnknown,
-    TooLarge,
-    Unavailable,
-    VersionMismatch,
-)
-from kvtwist.http.consul.layout import entry_of
-from kvtwist.http.consul.store import KEYS_MAX, Store, together
+from kvtwist.client import Item
+from kvtwist.errors import TooLarge
+from kvtwist.http.consul import replies
+from kvtwist.http.consul.indexes import Digest, exact_index, index_of
+from kvtwist.http.consul.layout import entry_of, unpack
+from kvtwist.http.consul.replies import Form
+from kvtwist.http.consul.store import Store, together
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
+from kvtwist.http.messages import Response
 
-ENTRY_BYTES: Final = 256
-"""A key counts so much more than its name and value."""
-VIEW_TTL_SECONDS: Final = 24 * 3600
-RESTLESS: Final = (
-    "the keys of this prefix kept changing: ask with ?stale for a listing that is not of one moment"
-)
-
-
-async def snapshot(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
-    while True:
-        entries, _ = await _settled(store, prefix, deadline)
-        first = {each.key: each.index // 2 for each in entries}
-        again = await _versions(store, prefix, deadline)
-        if again == first:
-            return entries
-        with suppress(TooLarge):
-            return await _read(store, prefix, {*first, *again}, deadline)
-        store.check_time(deadline, RESTLESS)
+NAMES_FACTOR: Final = 3
+"""A list of names may be so much larger than the limit: the proxy keeps nothing but its JSON."""
+HOLDER_BYTES: Final = 128
+COPY_FACTOR: Final = 3
+"""A copy needs so much more memory than it counts."""
+RESTLESS: Final = "the time is up: the cluster is slow, or sessions and indexes keep changing"
 
 
-async def stale(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
-    """Each key may be of another moment."""
-    before = await _sidecars(store, prefix, deadline)
-    entries, after = await _settled(store, prefix, deadline)
-    found: dict[bytes, Entry | None] = {each.key: each for each in entries}
+class Listed(NamedTuple):
+    """:ivar number: the index.
+    :ivar sessions: which hold one of the keys.
+    """
 
-    async def read_again(key: bytes) -> None:  # its value may be that of either sidecar
-        found.update((await store.read([key], deadline)).entries)
-
-    await together(read_again(key) for key in found if before.get(key) != after.get(key))
-    return [*filter(None, found.values())]
+    response: Response
+    number: int
+    sessions: list[str]
 
 
-async def names(store: Store, prefix: bytes, deadline: float) -> list[Entry]:
-    """Without values, and not of one moment."""
-    return (await _settled(store, prefix, deadline, keys_only=True))[0]
+_NOT_READ: Final = Listed(Response(500, b""), 0, [])
 
 
-async def _settled(
-    store: Store, prefix: bytes, deadline: float, keys_only: bool = False
-) -> tuple[list[Entry], dict[bytes, Item]]:
-    """Also returns the sidecars, which are read after the values."""
-    while True:
-        items = await scan(store, prefix, deadline, keys_only)
-        sidecars = await _sidecars(store, prefix, deadline) if items else {}
-        entries = [entry_of(each.key, each, sidecars.get(each.key)) for each in items]
-        if not await store.settle(entries, deadline):
-            return entries, sidecars
+class Listing:
+    """Use one `read` at a time, and none after an error.
+
+    :ivar size_bytes: what counts for the limit.
+    """
+
+    def __init__(self, store: Store, prefix: bytes, form: Form) -> None:
+        self._store = store
+        self._prefix = prefix
+        self._form = form
+        self._digest = b""
+        self._last = _NOT_READ
+        self.size_bytes = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        return len(self._last.response.body)
+
+    async def read(self, bytes_max: int, known: int) -> Listed:
+        """:param known: an index that a client has. Another proxy may have raised it.
+        :raises TooLarge: as soon as it is over *bytes_max*.
+        """
+        raise NotImplementedError
+
+    def _needs_index(self, known: int) -> bool:
+        return self._last.number <= UNKNOWN_INDEX or self._last.number < known
 
 
-async def _sidecars(store: Store, prefix: bytes, deadline: float) -> dict[bytes, Item]:
-    found = await scan(store, store.layout.sidecars + prefix, deadline)
-    return {store.layout.key_of(each.key): each for each in found}
+class Entries(Listing):
+    """Keys with their values and sidecars, or sessions.
+
+    :param is_stale: each partition may be of another moment. A key is still of its sidecar's.
+    """
+
+    def __init__(self, store: Store, prefix: bytes, form: Form, is_stale: bool) -> None:
+        super().__init__(store, prefix, form)
+        ranges = [*_visible(store, prefix, prefix)]
+        if form.name != "sessions":
+            ranges.append((store.layout.sidecars + prefix, None, None))
+        self._copy = store.client.range_copy(ranges, 0)
+        self._is_atomic = not is_stale and form.name != "sessions"
+        self._held: list[Entry] = []
+
+    @property
+    def memory_bytes(self) -> int:
+        return super().memory_bytes + COPY_FACTOR * self.size_bytes
+
+    async def read(self, bytes_max: int, known: int) -> Listed:
+        store, deadline = self._store, None
+        self._copy.bytes_max = bytes_max
+        while True:
+            await self._refresh()
+            deadline = deadline or store.deadline()
+            if not await store.settle(self._held, deadline):
+                number = await self._index(deadline) if self._needs_index(known) else 0
+                if number is not None:
+                    self._last = self._last._replace(number=number or self._last.number)
+                    return self._last
+            store.check_time(deadline, RESTLESS)
+
+    async def _refresh(self) -> None:
+        try:
+            if not await self._copy.refresh(self._is_atomic):
+                return
+        except TooLarge as error:
+            raise (
+                _too_large(self._store) if error.limit == self._copy.bytes_max else error
+            ) from None
+        entries, digest = self._entries(), Digest()
+        for each in entries:
+            digest.add(each.key, each.index)
+        self.size_bytes = self._copy.size_bytes
+        if digest.value != self._digest:
+            self._digest, self._held = digest.value, [e for e in entries if e.extras.session]
+            response = replies.found(self._form, entries, self._store.layout.prefix)
+            self._last = Listed(response, 0, sorted({each.extras.session for each in self._held}))
+
+    def _entries(self) -> list[Entry]:
+        layout, items = self._store.layout, self._copy.items()
+        sidecars = {layout.key_of(e.key): e for e in items if e.key.startswith(layout.sidecars)}
+        return [
+            entry_of(each.key, each, sidecars.get(each.key))
+            for each in items
+            if not each.key.startswith(layout.sidecars)
+        ]
+
+    async def _index(self, deadline: float) -> int | None:
+        store, revision = self._store, self._copy.revision
+        if store.layout.has_tag and revision is not None:
+            return await exact_index(store, self._prefix, self._digest, revision, deadline)
+        return await index_of(store, store.layout.view(self._prefix), self._digest, deadline)
 
 
-async def _versions(store: Store, prefix: bytes, deadline: float) -> dict[bytes, int]:
-    return {each.key: each.version for each in await scan(store, prefix, deadline, keys_only=True)}
+class Names(Listing):
+    """One level or all of them, and not of one moment."""
 
+    def __init__(self, store: Store, prefix: bytes, form: Form) -> None:
+        super().__init__(store, prefix, form)
+        self._probe = store.client.change_probe(_visible(store, prefix, prefix))
+        self._count = 0
 
-async def _read(store: Store, prefix: bytes, keys: set[bytes], deadline: float) -> list[Entry]:
-    while len(keys) <= KEYS_MAX:
-        store.check_time(deadline, RESTLESS)
-        entries = (await store.read(sorted(keys), deadline)).entries
-        later = {*await _versions(store, prefix, deadline)}
-        if later <= keys:
-            return [*filter(None, entries.values())]
-        keys |= later
-    raise TooLarge("too many keys for an atomic read")
+    async def read(self, bytes_max: int, known: int) -> Listed:
+        store, separator = self._store, self._form.argument.encode()
+        has_changed = await self._probe.has_changed(self._count)
+        if has_changed is not False or await self._dead(self._last.sessions):
+            sessions = await self._settle(bytes_max)
+            response = await self._scan(separator, bytes_max)
+            self._last = Listed(response, 0, sessions)
+        if self._needs_index(known):
+            view = store.layout.view(self._prefix, separator)
+            # As in Consul, a change inside a folder raises the index, though the names stay.
+            rises = bool(separator and has_changed)
+            number = await index_of(store, view, self._digest, store.deadline(), rises)
+            self._last = self._last._replace(number=number)
+        return self._last
 
+    async def _settle(self, bytes_max: int) -> list[str]:
+        """The keys of dead sessions may have to go, at any depth. Returns the live sessions."""
+        store, holders, size_bytes = self._store, dict[bytes, str](), 0
+        async with aclosing(store.client.scan(store.layout.sidecars + self._prefix)) as sidecars:
+            async for each in sidecars:
+                if session := unpack(each.value).session:
+                    holders[store.layout.key_of(each.key)] = session
+                    if (size_bytes := size_bytes + len(each.key) + HOLDER_BYTES) > bytes_max:
+                        raise _too_large(store)
+        dead = await self._dead(sorted({*holders.values()}))
+        await together(
+            store.read([key], store.deadline()) for key in holders if holders[key] in dead
+        )
+        return sorted({*holders.values()} - dead)
 
-async def scan(store: Store, prefix: bytes, deadline: float, keys_only: bool = False) -> list[Item]:
-    """:raises TooLarge: as soon as they are over the limit."""
-    items, size_bytes, limit = [], 0, store.settings.listing_bytes_max
-    client = store.within(deadline)
-    for found in _visible(store, client, prefix, prefix, keys_only):
-        async for item in found:
-            items.append(item)
-            size_bytes += len(item.key) + len(item.value) + ENTRY_BYTES
-            if size_bytes > limit:
-                await found.aclose()
-                raise TooLarge(
-                    f"the listing is over --listing-bytes-max={limit}: use a longer prefix"
-                )
-    return items
+    async def _dead(self, sessions: list[str]) -> set[str]:
+        store, key_of = self._store, self._store.layout.session
+        found = await store.get_each(map(key_of, sessions), store.deadline()) if sessions else {}
+        return {each for each in sessions if not found[key_of(each)]}
+
+    async def _scan(self, separator: bytes, bytes_max: int) -> Response:
+        store, digest, last = self._store, Digest(), None
+        names = replies.Names(store.layout.prefix)
+        async with aclosing(_scan(store, self._prefix, self._prefix, None, separator)) as items:
+            async for key, _, version, _ in items:
+                if key != last:  # a folder can be on both sides of the proxy's own records
+                    names.add(last := key)
+                    digest.add(key, 2 * version)
+                    if names.size_bytes > NAMES_FACTOR * bytes_max:
+                        raise _too_large(store, f"{NAMES_FACTOR} times ")
+        self._digest, self._count = digest.value, names.count
+        self.size_bytes = names.size_bytes // NAMES_FACTOR
+        return names.response(is_root=self._prefix == store.layout.prefix)
 
 
 async def keys_from(store: Store, prefix: bytes, start: bytes, limit: int) -> list[bytes]:
-    scans = _visible(store, store.client, prefix, start, True, limit)
-    return [each.key for found in scans async for each in found][:limit]
+    return [each.key async for each in _scan(store, prefix, start, limit)][:limit]
+
+
+async def _scan(
+    store: Store, prefix: bytes, start: bytes, limit: int | None, separator: bytes = b""
+) -> AsyncGenerator[Item]:
+    for _, first, end in _visible(store, prefix, start):
+        items = store.client.scan(
+            prefix, start=first, end=end, limit=limit, keys_only=True, separator=separator or None
+        )
+        try:
+            async for item in items:
+                yield item
+        except GeneratorExit:
+            await items.aclose()
+            raise
 
 
 def _visible(
-    store: Store,
-    client: Client,
-    prefix: bytes,
-    start: bytes,
-    keys_only: bool,
-    limit: int | None = None,
-) -> Iterator[Scan]:
-    """Scans around the proxy's own records, unless *prefix* is among them."""
+    store: Store, prefix: bytes, start: bytes
+) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
+    """The ranges around the proxy's own records, unless *prefix* is among them."""
     hidden = store.layout.hidden
-    ranges: Iterable[tuple[bytes, bytes | None]] = [(start, None)]
-    if hidden.startswith(prefix):
-        ranges = [(start, hidden)] if start < hidden else []
-        ranges = [*ranges, (max(start, hidden + b"\xff"), None)]
-    for first, end in ranges:
-        yield client.scan(prefix, start=first, end=end, keys_only=keys_only, limit=limit)
+    if not hidden.startswith(prefix):
+        yield prefix, start, None
+        return
+    if start < hidden:
+        yield prefix, start, hidden
+    yield prefix, max(start, hidden + b"\xff"), None
 
 
-async def index_of(store: Store, prefix: bytes, entries: Sequence[Entry], deadline: float) -> int:
-    """It is odd. `UNKNOWN_INDEX` if the proxy cannot write."""
-    digest = blake2b(digest_size=16)
-    for each in entries:
-        digest.update(b"%d %d %s" % (each.index, len(each.key), each.key))
-    try:
-        return (
-            2 * await _version_with(store, store.layout.view(prefix), digest.digest(), deadline) + 1
-        )
-    except (DiskFull, Forbidden):
-        return UNKNOWN_INDEX
-    except OutcomeUnknown as error:
-        raise Unavailable("the write of the listing's index got no answer") from error
-
-
-async def _version_with(store: Store, key: bytes, digest: bytes, deadline: float) -> int:
-    """An older listing may replace a newer one. That costs only another index for the next."""
-    record = await store.within(deadline).get(key)
-    if record is not None and record.value == digest:
-        return record.version
-    try:
-        return await store.within(deadline).compare_and_set(
-            key, digest, record.version if record else 0, ttl_seconds=VIEW_TTL_SECONDS
-        )
-    except VersionMismatch as other:
-        if other.value == digest:
-            return other.version
-    return await store.within(deadline).put(key, digest, ttl_seconds=VIEW_TTL_SECONDS)
+def _too_large(store: Store, times: str = "") -> TooLarge:
+    limit = store.settings.listing_bytes_max
+    return TooLarge(f"the listing is over {times}--listing-bytes-max={limit}: use a longer prefix")

@@ -11,18 +11,19 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.client import Record
 from kvtwist.errors import Overloaded, Unavailable
-from kvtwist.http.consul import listings, replies
+from kvtwist.http.consul import replies
 from kvtwist.http.consul.alarms import Alarm, Alarms, Subject, ring
 from kvtwist.http.consul.groups import Groups
 from kvtwist.http.consul.layout import entry_of
 from kvtwist.http.consul.replies import Form
+from kvtwist.http.consul.shelf import Shelf, Wanted
 from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX, Entry
 from kvtwist.http.messages import Response
 from kvtwist.proxy.reads import Reads
 
-LISTINGS_AT_ONCE: Final = 4
-"""This bounds their memory."""
+JITTER_PART: Final = 1 / 16
+"""As in Consul, a wait is longer by up to this part, so that a herd spreads."""
 PAUSE_SECONDS: Final = 1.0
 """Before another read in an outage. And before the answer to an index that cannot be ours, so that
 no client spins."""
@@ -60,7 +61,7 @@ class Queries:
         self._alarms = Alarms(store)
         seconds = store.settings.timeout_seconds
         self._keys = Groups[Query, _State](store.reactor, self._get, seconds)
-        self._listings = Groups[Query, _State](store.reactor, self._list, seconds, LISTINGS_AT_ONCE)
+        self._shelf = Shelf(store)
         self._reads = Reads(store.reactor, store.client)
         self._is_stopped = False
 
@@ -88,8 +89,9 @@ class Queries:
     async def _counted(self, query: Query, known: int, wait_seconds: float) -> Response:
         self.waiters += 1
         try:
+            wait_seconds *= 1 + JITTER_PART * self._store.random()
             state = await self._changed(query, known, self._store.seconds() + wait_seconds)
-            return (state or await self._read(query)).answer(known)
+            return (state or await self._read(query, known)).answer(known)
         finally:
             self.waiters -= 1
 
@@ -100,7 +102,7 @@ class Queries:
             with self._alarms.set([query.subject, *holders]) as alarm:
                 state, until = None, end
                 try:
-                    state = await self._read(query)
+                    state = await self._read(query, known)
                 except (Unavailable, Overloaded):
                     if now() >= end or self._is_stopped:
                         raise
@@ -125,8 +127,12 @@ class Queries:
             if timer.active():
                 timer.cancel()
 
-    def _read(self, query: Query) -> Deferred[_State]:
-        return (self._listings if query.subject.is_prefix else self._keys).run(query, query)
+    def _read(self, query: Query, known: int = 0) -> Deferred[_State]:
+        (key, is_prefix), form, is_stale = query
+        if not is_prefix:
+            return self._keys.run(query, query)
+        listing = self._shelf.read(Wanted(key, form, is_stale), known)
+        return listing.addCallback(lambda listed: self._state_of(*listed))
 
     async def _get(self, queries: list[Query]) -> list[_State]:
         query, key = queries[0], queries[0].subject.key
@@ -134,26 +140,15 @@ class Queries:
         state = self._state(query, [entry], entry.index) if entry else self._state(query, [], 0)
         return [state] * len(queries)
 
-    async def _list(self, queries: list[Query]) -> list[_State]:
-        query, store, deadline = queries[0], self._store, self._store.deadline()
-        prefix = query.subject.key
-        if query.form.name == "sessions":
-            items = await listings.scan(store, prefix, deadline)
-            entries = [entry_of(each.key, each, None) for each in items]
-        elif query.form.name == "keys":
-            entries = await listings.names(store, prefix, deadline)
-        elif query.is_stale:
-            entries = await listings.stale(store, prefix, deadline)
-        else:
-            entries = await listings.snapshot(store, prefix, deadline)
-        index = await listings.index_of(store, prefix, entries, deadline)
-        return [self._state(query, entries, index)] * len(queries)
-
     def _state(self, query: Query, entries: list[Entry], index: int) -> _State:
-        layout = self._store.layout
-        names = sorted({each.extras.session for each in entries} - {""})
-        response = replies.found(query.form, entries, layout.prefix, query.subject.key)
-        return _State(response, index, [Subject(layout.session(each)) for each in names])
+        response = replies.found(query.form, entries, self._store.layout.prefix)
+        return self._state_of(
+            response, index, [e.extras.session for e in entries if e.extras.session]
+        )
+
+    def _state_of(self, response: Response, index: int, sessions: list[str]) -> _State:
+        holders = [Subject(self._store.layout.session(each)) for each in sessions]
+        return _State(response, index, holders)
 
 
 def _is_foreign(query: Query, state: _State, known: int) -> bool:

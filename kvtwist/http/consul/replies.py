@@ -22,6 +22,7 @@ TRUE: Final = Response(200, b"true")
 FALSE: Final = Response(200, b"false")
 LEADER_HEADERS: Final = ((b"X-Consul-KnownLeader", b"true"), (b"X-Consul-LastContact", b"0"))
 _NOTHING: Final = Response(404, b"", TEXT)
+_NAMES_PER_PIECE: Final = 1000
 _ENTRY: Final = (
     b'{"LockIndex":%d,"Key":%s,"Flags":%d,"Value":%s,%s"CreateIndex":%d,"ModifyIndex":%d}'
 )
@@ -42,18 +43,45 @@ def with_index(response: Response, index: int) -> Response:
     return Response(*response[:3], ((b"X-Consul-Index", b"%d" % index), *LEADER_HEADERS))
 
 
-def found(form: Form, entries: Sequence[Entry], root: bytes, prefix: bytes) -> Response:
+def found(form: Form, entries: Sequence[Entry], root: bytes) -> Response:
     """:param root: is left out of each key."""
     if form.name == "sessions":
         return sessions(entries, form.argument)
-    if form.name == "keys" and (entries or prefix == root):
-        keys = [_folded(each.key, len(prefix), form.argument.encode()) for each in entries]
-        return as_json([_name(each, root) for each in dict.fromkeys(keys)])
     if not entries:
         return _NOTHING
     if form.name == "raw":
         return Response(200, entries[0].value, b"application/octet-stream")
     return Response(200, b"[%s]" % b",".join([_entry(each, root) for each in entries]))
+
+
+class Names:
+    """A list of keys, which is encoded as it grows: it can be long.
+
+    :param root: is left out of each key.
+
+    :ivar size_bytes: of the JSON.
+    """
+
+    def __init__(self, root: bytes) -> None:
+        self._root = root
+        self._pieces: list[bytes] = []
+        self._names: list[str] = []
+        self.count = self.size_bytes = self._encoded_bytes = 0
+
+    def add(self, key: bytes) -> None:
+        if len(self._names) == _NAMES_PER_PIECE:
+            self._pieces += (as_json(self._names).body[1:-1], b",")
+            self._encoded_bytes += len(self._pieces[-2]) + 1
+            self.size_bytes = self._encoded_bytes  # escapes make it longer
+            self._names.clear()
+        self._names.append(_name(key, self._root))
+        self.count += 1
+        self.size_bytes += len(key) - len(self._root) + 3
+
+    def response(self, is_root: bool) -> Response:
+        if not (self._names or is_root):
+            return _NOTHING
+        return Response(200, b"".join((b"[", *self._pieces, as_json(self._names).body[1:])))
 
 
 def sessions(entries: Sequence[Entry], node: str = "") -> Response:
@@ -114,8 +142,3 @@ def _entry(entry: Entry, root: bytes) -> bytes:
 
 def _name(key: bytes, root: bytes) -> str:
     return key.removeprefix(root).decode(errors="replace")
-
-
-def _folded(key: bytes, start: int, separator: bytes) -> bytes:
-    at = key.find(separator, start) if separator else -1
-    return key if at < 0 else key[: at + len(separator)]

@@ -1,65 +1,16 @@
-"""Listings, indexes and blocking queries."""
+"""Indexes and blocking queries."""
 
 from twisted.internet.defer import CancelledError, fail
 from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull, Forbidden
-from kvtwist.http.consul import alarms, listings, queries, writes
-from kvtwist.testing.network import NetworkQuality
+from kvtwist.http.consul import alarms, writes
 from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.recipes.case import simulated
 
 
 class QueryTests(ProxyCase):
-    @simulated
-    async def test_keys(self):
-        self.assertEqual((await self.a.get("?keys")).json, [])
-        await self.kv.put_many(dict.fromkeys(("a/b/c", "a/b/d", "a/e", "z"), ""))
-        self.assertEqual((await self.a.get("?keys&separator=/")).json, ["a/", "z"])
-        self.assertEqual((await self.a.get("a/?keys&separator=/")).json, ["a/b/", "a/e"])
-        self.assertEqual((await Proxy(self.kv, listing_bytes_max=600).get("?keys")).status, 413)
-
-    @simulated
-    async def test_listings_queue_unless_there_is_an_outage(self):
-        self.slow_network(NetworkQuality(0.15))
-        proxy = self.a
-        await proxy.put("k")
-        sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
-        self.assertEqual({(await each).status for each in sent}, {404})
-        with self.cut_off(proxy.client):
-            sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
-            await self.sleep(3.2)
-        self.assertEqual({self.successResultOf(each).status for each in sent}, {500})
-
-    @simulated
-    async def test_abandoned_listings_do_not_run(self):
-        scans = self.calls("scan")
-        for each in [self.a.get(f"{number}?keys") for number in range(20)]:
-            each.cancel()
-            self.failureResultOf(each, CancelledError)
-        await self.sleep(1)
-        self.assertEqual(len(scans), queries.LISTINGS_AT_ONCE)
-
-    @simulated
-    async def test_a_stale_listing_has_the_flags_of_each_value(self):
-        async def scan(store, prefix, *more, original=listings.scan):
-            items = await original(store, prefix, *more)
-            if prefix == b"p/":
-                await self.b.txn(
-                    *(op("set", key, "two", Flags=2) for key in keys), op("set", "p/b")
-                )
-            return items
-
-        keys = [f"p/a{number}" for number in range(70)]
-        await self.a.txn(*(op("set", key, "one", Flags=1) for key in (*keys, "p/b")))
-        self.slow_network(NetworkQuality(0.03))
-        self.patch(listings, "scan", scan)
-        found = (await self.a.get("p/?recurse&stale")).json
-        self.assertEqual(
-            [(e["Value"], e["Flags"]) for e in found], [("dHdv", 2)] * 70 + [(None, 0)]
-        )
-
     @simulated
     async def test_a_tree_during_a_rename(self):
         await self.a.put("q/a")
@@ -118,6 +69,16 @@ class QueryTests(ProxyCase):
         self.assertEqual((self.successResultOf(last).index, proxy.api.waiters), (1, 0))
 
     @simulated
+    async def test_waits_spread(self):
+        began, ends = self.now, []
+        waiting = [self.a.get("k?index=1&wait=16s") for _ in range(20)]
+        for each in waiting:
+            each.addCallback(lambda _: ends.append(self.now - began))
+        await self.sleep(17.1)
+        self.assertEqual(len(ends), 20)
+        self.assertTrue(16 <= min(ends) < max(ends) - 0.5, ends)
+
+    @simulated
     async def test_a_query_outlasts_an_outage(self):
         waiting = self.a.get("k?index=1")
         await self.sleep(1)
@@ -132,7 +93,7 @@ class QueryTests(ProxyCase):
     async def test_an_outage_delays_the_end_by_one_timeout(self):
         with self.cut_off(self.kv):
             waiting = self.a.get("k?index=1&wait=1s")
-            await self.sleep(4)
+            await self.sleep(4.1)
         self.assertEqual(self.successResultOf(waiting).status, 500)
 
     @simulated

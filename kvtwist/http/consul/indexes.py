@@ -1,0 +1,96 @@
+"""The index of a listing. It is odd, and `UNKNOWN_INDEX` if the proxy cannot write.
+
+Versions of different partitions cannot be compared, and a deleted key has none. So the index comes
+from a record with a hash of the listing, which whoever finds another hash replaces. All proxies
+then agree, the index grows with deletions too, and writes to other keys do not change it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from hashlib import blake2b
+from typing import Final
+
+from kvtwist.client import Record
+from kvtwist.errors import DiskFull, Forbidden, OutcomeUnknown, Unavailable, VersionMismatch
+from kvtwist.http.consul.store import Store
+from kvtwist.http.consul.verbs import UNKNOWN_INDEX
+
+VIEW_TTL_SECONDS: Final = 24 * 3600
+_DIGEST_BYTES: Final = 16
+
+
+class Digest:
+    """The hash of a listing."""
+
+    def __init__(self) -> None:
+        self._hash = blake2b(digest_size=_DIGEST_BYTES)
+
+    def add(self, key: bytes, index: int) -> None:
+        self._hash.update(b"%d %d %s" % (index, len(key), key))
+
+    @property
+    def value(self) -> bytes:
+        return self._hash.digest()
+
+
+async def index_of(
+    store: Store, key: bytes, digest: bytes, deadline: float, rises: bool = False
+) -> int:
+    """From the version of the record *key*. An older listing may replace a newer one there. That
+    costs only another index for the next.
+
+    :param rises: also if the record has this hash.
+    """
+    with suppress(DiskFull, Forbidden), _as_outage():
+        if not rises:
+            record = await store.within(deadline).get(key)
+            if record is not None and record.value == digest:
+                return 2 * record.version + 1
+            try:
+                return 2 * await _replace(store, key, digest, record, deadline) + 1
+            except VersionMismatch as other:
+                if other.value == digest:
+                    return 2 * other.version + 1
+        return 2 * await store.within(deadline).put(key, digest, ttl_seconds=VIEW_TTL_SECONDS) + 1
+    return UNKNOWN_INDEX
+
+
+async def exact_index(
+    store: Store, prefix: bytes, digest: bytes, revision: int, deadline: float
+) -> int | None:
+    """For a listing in one partition, from a *revision* at which it was so: each later write has a
+    higher ``ModifyIndex``. The record keeps the first such revision.
+
+    Returns ``None`` if the listing must be read again.
+    """
+    key = store.layout.revision(prefix)
+    with suppress(DiskFull, Forbidden), _as_outage():
+        record, first = await store.within(deadline).get(key), 0
+        if record is not None:
+            first = int.from_bytes(record.value[_DIGEST_BYTES:], "big")
+            first *= first < record.version  # or it was imported from another cluster
+            if first and record.value[:_DIGEST_BYTES] == digest:
+                return 2 * first + 1
+        if revision > first or record is None:
+            with suppress(VersionMismatch):
+                await _replace(store, key, digest + revision.to_bytes(8, "big"), record, deadline)
+                return 2 * revision + 1 if revision else None
+        return None
+    return UNKNOWN_INDEX
+
+
+async def _replace(
+    store: Store, key: bytes, value: bytes, old: Record | None, deadline: float
+) -> int:
+    client, version = store.within(deadline), old.version if old else 0
+    return await client.compare_and_set(key, value, version, ttl_seconds=VIEW_TTL_SECONDS)
+
+
+@contextmanager
+def _as_outage() -> Iterator[None]:
+    try:
+        yield
+    except OutcomeUnknown as error:
+        raise Unavailable("the write of the listing's index got no answer") from error

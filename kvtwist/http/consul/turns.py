@@ -1,0 +1,48 @@
+"""A semaphore for bursts. The newest and the oldest waiter alternate, so a burst neither delays a
+latecomer nor starves anybody."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from twisted.internet.defer import Deferred, succeed
+
+LAST_EVERY: Final = 7
+"""Those that come last get one of so many turns. It is odd, so that it takes from both ends."""
+
+
+class Turns:
+    """:ivar free: how many can be taken now."""
+
+    def __init__(self, count: int) -> None:
+        self.free = count
+        self._first: deque[Deferred[None]] = deque()
+        self._last: deque[Deferred[None]] = deque()
+        self._given = 0
+        self._is_giving = False
+
+    def take(self, is_last: bool) -> Deferred[None]:
+        if self.free and not self._is_giving:
+            self.free -= 1
+            return succeed(None)
+        turn: Deferred[None] = Deferred()
+        (self._last if is_last else self._first).append(turn)
+        return turn
+
+    def give_back(self) -> None:
+        """In a loop, because a turn may end at once."""
+        self.free += 1
+        if self._is_giving:
+            return
+        self._is_giving = True
+        while self.free and (self._first or self._last):
+            self.free -= 1
+            self._next().callback(None)
+        self._is_giving = False
+
+    def _next(self) -> Deferred[None]:
+        self._given += 1
+        if self._last and not (self._first and self._given % LAST_EVERY):
+            return self._last.popleft()
+        return self._first.pop() if self._given % 2 else self._first.popleft()
