@@ -189,7 +189,7 @@ VERBS = {
 
 
 class Requests:
-    """Random requests. No value comes twice: in Consul, an identical put keeps the index."""
+    """Random requests. No value comes twice: an identical put can raise only our index."""
 
     def __init__(self, seed):
         self._random = Random(seed)

@@ -131,6 +131,13 @@ class AgreementTests(ComparisonCase):
         scripts = {e: (f"PUT session/create {e}", *life) for e in ("", "{", "[]", "null", *bodies)}
         self.agree(scripts | {"list": (*SETUP, "GET session/list", *life, "GET session/list")})
 
+    def test_writes_that_change_nothing(self):
+        """The proxies take turns, and each reads the key."""
+        reads = ("GET kv/~a", "GET kv/~a", LIST)
+        queries = ("", "", "flags=1", "flags=1", "flags=1&cas=<~a>", *["acquire=<s0>"] * 2, "", "")
+        puts = [f"PUT kv/~a?{each} 1" for each in (*queries, "release=<s0>", "")]
+        self.comparison(CREATE, *(line for put in puts for line in (put, *reads)))
+
     def test_each_verb(self):
         self.agree_on_each(
             *(
@@ -282,7 +289,7 @@ class DifferenceTests(ComparisonCase):
         many = txn(*[operation("set", "~b")] * 129)
         self.differ(413, 413, f"PUT kv/~a {'v' * (2**19 + 1)}", large, many, text=b"is too large")
 
-    def test_identical_put(self):
-        both = self.comparison("PUT kv/~a 1", LIST, "PUT kv/~a 1")
-        indexes = [side.ask(LIST)["json"][0]["ModifyIndex"] for side in both.sides]
+    def test_identical_put_through_a_proxy_that_has_not_seen_the_value(self):
+        both = self.comparison("PUT kv/~a 1", "GET kv/~b", "GET kv/~a", "PUT kv/~a 1")
+        indexes = [side.ask("GET kv/~a")["json"][0]["ModifyIndex"] for side in both.sides]
         self.assertEqual(indexes, ["same", "higher"])

@@ -1,6 +1,6 @@
 """What the proxy has last seen of keys, so that a write can choose whether to read first.
 
-Any of it may be out of date. A wrong hint costs a request.
+Any of it may be out of date. A wrong hint costs a request, or a write of an equal value.
 """
 
 from __future__ import annotations
@@ -9,14 +9,19 @@ from typing import Final
 
 from kvtwist.http.consul.verbs import Entry
 
+VALUES_MAX: Final = 1 << 16
 LOCKS_MAX: Final = 1 << 10
 
 
 class Hints:
-    """A table that is full forgets all."""
+    """It keeps only hashes of values. A table that is full forgets all."""
 
     def __init__(self) -> None:
+        self._values: dict[int, int] = {}
         self._locks: dict[bytes, Entry] = {}
+
+    def has_value(self, key: bytes, value: bytes) -> bool:
+        return self._values.get(hash(key)) == hash(value)
 
     def lock(self, key: bytes, session: str) -> Entry | None:
         """Without its value; ``None`` unless *session* held it."""
@@ -24,9 +29,13 @@ class Hints:
         return entry if entry and entry.extras.session == session else None
 
     def note(self, key: bytes, entry: Entry | None) -> None:
+        self._values.pop(hash(key), None)
         self._locks.pop(key, None)
         if entry is None:
             return
+        if len(self._values) >= VALUES_MAX:
+            self._values.clear()
+        self._values[hash(key)] = hash(entry.value)
         if entry.extras.session:
             if len(self._locks) >= LOCKS_MAX:
                 self._locks.clear()

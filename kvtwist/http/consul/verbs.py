@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -77,25 +77,30 @@ class View:
 
     :ivar behaviors: of the live sessions that want a lock.
     :ivar delayed: the keys that are in their lock-delay.
+    :ivar expiring: the keys with a native TTL, which even a write of the same value must clear.
+    :ivar kept: the keys that a write left as they were, with their indexes.
     :ivar sessions: must still be alive when the changes are committed.
     """
 
     entries: dict[bytes, Entry | None]
     behaviors: Mapping[str, str]
     delayed: Sequence[bytes]
+    expiring: Collection[bytes]
     changed: set[bytes] = field(default_factory=set)
+    kept: set[bytes] = field(default_factory=set)
     sessions: set[str] = field(default_factory=set)
 
     def run(self, operations: Sequence[Operation]) -> Outcome:
         """All of them, or none."""
-        before, outcome = (self.entries.copy(), self.changed.copy()), Outcome([], [])
+        before = self.entries.copy(), self.changed.copy(), self.kept.copy()
+        outcome = Outcome([], [])
         for number, each in enumerate(operations):
             try:
                 outcome.results.extend([(each.verb, entry) for entry in self._apply(each)])
             except _Unmet as error:
                 outcome.errors.append((number, str(error)))
         if outcome.errors:
-            self.entries, self.changed = before
+            self.entries, self.changed, self.kept = before
         else:
             self.sessions.update([each.session for each in operations if each.session])
         return outcome
@@ -112,8 +117,12 @@ class View:
             return ()
         if verb in WRITING:
             extras = self._extras(operation, PLAIN if entry is None else entry.extras)
-            entry = self.entries[key] = Entry(key, operation.value, extras)
-            self.changed.add(key)
+            new = Entry(key, operation.value, extras)
+            if entry and entry[:3] == new[:3] and key not in self.expiring:
+                self.kept.add(key)
+            else:
+                entry = self.entries[key] = new
+                self.changed.add(key)
         return () if verb == "check-not-exists" else (entry or Entry(key, b"", index=0),)
 
     def _delete(self, key: bytes) -> None:

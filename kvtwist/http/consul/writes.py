@@ -5,7 +5,7 @@
 3. After a conflict, begin again.
 
 Plain writes skip the first read, and assume that their keys have no sidecars, and that a lock which
-fences them is as it was last seen.
+fences them is as it was last seen. They do read if they seem to change nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.client import Condition, Delete, Put, Record
+from kvtwist.client import Condition, Delete, Put, Record, Touch
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
 from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
@@ -146,13 +146,14 @@ class Writes:
             before.entries.copy(),
             await self._sessions.behaviors([each.session for each in locks], deadline),
             [key for key, delay in delays.items() if before.records[delay]],
+            {key for key, each in before.records.items() if each and each.ttl_seconds is not None},
         )
         outcomes = [view.run(job.operations) for job in jobs]
         for each in outcomes if looking else ():
             _check_size(each, store.settings.listing_bytes_max)
         if not view.changed:
             return outcomes
-        decisive = self._decisive(before, looking)
+        decisive = self._decisive(before, looking, view.kept - view.changed)
         when = [*map(before.unchanged, (*decisive, *delays.values()))]
         if looking and len(keys) > 1:  # the end of a holder changes its key, before any settling
             holders = [each.extras.session for each in before.entries.values() if each]
@@ -177,10 +178,10 @@ class Writes:
         On it every operation succeeds and some key changes, so a commit checks the assumption.
         """
         hints, assumed, is_blind = self._store.hints, Snapshot(dict.fromkeys(keys), {}), False
-        for verb, key, _, flags, _, session in operations:
+        for verb, key, value, flags, _, session in operations:
             if verb == "check-session" and (lock := hints.lock(key, session)):
                 assumed.entries[key], assumed.records[key] = lock, Record(b"", lock.index // 2)
-            elif verb not in BLIND or flags:
+            elif verb not in BLIND or flags or (verb == "set" and hints.has_value(key, value)):
                 return None
             else:
                 is_blind = True
@@ -191,9 +192,11 @@ class Writes:
             return None  # to write a lock, its value and its sidecar must be known
         return assumed if is_blind else None
 
-    def _decisive(self, before: Snapshot, looking: Sequence[Operation]) -> list[bytes]:
+    def _decisive(
+        self, before: Snapshot, looking: Sequence[Operation], kept: set[bytes]
+    ) -> list[bytes]:
         """For each key, the record that must not change. Extras change only with the value."""
-        seen = {each.key for each in looking}
+        seen = kept.union([each.key for each in looking])
         trees = tuple([each.key for each in looking if each.verb in ON_TREES])
         decisive = []
         for key in before.entries:
@@ -212,13 +215,15 @@ class Writes:
         for key in sorted(view.changed):
             has_sidecar = bool(before.records and before.records.get(store.layout.sidecar(key)))
             operations += store.operations(key, view.entries[key], has_sidecar)
+        # A native client may have set a TTL since the read, which no condition would notice.
+        touches = [Touch(key, None) for key in sorted(view.kept - view.changed)]
         client = store.within(deadline)
         keys = [*view.entries, *map(store.layout.session, view.sessions)]
         if len(keys) > BATCH_KEYS_MAX or len({*map(tag, keys)}) > 1:
-            await client.transaction(*operations, when=when)
+            await client.transaction(*operations, *touches, when=when)
             return {}
-        results = await client.batch(*operations, when=when)
-        return {each.key: result for each, result in zip(operations, results, strict=True)}
+        results = await client.batch(*operations, *touches, when=when)
+        return {each.key: result for each, result in zip(operations, results, strict=False)}
 
     async def _read_back(self, view: View, deadline: float) -> dict[bytes, int]:
         """The versions of the keys that are still as they were written."""

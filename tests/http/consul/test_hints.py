@@ -1,16 +1,108 @@
-"""Writes that trust what the proxy has last seen."""
+"""Writes that change nothing, and writes that trust what the proxy has last seen."""
+
+from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.http.consul import hints
 from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.verbs import Entry, Extras
+from kvtwist.http.consul.writes import Writes
+from tests.engines.gateways import Gateways
 from tests.http.consul.case import Proxy, ProxyCase, op
-from tests.recipes.case import simulated
+from tests.recipes.case import simulated, together
 
 
 def indexes(reply):
     return [each["KV"]["ModifyIndex"] for each in reply.json["Results"]]
+
+
+class EqualWriteTests(ProxyCase):
+    async def index(self, key="k"):
+        return 2 * (await self.kv.get(key)).version
+
+    @simulated
+    async def test_it_wakes_no_watcher(self):
+        large = "v" * 10_000
+        await self.a.put("k", large)
+        waiting = [
+            self.b.get(f"{each}&index={(await self.b.get(each)).index}")
+            for each in ("k?raw", "k?recurse")
+        ]
+        self.assertTrue(await self.a.put("k", large))
+        await self.sleep(5)
+        for each in waiting:
+            self.assertNoResult(each)
+        await self.a.put("k", "new")
+        self.assertEqual([(await each).status for each in waiting], [200, 200])
+
+    @simulated
+    async def test_only_an_equal_put_reads(self):
+        reads = self.calls("transaction")
+        for value in "121":
+            await self.a.put("k", value)
+        self.assertEqual(reads, [])
+        await self.a.put("k", "1")
+        self.assertEqual(len(reads), 1)
+
+    @simulated
+    async def test_a_proxy_that_has_not_seen_the_value_writes_it_once(self):
+        seen = []
+        for proxy in (self.a, self.b) * 3:
+            await proxy.put("k", "v")
+            seen.append(await self.index())
+        self.assertEqual(seen[2:], [seen[1]] * 4)
+
+    @simulated
+    async def test_writes_that_read_need_no_hint(self):
+        name = await self.a.session()
+        for query in ("flags=1", "cas={}", f"acquire={name}"):
+            await self.a.put("k", "old")
+            await self.a.put(f"k?{query.format(await self.index())}", "v")
+            index = await self.index()
+            self.assertTrue(await Proxy(self.other).put(f"k?{query.format(index)}", "v"))
+            self.assertEqual(await self.index(), index)
+
+    @simulated
+    async def test_an_old_hint_loses_no_write(self):
+        for interfere in (
+            partial(self.b.put, "k", "other"),
+            partial(self.b.put, "k?flags=1", "v"),
+            partial(self.b.delete, "k"),
+            partial(self.kv.put, "k", "v", ttl_seconds=60),
+            partial(self.kv.touch, "k", 60),
+        ):
+            await self.a.put("k", "v")
+            await interfere()
+            await self.a.put("k", "v")
+            self.assertEqual(await self.b.entry("k", "Value", "Flags"), ("dg==", 0))
+            self.assertIsNone((await self.kv.get("k")).ttl_seconds)
+
+    @simulated
+    async def test_a_change_that_its_group_undoes_counts(self):
+        await self.a.put("k", "v")
+        index = await self.index()
+        await together(self.a.put("k", value) for value in "vwv")
+        self.assertGreater(await self.index(), index)
+
+    @simulated
+    async def test_a_transaction_keeps_the_index_of_an_equal_key(self):
+        for one, two in ("ab", ("{t}a", "{t}b")):
+            before = indexes(await self.a.txn(op("set", one, "v"), op("set", two, "1")))
+            after = indexes(await self.a.txn(op("set", one, "v"), op("set", two, "2")))
+            self.assertEqual(after, [before[0], await self.index(two)])
+            self.assertEqual(await self.index(one), before[0])
+            self.assertGreater(after[1], before[1])
+
+    @simulated
+    async def test_an_equal_key_that_changes_before_the_commit(self):
+        for interfere in (partial(self.b.put, "a", "other"), partial(self.kv.touch, "a", 60)):
+            await self.a.put("a", "v")
+            await self.a.delete("b")
+            self.before_next(Writes, "_commit", interfere)
+            await self.a.txn(op("set", "a", "v"), op("set", "b"))
+            record = await self.kv.get("a")
+            self.assertEqual((record.value, record.ttl_seconds), (b"v", None))
 
 
 class FencedWriteTests(ProxyCase):
@@ -78,8 +170,23 @@ class FencedWriteTests(ProxyCase):
 
 class HintTests(SynchronousTestCase):
     def test_they_are_bounded(self):
+        self.patch(hints, "VALUES_MAX", 2)
         self.patch(hints, "LOCKS_MAX", 2)
         seen, keys = hints.Hints(), (b"a", b"b", b"c")
         for key in keys:
             seen.note(key, Entry(key, b"v", Extras(session="s")))
+        self.assertEqual([seen.has_value(key, b"v") for key in keys], [False, False, True])
         self.assertEqual([bool(seen.lock(key, "s")) for key in keys], [False, False, True])
+
+    def test_gateway(self):
+        async def use(client):
+            proxy = Proxy(client)
+            await client.put("a", "v", ttl_seconds=60)
+            await proxy.get("a")
+            await proxy.put("a", "v")
+            self.assertIsNone((record := await client.get("a")).ttl_seconds)
+            await proxy.txn(op("set", "a", "v"), op("set", "b"))
+            self.assertEqual(await client.get("a"), record)
+
+        gateways = Gateways(1)
+        gateways.run(use(gateways.client(1)))

@@ -1,5 +1,7 @@
 """Indexes and blocking queries."""
 
+from functools import partial
+
 from twisted.internet.defer import CancelledError, fail
 from twisted.logger import capturedLogs, formatEvent
 
@@ -23,7 +25,8 @@ class QueryTests(ProxyCase):
     async def test_each_change_wakes_and_raises_the_index(self):
         for target in ("p/k?", "p/?recurse&", "p?keys&"):
             index = (await self.a.get(target)).index
-            for change in (self.a.put, self.a.put, self.a.delete, self.a.put, self.kv.delete):
+            put_other = partial(self.a.put, value="other")
+            for change in (self.a.put, put_other, self.a.delete, self.a.put, self.kv.delete):
                 waiting = self.b.get(f"{target}index={index}")
                 await self.a.put("unrelated")
                 await self.sleep(0.1)
