@@ -7,12 +7,14 @@ from random import Random
 from twisted.internet.defer import Deferred
 
 from kvtwist.client import watch_backlog
+from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.errors import Compacted, Unavailable
 from kvtwist.node.limits import Limits
+from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from tests.client.test_watch import WatchCase, Watcher
 from tests.cluster import MemoryCluster
-from tests.durable import DurableCluster
+from tests.durable import DurableCluster, replicas_of
 from tests.inside import tallies_of
 from tests.seeds import seeds
 
@@ -195,15 +197,23 @@ class FailoverTests(QuietCase):
         self.assert_see_a_put([Watcher(watch)])
 
     def test_rolling_restart(self):
-        """No checkpoint comes, no request times out, and no node keeps the first changes."""
-        watcher = self.watch("config/")
-        self.flood(rounds=1)
-        for number in (1, 2, 3):
-            self.cluster.crash(number)
-            self.cluster.run(3.0)
+        """No checkpoint comes, and no request times out. Each new leader has the other keys'
+        changes, until the last of the nodes restarts."""
+        self.patch(LeaderBalancer, "balance", lambda *_: None)
+        watcher = self.watch("{a}config/")
+        self.flood("{a}session/", rounds=1)
+        self.cluster.run(2.0)  # the state is saved, so no node applies these changes again
+        group = group_of(self.cluster.nodes[1].cluster.founded().partition_of(b"{a}"))
+        replicas = {n: replicas_of(node).all()[group] for n, node in self.cluster.nodes.items()}
+        order = sorted(replicas, key=lambda number: not replicas[number].leads)
+        for number, successor in zip(order, [*order[1:], None], strict=True):
+            if successor is not None:
+                self.assertTrue(replicas[number].hand_over(replicas[successor].raft.replica))
+                self.cluster.run(0.5)
+            self.cluster.crash(number, kept=1000)
             self.cluster.start_node(number)
             self.cluster.run(3.0)
-        self.assert_see_a_put([watcher])
+        self.assert_see_a_put([watcher], "{a}config/theme")
 
 
 class RandomTests(QuietCase):
