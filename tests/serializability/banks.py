@@ -30,6 +30,8 @@ class Bank:
     :ivar lease: a key that is written with a TTL only.
     :ivar lock: the same, but it is seldom written, so it expires while it is checked and read.
     :ivar ttl_seconds: of these two. It is always the same, so a touch never shortens a life.
+    :ivar documents: keys with long values, which no condition names. So they are not in *keys*.
+    :ivar shelf: their prefix, which lies in one partition.
     """
 
     def __init__(self, name: bytes, clock: Callable[[], float]) -> None:
@@ -42,7 +44,13 @@ class Bank:
         self.lock = prefix + b"lock"
         self.ttl_seconds = {self.lease: 0.25, self.lock: 0.15}
         self.keys = [*self.accounts, *self.registers, self.lease, self.lock]
+        self.shelf = prefix + b"{%s:}" % name
+        self.documents = [self.shelf + b"0", self.shelf + b"1"]
         self.history = History(clock)
+
+    def under(self, prefix: bytes) -> list[bytes]:
+        """All keys that it can have with this prefix."""
+        return [key for key in (*self.keys, *self.documents) if key.startswith(prefix)]
 
 
 class Banks:

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
+from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
     ConditionsFailed,
@@ -39,6 +40,9 @@ ACTIONS: Final = {
     "plain_write": 6,
     "plain_read": 4,
     "scan": 1,
+    "snapshot": 2,
+    "file": 1,
+    "outlive": 1,
 }
 """Methods of `Teller`, and their weights."""
 EARLY: Final = 0.9
@@ -50,6 +54,7 @@ Seen = Mapping[bytes, Record | None]
 class Teller:
     """:param timed: gets the Deferred of each call that must end by the client's timeout.
     :param actions: only these of `ACTIONS`, if there are any.
+    :param document_bytes: by default, too long for a node's history of changes.
     """
 
     def __init__(
@@ -60,6 +65,7 @@ class Teller:
         random: Random,
         timed: Callable[[Deferred[Any]], Deferred[Any]] = lambda call: call,
         actions: Sequence[str] = (),
+        document_bytes: int = VALUE_BYTES_MAX + 1,
     ) -> None:
         self._name = name
         self._client = client
@@ -67,6 +73,7 @@ class Teller:
         self._random = random
         self._timed = timed
         self._actions = {name: ACTIONS[name] for name in actions or ACTIONS}
+        self._document_bytes = document_bytes
         self._values = 0
 
     async def act(self, place: int) -> None:
@@ -97,6 +104,8 @@ class Teller:
             await self._get(bank, self._random.choice([*deltas]))
         elif drawn < 0.5:
             await self._scan(bank)
+        elif drawn < 0.6:
+            await self._snapshot(bank)
 
     async def _write_skew(self, bank: Bank) -> None:
         """Two at once, each with a condition on the key that the other one writes."""
@@ -228,6 +237,46 @@ class Teller:
         await move(*keys)
         await together(there_and_back(), read())
 
+    async def _file(self, bank: Bank) -> None:
+        """Documents come and go with a register of another partition, during a snapshot."""
+
+        async def write() -> None:
+            for key in self._some(bank.documents, 1, 2):
+                change = self._put(bank, key) if self._random.random() < 0.7 else Delete(key)
+                others = [self._put(bank, each) for each in self._some(bank.registers, 0, 1)]
+                await self._send(bank, "transaction", [*others, change])
+
+        await together(write(), self._snapshot(bank))
+
+    async def _outlive(self, bank: Bank) -> None:
+        """The lease expires during a snapshot, and a write depends on that."""
+        await self._send(bank, "put", [self._put(bank, bank.lease)])
+        seconds = bank.ttl_seconds[bank.lease]
+
+        async def write() -> None:
+            await deferLater(self._client._reactor, seconds)
+            put = self._put(bank, self._random.choice(bank.registers))
+            await self._send(bank, "transaction", [put], {bank.lease: None})
+
+        async def read() -> None:
+            await deferLater(self._client._reactor, seconds * (1 - self._random.random() ** 2))
+            await self._snapshot(bank)
+
+        await together(write(), read())
+
+    async def _snapshot(self, bank: Bank) -> None:
+        """A transaction that has read all keys with a prefix, also the absent ones."""
+        prefix = self._random.choice((*[bank.prefix] * 4, bank.prefix + b"register", bank.shelf))
+        ticket = bank.history.begin(f"{self._name} snapshot", {}, {})
+        try:
+            seen = await self._listing(bank, prefix, snapshot=True)
+        except NotDone:
+            bank.history.not_done(ticket)
+            self._count("snapshot", None, "not done")
+        else:
+            bank.history.answered(ticket, {key: _value(bank, key, seen[key]) for key in seen}, {})
+            self._count("snapshot", None, "done")
+
     async def _audit(self, bank: Bank) -> None:
         """It writes nothing. Some have conditions, and some nothing else."""
         keys = self._some(bank.keys, 2, self._random.choice((4, len(bank.keys))))
@@ -281,6 +330,8 @@ class Teller:
     def _put(self, bank: Bank, key: bytes) -> Put:
         self._values += 1
         value = b"%s:%d" % (self._name.encode(), self._values)
+        if key in bank.documents:
+            value = value.ljust(self._document_bytes)
         return Put(key, value, bank.ttl_seconds.get(key))
 
     def _believing(self, bank: Bank, lock: Record | None) -> HeldLock | None:
@@ -308,13 +359,13 @@ class Teller:
         return await self._read(bank, "get_many", lambda: self._timed(self._client.get_many(keys)))
 
     async def _scan(self, bank: Bank) -> None:
-        async def scan() -> Seen:
-            items = [each async for each in self._client.scan(bank.prefix)]
-            found = {each.key: Record(each.value, each.version) for each in items}
-            assert [each.key for each in items] == sorted(found), items
-            return dict.fromkeys(bank.keys) | found
+        await self._read(bank, "scan", lambda: self._listing(bank, bank.prefix, snapshot=False))
 
-        await self._read(bank, "scan", scan)
+    async def _listing(self, bank: Bank, prefix: bytes, snapshot: bool) -> Seen:
+        items = [each async for each in self._client.scan(prefix, snapshot=snapshot)]
+        found = {each.key: Record(each.value, each.version) for each in items}
+        assert [each.key for each in items] == sorted(found), items
+        return dict.fromkeys(bank.under(prefix)) | found
 
     async def _read(self, bank: Bank, kind: str, call: Callable[[], Any]) -> Seen | None:
         invoked, is_whole = bank.history.now(), False

@@ -8,6 +8,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.errors import EngineUnavailable, OutcomeUnknown
 from kvtwist.node.external import records
+from kvtwist.node.external.ranges import RangeReads
 from kvtwist.storage.external import DATA, LeaseEnded
 from kvtwist.testing.garbage import uncollected
 from tests.cluster import CLIENT_IP, ip_of
@@ -121,6 +122,7 @@ class GatewayTests(HistoryCase):
 
     def test_seeds(self):
         least = {"transaction: done": 300, "update_many: done": 20, "held: done": 20}
+        least["snapshot: done"] = 50
         self.assert_serializable(8, least | {"lock lost": 5, "unknown": 10, "not done": 10})
 
     def test_write_skew_is_found(self):
@@ -148,3 +150,17 @@ class GatewayTests(HistoryCase):
             return _transaction
 
         self.assert_found(lambda patch: patch.replace(records, "_transaction", made))
+
+    def test_a_torn_snapshot_is_found(self):
+        """It is made of two reads of the engine."""
+
+        def made(before):
+            async def snapshot(reads, *arguments):
+                first, second = [await before(reads, *arguments) for _ in range(2)]
+                accounts = [each for each in first.records if b"account" in each[0]]
+                rest = [each for each in second.records if b"account" not in each[0]]
+                return first._replace(records=accounts + rest)
+
+            return snapshot
+
+        self.assert_found(lambda patch: patch.replace(RangeReads, "snapshot", made))

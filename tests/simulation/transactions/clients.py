@@ -59,7 +59,8 @@ class TellerProcess:
             random=self._random.random,
         )
         name = f"{self.name}.{self._life}"
-        teller = Teller(name, client, self._banks, self._random, self._timed, self._plan.actions)
+        choices = self._plan.actions, self._plan.value_bytes
+        teller = Teller(name, client, self._banks, self._random, self._timed, *choices)
         for _ in range(self._plan.lanes):
             Deferred.fromCoroutine(self._lane(self.host, teller)).addErrback(self._history.is_bug)
 

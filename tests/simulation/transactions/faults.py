@@ -11,6 +11,7 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
+from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
@@ -34,6 +35,7 @@ HASTY_EVERY = 3
 BLOWS = (*["crash"] * 4, "crash all", "freeze", "isolate", "hand over", "fill disk")
 LATE_VOTES = 8
 LOST_COMMITS = 4
+LATE_ROUNDS = 6
 REPEATED_TRANSACTIONS = 4
 """At each fault, because the copies of most can change nothing."""
 
@@ -46,6 +48,9 @@ class Saboteur(Nemesis):
         self._targets: set[tuple[type, str]] = set()
         self._holding: Counter[type] = Counter()
         self._repeating = self._returning = self._losing = self._delaying = 0
+        self._late_round_count = 0
+        self._is_deposing = False
+        self._stale: list[Replica] = []
         self._prepares: dict[tuple[int, int, int], Prepare] = {}
         is_old = self._plan.seed % OLD_EVERY == OLD_EVERY - 1
         self._old = {each.name for each in self._machines if is_old}
@@ -107,6 +112,8 @@ class Saboteur(Nemesis):
             patch.replace(Participants, "propose", made_propose)
             patch.replace(Participants, "_send", made_send)
             patch.replace(Applier, "_carry_out", made_carry_out)
+            patch.replace(Rounds, "read", self._made_read)
+            patch.replace(Replica, "tick", self._made_tick)
             yield
         finally:
             patch.undo()
@@ -192,6 +199,47 @@ class Saboteur(Nemesis):
             lose = participants._partitions.leading_replica(number).lose_proposals
             self._machine(participants._name).host.callLater(0, lose, OutcomeUnknown("lost"))
 
+    # -- snapshots ------------------------------------------------------------------------------
+
+    def _late_rounds(self) -> None:
+        """Keys change and expire between the scan of a snapshot and its rounds."""
+        self._late_round_count += LATE_ROUNDS
+
+    def _stale_leader(self) -> None:
+        """Before a round, a node is cut off from the others, and its clock stands still. So it
+        believes that it leads, while its successors take writes."""
+        self._is_deposing = True
+
+    def _made_read(self, before: Any) -> Any:
+        async def read(rounds: Any, *arguments: Any, **options: Any) -> Any:
+            if not self._is_over and (seconds := self._hold_round()):
+                await deferLater(rounds.source.client._reactor, seconds)
+            return await before(rounds, *arguments, **options)
+
+        return read
+
+    def _hold_round(self) -> float:
+        """For how long."""
+        if self._is_deposing and not self._stale and (leading := sorted(self._leading())):
+            self._is_deposing = False
+            machine, seconds = (
+                self._machine(self._random.choice(leading)),
+                self._random.uniform(1, 2),
+            )
+            self._note("stale_leader", machine.name)
+            self._stale += self._inspector.present(machine.name)
+            self._isolate(machine, seconds + 0.3)
+            self._clock.after(seconds + 0.3, lambda _: self._stale.clear())
+            return seconds
+        if self._late_round_count:
+            self._late_round_count -= 1
+            self._note("late_rounds", "a client")
+            return 0.3 * self._random.random() ** 2
+        return 0
+
+    def _made_tick(self, before: Any) -> Any:
+        return lambda replica, *more: None if replica in self._stale else before(replica, *more)
+
     # -- nodes ----------------------------------------------------------------------------------
 
     def _aimed_fault(self) -> None:
@@ -224,15 +272,19 @@ class Saboteur(Nemesis):
         elif blow == "freeze":
             self._freeze_for(machine, seconds + 0.5, "leader_freeze")
         elif blow == "isolate":
-            alone: Any = [machine.ip]
-            rest: Any = [each.ip for each in self._machines if each is not machine]
-            self._cuts = number = self._cuts + 1
-            self._network.cuts = between(alone, rest) | between(rest, alone)  # type: ignore[assignment]
-            self._in(seconds + 0.5, lambda: self._mend(number))
+            self._isolate(machine, seconds + 0.5)
         elif blow == "hand over":
             machine.host.callLater(0, self._hand_over, machine.name)
         elif machine.disk.trouble is None:
             self._fill(machine, seconds)
+
+    def _isolate(self, machine: SupervisedMachine, seconds: float) -> None:
+        """Clients still reach it."""
+        alone: Any = [machine.ip]
+        rest: Any = [each.ip for each in self._machines if each is not machine]
+        self._cuts = number = self._cuts + 1
+        self._network.cuts = between(alone, rest) | between(rest, alone)  # type: ignore[assignment]
+        self._in(seconds, lambda: self._mend(number))
 
     def _hand_over(self, name: str) -> None:
         for replica in self._inspector.present(name):

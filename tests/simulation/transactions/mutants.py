@@ -5,16 +5,21 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from twisted.internet.defer import Deferred, succeed
+
 from kvtwist.cli.files.backup_cut import Cut
+from kvtwist.client.snapshots import copy
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.answers import NotWritten
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
-from kvtwist.node.replication import reads
+from kvtwist.node.replication import range_reads, reads
 from kvtwist.node.replication.lock_queue import LockQueue
+from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.requests import range_changes
 from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.participant import Participants
@@ -211,3 +216,40 @@ def failure_skips_the_session(patch: Patch) -> None:
 
     patch.replace(two_phase, "_commit", made)
     patch.replace(Replica, "stored_answer", instead(lambda *_: None))  # it is only a short cut
+
+
+@MUTANTS.add
+def round_without_barrier(patch: Patch) -> None:
+    """A leader answers the round of a snapshot without asking a quorum."""
+
+    def made(before: Any) -> Any:
+        def settled(*arguments: Any) -> Any:
+            at_once = instead(lambda _: succeed(None))
+            with planted(lambda inner: inner.replace(Replica, "catch_up", at_once)):
+                return Deferred.fromCoroutine(before(*arguments))  # the barrier is its first step
+
+        return settled
+
+    patch.replace(RaftPartitions, "settled", made)
+
+
+@MUTANTS.add
+def round_ignores_intents(patch: Patch) -> None:
+    """The round of a snapshot does not wait for the transactions in its range."""
+    patch.replace(range_reads, "in_doubt", instead(lambda *_: None))
+
+
+@MUTANTS.add
+def round_ignores_expiry(patch: Patch) -> None:
+    """The round of a snapshot reports only the expiries that the history has."""
+    patch.replace(range_changes, "expiring", instead(lambda *_: []))
+
+
+@MUTANTS.add
+def only_one_round(patch: Patch) -> None:
+    """A snapshot of several partitions ends after one complete answer of each."""
+
+    def made(before: Any) -> Any:
+        return lambda note, _: before(note, False)
+
+    patch.replace(copy, "_is_settled", made)

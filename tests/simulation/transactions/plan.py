@@ -7,17 +7,31 @@ from random import Random
 
 from tests.simulation.nodes import plan as of_nodes
 from tests.simulation.nodes.plan import Plan
+from tests.simulation.nodes.surroundings import WATCHED_VALUE_BYTES_MAX
 
-FAULTS = ("aimed_fault", "held_up_step", "repeated_steps")
-"""What `tests.simulation.transactions.faults.Saboteur` adds."""
-THEMES = (("hold",), ("hold", "write_skew"), ("shuttle", "audit"), ("update_many", "transfer"))
+FAULTS = {
+    "aimed_fault": 0.8,
+    "held_up_step": 0.8,
+    "repeated_steps": 0.8,
+    "late_rounds": 0.4,
+    "stale_leader": 0.2,
+}
+"""What `tests.simulation.transactions.faults.Saboteur` adds, and in which share of the runs."""
+THEMES = (
+    ("hold",),
+    ("hold", "write_skew"),
+    ("shuttle", "audit"),
+    ("update_many", "transfer"),
+    ("snapshot", "shuttle", "file"),
+    ("snapshot", "outlive", "hold"),
+)
 """Some runs have only these actions, which then meet each other and the faults more often."""
 
 
 def draw(seed: int) -> Plan:
     """Make the plan for *seed*."""
     plan, random = of_nodes.draw(seed), Random(f"transactions {seed}")
-    own = [each for each in FAULTS if random.random() < 0.8]
+    own = [each for each, share in FAULTS.items() if random.random() < share]
     usual = random.sample(plan.faults, min(len(plan.faults), 3))
     return replace(
         plan,
@@ -36,10 +50,10 @@ def draw(seed: int) -> Plan:
         stock_clients=0,
         think_seconds=random.choice((0.05, 0.1)),
         timeouts_seconds=random.choice(((2.0,), (2.0, 0.3), (1.0, 0.3))),
-        value_bytes=20,
         locks=False,
         lasting=(),
         backups=random.random() < 0.4,
-        actions=random.choice(THEMES) if random.random() < 0.2 else (),
+        actions=random.choice(THEMES) if random.random() < 0.3 else (),
         slow_reads=random.random() < 0.25,
+        value_bytes=random.choice((20, 20, WATCHED_VALUE_BYTES_MAX + 1)),
     )

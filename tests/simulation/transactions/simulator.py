@@ -18,6 +18,7 @@ MINIMUM_PER_RUN = {
     "request: held: done": 1.5,
     "request: held: lock lost": 1.0,
     "request: update_many: done": 0.7,
+    "request: snapshot: done": 2.0,
     "log: Commit committed": 6.0,
     "log: Commit failed": 1.0,
     "log: Resolve discarded": 2.0,
@@ -33,6 +34,8 @@ MINIMUM_PER_RUN = {
     "fault: returning_leader": 0.1,
     "fault: lost_commits": 0.3,
     "fault: late_votes": 0.3,
+    "fault: late_rounds": 0.2,
+    "fault: stale_leader": 0.03,
     "fault: held_up_step": 0.3,
     "fault: repeated_steps": 0.3,
     **{
@@ -57,6 +60,10 @@ FOUND_BY = {
     "commit_in_a_later_term": "strict_serializability",
     "unknown_is_aborted": "strict_serializability",
     "failure_skips_the_session": "strict_serializability",
+    "round_without_barrier": "strict_serializability",
+    "round_ignores_intents": "strict_serializability",
+    "round_ignores_expiry": "strict_serializability",
+    "only_one_round": "strict_serializability",
     "snapshot_omits_intents": "same_",
     "orphans_stay": "no_key_stays_locked",
     "backup_of_any_moment": "backups_are_whole",
@@ -74,6 +81,10 @@ RACES = {
     "commit_in_a_later_term": ("returning_leader",),
     "unknown_is_aborted": ("lost_commits",),
     "failure_skips_the_session": ("lost_commits",),
+    "round_without_barrier": ("stale_leader",),
+    "round_ignores_intents": ("held_up_step",),
+    "round_ignores_expiry": ("late_rounds",),
+    "only_one_round": (),
 }
 """The only faults of the runs with these mutants, which many requests find sooner than outages."""
 ACTIONS = {
@@ -83,6 +94,10 @@ ACTIONS = {
     "shared_keys_expire": ("hold",),
     "commit_in_a_later_term": ("blind_transfer",),
     "failure_skips_the_session": ("transfer",),
+    "round_without_barrier": ("snapshot", "plain_write"),
+    "round_ignores_intents": ("snapshot", "blind_transfer"),
+    "round_ignores_expiry": ("outlive",),
+    "only_one_round": ("snapshot", "blind_transfer", "plain_write"),
 }
 """All that the clients do in the runs with these."""
 
@@ -95,6 +110,10 @@ def aim(seed: int, mutant: str) -> Plan:
         busy = {"think_seconds": 0.02, "lanes": 3, "chaos_seconds": 1.0, "partitions": 4}
         links = replace(plan.links, late=0.0)
         plan = replace(plan, faults=RACES[mutant], changes=(), heals=True, links=links, **busy)
+    if mutant in ("round_without_barrier", "round_ignores_expiry"):
+        # Other requests would show the reader the new leader, or overwrite the lease.
+        clients = 4 if "barrier" in mutant else 1
+        plan = replace(plan, lanes=1, clients=clients, chaos_seconds=3.0, replicas=3)
     return plan
 
 
