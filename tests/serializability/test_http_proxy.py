@@ -10,6 +10,7 @@ from tests.http.consul.case import Proxy
 from tests.serializability import test_proxies
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together
+from tests.simulation.transactions.mutants import only_one_round
 
 ACTIONS = ("snapshot", "file", "outlive", "shuttle", "blind_transfer", "plain_write")
 
@@ -64,3 +65,6 @@ class HttpProxyTests(HistoryCase):
 
     def test_seeds(self):
         self.assert_serializable(3, {"snapshot: done": 30, "transaction: done": 60})
+
+    def test_a_single_round_is_found(self):
+        self.assert_found(only_one_round)

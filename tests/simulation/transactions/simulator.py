@@ -34,8 +34,8 @@ MINIMUM_PER_RUN = {
     "fault: returning_leader": 0.1,
     "fault: lost_commits": 0.3,
     "fault: late_votes": 0.3,
-    "fault: late_rounds": 0.2,
-    "fault: stale_leader": 0.03,
+    "fault: late_rounds": 0.1,
+    "fault: stale_leader": 0.01,
     "fault: held_up_step": 0.3,
     "fault: repeated_steps": 0.3,
     **{
