@@ -19,8 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -98,17 +97,6 @@ CLUSTERS = {"disk": on_disk, "memory": in_memory}
 """They import kvtwist late, because `run` chooses the commit."""
 
 
-@contextmanager
-def checkout(commit: str) -> Iterator[Path]:
-    """Yield a temporary directory with the files of *commit*."""
-    with tempfile.TemporaryDirectory(prefix="kvtwist-cost-") as directory:
-        archive = subprocess.run(
-            ["git", "archive", commit], cwd=HERE, check=True, stdout=subprocess.PIPE
-        )
-        subprocess.run(["tar", "-x", "-C", directory], check=True, input=archive.stdout)
-        yield Path(directory)
-
-
 def run(tree: Path, kind: str, *wrapper: str) -> dict[str, float]:
     """Measure once, in a new process."""
     from kvtwist.testing.processes import free_ports
@@ -147,6 +135,8 @@ def main() -> None:
         return
     if options.instructions and shutil.which("valgrind") is None:
         parser.error("--instructions needs valgrind: install it")
+    from harness.commits import checkout  # `run` starts this file without the harness
+
     unit, count = ("1,000 instr.", 1) if options.instructions else ("us for each", options.rounds)
     once = count_instructions if options.instructions else run
     with checkout(options.beside or "HEAD") as other:

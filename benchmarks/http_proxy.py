@@ -20,6 +20,7 @@ import resource
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from statistics import median
 from typing import NamedTuple
 
@@ -89,24 +90,30 @@ class Target(NamedTuple):
 
 
 def compare(targets: list[Target], row: str, connections: int, options: argparse.Namespace) -> str:
-    """The line of one row, with medians. The two take turns in each round."""
+    """The line of one row, with medians. The targets take turns in each round."""
     progress(f"{row}, {connections} connections")
     _, *rounds = (
         [each.measure(row, connections, length) for each in targets]
         for length in (WARM_UP_SECONDS, *[options.seconds] * options.rounds)
     )
-    ours, theirs = (
+    ours, theirs, *beside = (
         Figures(*map(median, zip(*side, strict=True))) for side in zip(*rounds, strict=True)
     )
     name = f"{row:<12}{connections:>5}"
     times = f"{ours.p50_ms:>8.1f}{theirs.p50_ms:>8.1f}{ours.p99_ms:>8.1f}{theirs.p99_ms:>8.1f}"
     if row in WAKES:
         return f"{name:<42}{times}"
+    others = (
+        f"\n{f'  {options.beside}':<17}{each.per_second:>9,.0f}{'':>9}"
+        f"{ours.per_second / each.per_second:>7.2f}{each.p50_ms:>8.1f}{each.p99_ms:>16.1f}"
+        f"{each.front_us:>16,.0f}{each.others_us:>8,.0f}"
+        for each in beside
+    )
     return (
         f"{name}{ours.per_second:>9,.0f}{theirs.per_second:>9,.0f}"
         f"{ours.per_second / theirs.per_second:>7.2f}{times}"
         f"{ours.front_us:>8,.0f}{ours.others_us:>8,.0f}{theirs.front_us + theirs.others_us:>8,.0f}"
-    )
+    ) + "".join(others)
 
 
 def target(nodes: Nodes, name: str, front: consul.Server, others: list[int]) -> Target:
@@ -117,12 +124,16 @@ def target(nodes: Nodes, name: str, front: consul.Server, others: list[int]) -> 
 
 def measure_all(options: argparse.Namespace) -> Iterator[str]:
     about = facts()
-    with Nodes.running(python=options.python) as nodes:
+    with Nodes.running(python=options.python) as nodes, ExitStack() as stack:
         proxy, (leader, *followers) = consul.start(nodes, *options.proxy_option)
         targets = [
             target(nodes, "the proxy", proxy, [node.pid for node in nodes.nodes.values()]),
             target(nodes, "Consul", leader, [each.program.pid for each in followers]),
         ]
+        if options.beside:
+            old = stack.enter_context(Nodes.running(python=options.python, commit=options.beside))
+            front = consul.proxy(old, *options.proxy_option, twistd=old.twistd)
+            targets.append(target(old, options.beside, front, [e.pid for e in old.nodes.values()]))
         if {"get", "list", "hot-list"} & {*options.rows}:
             for each in targets:
                 each.load.fill(VALUE_BYTES)
@@ -146,6 +157,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, choices=range(1, 100), metavar="N")
     parser.add_argument("--python", default=sys.executable, help="that has kvtwist installed")
     parser.add_argument("--proxy-option", action="append", default=[], help="one for kvhttp")
+    parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     options = parser.parse_args()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))

@@ -82,6 +82,12 @@ async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
         numbers = range(first, min(first + KEYS_PER_FILL, keys))
         return client.put_many({KEY_FORMAT % number: value for number in numbers})
 
+    async def listing(number: int) -> object:
+        prefix = (KEY_FORMAT % number)[:-2]
+        return len([item async for item in client.scan(prefix)]) == 100 or None
+
+    if operation == "scan":
+        return await measure(listing, random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "fill":
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))
     if operation in ("batch", "local", "across"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -12,6 +12,7 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from harness.commits import checkout
 from harness.generator import KEYS, Generator
 from harness.script import Failed
 from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports
@@ -24,15 +25,24 @@ _Result = TypeVar("_Result")
 
 
 class Nodes(Processes):
-    """Nodes and load generators, which use the kvtwist that is installed for *python*."""
+    """Nodes and load generators, which use the kvtwist that is installed for *python*, or else
+    the one in *tree*."""
 
-    def __init__(self, count: int, options: tuple[str, ...], python: str, has_tls: bool) -> None:
+    def __init__(
+        self,
+        count: int,
+        options: tuple[str, ...],
+        python: str,
+        has_tls: bool,
+        tree: Path | None = None,
+    ) -> None:
         super().__init__(count)
         self.options = options
         self._has_tls = has_tls
         self._generators = ExitStack()
         cert = [f"KVTWIST_CERT={self.directory / 'admin.pem'}"] * has_tls
-        self._python = ("env", f"PYTHONPATH={_BENCHMARKS}", *cert, python)
+        path = f"{_BENCHMARKS}:{tree}" if tree else _BENCHMARKS
+        self._python = ("env", f"PYTHONPATH={path}", *cert, python)
         self.twistd = (*self._python, *TWISTD[1:])
         if has_tls:
             self.kvcli("cert", "init").check_returncode()
@@ -42,10 +52,19 @@ class Nodes(Processes):
     @classmethod
     @contextmanager
     def running(
-        cls, count: int = 3, *options: str, python: str = sys.executable, has_tls: bool = False
+        cls,
+        count: int = 3,
+        *options: str,
+        python: str = sys.executable,
+        has_tls: bool = False,
+        commit: str = "",
     ) -> Iterator[Self]:
-        """Bootstrap a cluster. An exception gets the ends of the nodes' logs as notes."""
-        with closing(cls(count, options, python, has_tls)) as nodes:
+        """Bootstrap a cluster. An exception gets the ends of the nodes' logs as notes.
+
+        :param commit: run that one, and not the working tree.
+        """
+        files = checkout(commit) if commit else nullcontext()
+        with files as tree, closing(cls(count, options, python, has_tls, tree)) as nodes:
             nodes.found()
             try:
                 yield nodes

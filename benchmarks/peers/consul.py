@@ -7,7 +7,7 @@ from harness.script import Failed
 from tests.interop.programs import find
 from tests.interop.servers import Server, call, consul, proxy
 
-__all__ = ["Server", "start", "version"]
+__all__ = ["Server", "proxy", "start", "version"]
 
 
 def start(nodes: Nodes, *options: str) -> tuple[Server, list[Server]]:
