@@ -224,12 +224,16 @@ def new_state(
     return StoredState(group, FIRST_DATA_VERSION, contents, records, write)
 
 
-def scan_end(view: EngineView, group: int, wanted: ScanRange) -> bytes:
-    """Where `scan_group` will end, for `kvtwist.storage.engine.Engine.view`."""
-    header = None if wanted.end is None else load_header(group, view)
-    if header is None or wanted.end is None:
-        return group_key(RECORD, group + 1)
-    return data_prefix(RECORD, group, header.data_version) + wanted.end
+def scan_ends(group: int, data_version: int, wanted: ScanRange, has_items: bool) -> list[bytes]:
+    """Where the scans of `scan_group` will end, for `kvtwist.storage.engine.Engine.view`. A wrong
+    guess only costs time.
+
+    :param has_items: whether the group has been in a transaction.
+    """
+    end = group_key(RECORD, group + 1)
+    if wanted.end is not None:
+        end = data_prefix(RECORD, group, data_version) + wanted.end
+    return [end, group_key(TRANSACTION, group + 1)] if has_items else [end]
 
 
 def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
@@ -241,7 +245,7 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     if header is None:
         return ScanPage([], None, 0)
     start, end = wanted.start, wanted.end
-    locks = load_transactions(view, group, header).locks
+    locks = load_transactions(view, group, header).locks if header.has_transactions else {}
     locked = [key for key in locks if start <= key and (end is None or key < end)]
     read = partial(scan_records, view, group, header.data_version)
     records = by_folder(read, wanted, header.log_time_ms)

@@ -87,17 +87,17 @@ def pages_of(answer: Values, count: int) -> list[Paged]:
     """
     numbers, next_keys = answer["numbers"], answer["next_keys"]
     errors = answer["errors"] or (None,) * count
-    columns = checked_columns(answer)
+    keys, values, versions, ttls = checked_columns(answer)
     is_whole = len(numbers) / _NUMBERS == len(next_keys) == len(errors) == count
-    if not is_whole or sum(numbers[::_NUMBERS]) != len(columns[0]):
+    if not is_whole or sum(numbers[::_NUMBERS]) != len(keys):
         raise OutcomeUnknown("the node's answer contradicts itself: another number of pages")
     pages: list[Paged] = []
     end = 0
     for at, error in enumerate(errors):
         size, revision, time_ms, note = numbers[_NUMBERS * at : _NUMBERS * (at + 1)]
-        start, end = end, end + size
-        keys, values, versions, ttls = (each[start:end] for each in columns)
-        page = Page(keys, values, versions, ttls, next_keys[at], revision, time_ms, note)
+        own, end = slice(end, end + size), end + size
+        ends = next_keys[at], revision, time_ms, note
+        page = Page(keys[own], values[own], versions[own], ttls[own], *ends)
         pages.append(page if error is None else unpack_error(error))
     return pages
 

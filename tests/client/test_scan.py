@@ -15,7 +15,7 @@ from kvtwist.errors import Unavailable, UnknownCommand
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication import range_reads
-from kvtwist.node.requests import scans
+from kvtwist.node.requests import page_answers
 from kvtwist.service import parts
 from kvtwist.testing.memory_engine import MemoryView
 from kvtwist.wire import commands
@@ -187,13 +187,13 @@ class MemoryTests(ScanCase):
         values = {b"k%d" % at: bytes([at]) * ANSWER_BYTES_MAX for at in range(12)}
         for key, value in values.items():
             self.result(self.client.put(key, value))
-        sizes, answer_of = [], scans.answer_of
+        sizes, answer_of = [], page_answers.answer_of
 
         def measured(pages):
             sizes.append(sum(each.size_bytes for each in pages))
             return answer_of(pages)
 
-        self.patch(scans, "answer_of", measured)
+        self.patch(page_answers, "answer_of", measured)
         self.assertEqual({each.key: each.value for each in self.scan()}, values)
         self.assertLess(max(sizes), 2 * ANSWER_BYTES_MAX)
 

@@ -175,7 +175,8 @@ class DiskTests(SnapshotCase):
         probe = self.client.change_probe([(b"p/", None, None)])
 
         def look():
-            return self.result(together([copy.refresh(), probe.has_changed(0)]))
+            changes, has_changed = self.result(together([copy.refresh(), probe.has_changed(0)]))
+            return [bool(changes), has_changed]
 
         self.assertEqual(look(), [True, None])
         tallies = [tallies_of(each).by_label["ScanMany"] for each in self.cluster.nodes.values()]

@@ -18,7 +18,14 @@ from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import ENTRY, RECORD, data_prefix, data_range, entry_key, groups_range
 from kvtwist.storage.reclaim import EVERYTHING, MEASURE_SECONDS, Measurement, Reclaimer
 from kvtwist.storage.rocks import RocksEngine
-from kvtwist.storage.states import Header, remove_group, save_header, scan_end, scan_group
+from kvtwist.storage.states import (
+    Header,
+    load_header,
+    remove_group,
+    save_header,
+    scan_ends,
+    scan_group,
+)
 from kvtwist.storage.store import Store
 from tests.storage.contract import END, batch_of
 from tests.storage.test_rocks import Directories
@@ -194,7 +201,7 @@ class EngineTests(Directories):
         for end, found in ((b"s", []), (b"t", [(prefix + b"s", b"")])):
             self.assertEqual([*engine.scan(prefix + b"r", prefix + end, reverse=True)], found)
         wanted = ScanRange(b"a", b"b")
-        with engine.view(scan_end(engine, 1, wanted)) as view:
+        with engine.view(*scan_ends(1, load_header(1, engine).data_version, wanted, False)) as view:
             self.assertEqual(scan_group(view, 1, wanted).revision, 1)
         with engine.view() as view:
             self.assertRaises(StoreFailed, scan_group, view, 1, wanted)

@@ -54,7 +54,7 @@ class RangeCopy:
         self._random = random
         self._items: dict[int, dict[bytes, Item]] = {}
         self._marks: dict[int, Mark] = {}
-        self._has_changed = False
+        self._changes: dict[bytes, Item | None] = {}
         self.bytes_max = bytes_max
         self.size_bytes = 0
         self.position = Position()
@@ -68,12 +68,13 @@ class RangeCopy:
         """If all keys are in one partition: later changes get higher versions than this."""
         return next(iter(self._marks.values())).revision if len(self._marks) == 1 else None
 
-    async def refresh(self, is_atomic: bool = True) -> bool:
-        """Bring it to a moment within this call. Returns whether it may have changed.
+    async def refresh(self, is_atomic: bool = True) -> dict[bytes, Item | None]:
+        """Bring it to a moment within this call. Returns the keys that may have changed since the
+        last result, with ``None`` for those that are gone.
 
         :param is_atomic: if not, each partition may be of another moment, which is cheaper.
         """
-        marks, self._marks, self._has_changed = self._marks, {}, not self._marks
+        marks, self._marks = self._marks, {}
         partition_map, numbers = await self._rounds.locate()
         if not (partition_map.engine and await self._read_gateway(marks)):
             key_count = sum(map(len, self._items.values())) if marks else None
@@ -82,7 +83,8 @@ class RangeCopy:
         self._marks = marks
         self.position.begin(partition_map.cluster_id, numbers)
         self.position.revisions = {number: mark.revision for number, mark in marks.items()}
-        return self._has_changed
+        changes, self._changes = self._changes, {}
+        return changes
 
     async def _converge(
         self, marks: dict[int, Mark], is_together: bool, key_count: int | None
@@ -120,7 +122,6 @@ class RangeCopy:
             if not page.note & (FORGOTTEN | UNKNOWN_COMMAND):
                 marks[number] = Mark(page.revision, page.time_ms)
                 if self._apply(number, page):
-                    self._has_changed = True
                     notes[number] |= 0 if page.note & WRITTEN else _EXPIRED
                 if not notes[number] & ~ATOMIC:
                     notes[number] = 0
@@ -145,7 +146,6 @@ class RangeCopy:
         """Replace the items and the marks of these partitions."""
         if not numbers:
             return
-        self._has_changed = True
         for number in numbers:
             self._clear(number)
             marks.pop(number, None)
@@ -190,10 +190,8 @@ class RangeCopy:
             page = (await calls.ask_leaders([0], ask, self._source.timeout_seconds))[0]
         except UnknownCommand:
             return False
-        before = self._versions(0)
         self._clear(0)
         self._apply(0, page)
-        self._has_changed = self._has_changed or before != self._versions(0)
         marks[0] = Mark(page.revision, 0)
         return True
 
@@ -201,14 +199,19 @@ class RangeCopy:
         return {key: item.version for key, item in self._items.get(number, {}).items()}
 
     def _clear(self, number: int) -> None:
-        self.size_bytes -= sum(map(_size_bytes, self._items.pop(number, {}).values()))
+        if items := self._items.pop(number, None):
+            self.size_bytes -= sum(map(_size_bytes, items.values()))
+            self._changes |= dict.fromkeys(items)
 
     def _apply(self, number: int, page: Page) -> bool:
         """Returns whether a key was new, had another version, or is gone."""
+        if not page.keys:
+            return False
         items, has_changed = self._items.setdefault(number, {}), False
         for item in items_of(page):
             old = items.pop(item.key, None)
             has_changed = has_changed or item.version != (old.version if old else 0)
+            self._changes[item.key] = item if item.version else None
             if old:
                 self.size_bytes -= _size_bytes(old)
             if item.version:

@@ -54,8 +54,11 @@ def changed_since(
     """*history* must have the changes after *revision*."""
     keys: dict[bytes, KeyChanges] = {}
     is_written, changes = False, history.after(revision, EXAMINED_MAX)
-    prefixes = tuple([_shared_prefix(each) for each in ranges if changes])  # a faster first test
-    for version, kind, key, _ in [each for each in changes if each[2].startswith(prefixes)]:
+    near = changes
+    if len(changes) > 16:  # a faster first test
+        prefixes = tuple([_shared_prefix(each) for each in ranges])
+        near = [each for each in changes if each[2].startswith(prefixes)]
+    for version, kind, key, _ in near:
         if is_in(ranges, key):
             known = keys.get(key)
             if known is None and len(keys) == keys_max:
@@ -74,6 +77,8 @@ def expiring(
     machine: StateMachine, ranges: Sequence[KeyRange], after_ms: int, until_ms: int
 ) -> list[bytes] | None:
     """The stored keys that expire in this span of log time; ``None`` if it has too many."""
+    if after_ms >= until_ms:
+        return []
     keys = [*islice(machine.expiring(after_ms, until_ms), EXPIRIES_MAX + 1)]
     return None if len(keys) > EXPIRIES_MAX else [key for key in keys if is_in(ranges, key)]
 
@@ -90,6 +95,8 @@ def locked(machine: StateMachine, ranges: Sequence[KeyRange]) -> Iterator[bytes]
 def settled_ms(machine: StateMachine, ranges: Sequence[KeyRange]) -> int:
     """Each key that is alive expires after this log time, whatever touches it. The touch of an
     intent counts from the time of its vote."""
+    if not machine.locks:
+        return machine.log_time_ms
     intents = machine.transactions.intents
     holders = [id for key in locked(machine, ranges) for id in machine.locks[key]]
     return min([machine.log_time_ms, *[intents[id].log_time_ms for id in holders]])
@@ -97,9 +104,9 @@ def settled_ms(machine: StateMachine, ranges: Sequence[KeyRange]) -> int:
 
 def in_doubt(machine: StateMachine, ranges: Sequence[KeyRange], index: int) -> Locked | None:
     """A lock that a read of *ranges* must wait for: `StateMachine.is_in_doubt`, without records."""
-    held, keys = machine.transactions, [*locked(machine, ranges)]
-    if not keys:
+    if not machine.locks or not (keys := [*locked(machine, ranges)]):
         return None
+    held = machine.transactions
     expired = expiring(machine, ranges, settled_ms(machine, ranges), machine.log_time_ms)
     kept_alive = {*keys} if expired is None else {*expired}
     for key in keys:

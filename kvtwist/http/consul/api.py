@@ -244,7 +244,7 @@ class Api:
     async def _renew(self, _: Request, name: bytes) -> Response:
         if (record := await self._sessions.renew(session_name(name))) is None:
             raise Rejected(f"the session {excerpt(name)} has ended, or has never existed", 404)
-        return replies.sessions([entry_of(name, record, None)])
+        return replies.found(Form("sessions"), entry_of(name, record, None), b"")
 
     async def _destroy(self, _: Request, name: bytes) -> Response:
         await self._sessions.destroy(session_name(name))

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from kvtwist.errors import KeyLocked, OutcomeUnknown, Unavailable
 from kvtwist.http.consul.turns import Turns
 
-QUEUE_SECONDS_MAX: Final = 30.0
+STALL_SECONDS: Final = 30.0
 
 _Job = TypeVar("_Job")
 _Result = TypeVar("_Result")
@@ -36,7 +36,7 @@ class _Member(Generic[_Job]):
 class Groups(Generic[_Job, _Result]):
     """:param work: returns a result for each job of a group, within *timeout_seconds*.
     :param at_once: so many groups run at most; 0: all. *work* may then take longer while the
-        cluster answers, and so may jobs that wait, by up to `QUEUE_SECONDS_MAX`.
+        cluster answers, and so may jobs that wait, unless no group ends for `STALL_SECONDS`.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Groups(Generic[_Job, _Result]):
         self._work = work
         self._timeout_seconds = timeout_seconds
         self._turns = Turns(at_once) if at_once else None
-        self._failed_at = -inf
+        self._ended_at = self._failed_at = -inf
         self._overdue: dict[_Member[_Job], None] = {}
         self._waiting: dict[Hashable, list[_Member[_Job]]] = {}
 
@@ -84,9 +84,12 @@ class Groups(Generic[_Job, _Result]):
         return result
 
     def _is_overdue(self, member: _Member[_Job], arrived_at: float) -> None:
-        if self._turns and self._failed_at < arrived_at:
+        left_seconds = max(arrived_at, self._ended_at) + STALL_SECONDS - self._reactor.seconds()
+        if self._turns and self._failed_at < arrived_at and left_seconds > 0.001:
             self._overdue[member] = None
-            member.timer = self._reactor.callLater(QUEUE_SECONDS_MAX, self._give_up, member)
+            member.timer = self._reactor.callLater(
+                left_seconds, self._is_overdue, member, arrived_at
+            )
         else:
             self._give_up(member)
 
@@ -119,6 +122,8 @@ class Groups(Generic[_Job, _Result]):
         except Exception as error:
             results = [Failure()] * len(group)
             is_outage = isinstance(error, Unavailable) and not isinstance(error, KeyLocked)
+        if self._turns:
+            self._ended_at = self._reactor.seconds()
         for each, result in zip(group, results, strict=True):
             if not each.answer.called:
                 each.answer.callback(result)

@@ -21,18 +21,13 @@ VIEW_TTL_SECONDS: Final = 24 * 3600
 _DIGEST_BYTES: Final = 16
 
 
-class Digest:
-    """The hash of a listing."""
+def new_hash(lines: bytes = b"") -> blake2b:
+    """The hash of a listing is that of a `line_of` each key."""
+    return blake2b(lines, digest_size=_DIGEST_BYTES)
 
-    def __init__(self) -> None:
-        self._hash = blake2b(digest_size=_DIGEST_BYTES)
 
-    def add(self, key: bytes, index: int) -> None:
-        self._hash.update(b"%d %d %s" % (index, len(key), key))
-
-    @property
-    def value(self) -> bytes:
-        return self._hash.digest()
+def line_of(key: bytes, index: int) -> bytes:
+    return b"%d %d %s" % (index, len(key), key)
 
 
 async def index_of(

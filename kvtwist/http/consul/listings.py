@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from kvtwist.client import Item
 from kvtwist.errors import TooLarge
 from kvtwist.http.consul import replies
-from kvtwist.http.consul.indexes import Digest, exact_index, index_of
+from kvtwist.http.consul.indexes import exact_index, index_of, line_of, new_hash
 from kvtwist.http.consul.layout import entry_of, unpack
 from kvtwist.http.consul.replies import Form
 from kvtwist.http.consul.store import Store, together
@@ -19,7 +19,7 @@ from kvtwist.http.messages import Response
 NAMES_FACTOR: Final = 3
 """A list of names may be so much larger than the limit: the proxy keeps nothing but its JSON."""
 HOLDER_BYTES: Final = 128
-COPY_FACTOR: Final = 3
+COPY_FACTOR: Final = 4
 """A copy needs so much more memory than it counts."""
 RESTLESS: Final = "the time is up: the cluster is slow, or sessions and indexes keep changing"
 
@@ -32,6 +32,13 @@ class Listed(NamedTuple):
     response: Response
     number: int
     sessions: list[str]
+
+
+class _Shown(NamedTuple):
+    """What one key adds to the response, and to the hash."""
+
+    json: bytes
+    line: bytes
 
 
 _NOT_READ: Final = Listed(Response(500, b""), 0, [])
@@ -78,7 +85,9 @@ class Entries(Listing):
             ranges.append((store.layout.sidecars + prefix, None, None))
         self._copy = store.client.range_copy(ranges, 0)
         self._is_atomic = not is_stale and form.name != "sessions"
-        self._held: list[Entry] = []
+        self._items: dict[bytes | None, Item] = {}
+        self._shown: dict[bytes, _Shown] = {}
+        self._held: dict[bytes, Entry] = {}
 
     @property
     def memory_bytes(self) -> int:
@@ -90,7 +99,7 @@ class Entries(Listing):
         while True:
             await self._refresh()
             deadline = deadline or store.deadline()
-            if not await store.settle(self._held, deadline):
+            if not await store.settle(self._held.values(), deadline):
                 number = await self._index(deadline) if self._needs_index(known) else 0
                 if number is not None:
                     self._last = self._last._replace(number=number or self._last.number)
@@ -99,29 +108,37 @@ class Entries(Listing):
 
     async def _refresh(self) -> None:
         try:
-            if not await self._copy.refresh(self._is_atomic):
-                return
+            changes = await self._copy.refresh(self._is_atomic)
         except TooLarge as error:
-            raise (
-                _too_large(self._store) if error.limit == self._copy.bytes_max else error
-            ) from None
-        entries, digest = self._entries(), Digest()
-        for each in entries:
-            digest.add(each.key, each.index)
+            is_own = error.limit == self._copy.bytes_max
+            raise _too_large(self._store) if is_own else error from None
         self.size_bytes = self._copy.size_bytes
-        if digest.value != self._digest:
-            self._digest, self._held = digest.value, [e for e in entries if e.extras.session]
-            response = replies.found(self._form, entries, self._store.layout.prefix)
-            self._last = Listed(response, 0, sorted({each.extras.session for each in self._held}))
+        if self._apply(changes) or self._last is _NOT_READ:
+            shown = [self._shown[key] for key in sorted(self._shown)]
+            self._digest = new_hash(b"".join([each.line for each in shown])).digest()
+            response = replies.listed(self._form, [each.json for each in shown if each.json])
+            sessions = {each.extras.session for each in self._held.values()}
+            self._last = Listed(response, 0, sorted(sessions))
 
-    def _entries(self) -> list[Entry]:
-        layout, items = self._store.layout, self._copy.items()
-        sidecars = {layout.key_of(e.key): e for e in items if e.key.startswith(layout.sidecars)}
-        return [
-            entry_of(each.key, each, sidecars.get(each.key))
-            for each in items
-            if not each.key.startswith(layout.sidecars)
-        ]
+    def _apply(self, changes: dict[bytes, Item | None]) -> bool:
+        """Only the keys that have changed are encoded again. Returns whether there was one."""
+        layout, items, keys = self._store.layout, self._items, set[bytes]()
+        for key, item in changes.items():
+            old = items.pop(key, None)
+            if item is not None:
+                items[key] = item
+            if (old and old.version) != (item and item.version):
+                keys.add(layout.key_of(key) if key.startswith(layout.sidecars) else key)
+        for key in keys:
+            self._shown.pop(key, None)
+            self._held.pop(key, None)
+            if item := items.get(key):
+                entry = entry_of(key, item, items.get(layout.sidecar(key) or None))
+                json = replies.element(self._form, entry, layout.prefix)
+                self._shown[key] = _Shown(json, line_of(key, entry.index))
+                if entry.extras.session:
+                    self._held[key] = entry
+        return bool(keys)
 
     async def _index(self, deadline: float) -> int | None:
         store, revision = self._store, self._copy.revision
@@ -174,16 +191,16 @@ class Names(Listing):
         return {each for each in sessions if not found[key_of(each)]}
 
     async def _scan(self, separator: bytes, bytes_max: int) -> Response:
-        store, digest, last = self._store, Digest(), None
+        store, digest, last = self._store, new_hash(), None
         names = replies.Names(store.layout.prefix)
         async with aclosing(_scan(store, self._prefix, self._prefix, None, separator)) as items:
             async for key, _, version, _ in items:
                 if key != last:  # a folder can be on both sides of the proxy's own records
                     names.add(last := key)
-                    digest.add(key, 2 * version)
+                    digest.update(line_of(key, 2 * version))
                     if names.size_bytes > NAMES_FACTOR * bytes_max:
                         raise _too_large(store, f"{NAMES_FACTOR} times ")
-        self._digest, self._count = digest.value, names.count
+        self._digest, self._count = digest.digest(), names.count
         self.size_bytes = names.size_bytes // NAMES_FACTOR
         return names.response(is_root=self._prefix == store.layout.prefix)
 

@@ -83,7 +83,7 @@ class Queries:
     def _if_plain(self, record: Record | None, query: Query) -> Response | Deferred[Response]:
         entry = record and entry_of(query.subject.key, record, None)
         if entry and self._store.plain.confirms(entry):
-            return self._state(query, [entry], entry.index).answer()
+            return self._state(query, entry).answer()
         return self._read(query).addCallback(_State.answer)
 
     async def _counted(self, query: Query, known: int, wait_seconds: float) -> Response:
@@ -137,14 +137,12 @@ class Queries:
     async def _get(self, queries: list[Query]) -> list[_State]:
         query, key = queries[0], queries[0].subject.key
         entry = (await self._store.read((key,), self._store.deadline())).entries[key]
-        state = self._state(query, [entry], entry.index) if entry else self._state(query, [], 0)
-        return [state] * len(queries)
+        return [self._state(query, entry)] * len(queries)
 
-    def _state(self, query: Query, entries: list[Entry], index: int) -> _State:
-        response = replies.found(query.form, entries, self._store.layout.prefix)
-        return self._state_of(
-            response, index, [e.extras.session for e in entries if e.extras.session]
-        )
+    def _state(self, query: Query, entry: Entry | None) -> _State:
+        response = replies.found(query.form, entry, self._store.layout.prefix)
+        session = entry.extras.session if entry else ""
+        return self._state_of(response, entry.index if entry else 0, [session] if session else [])
 
     def _state_of(self, response: Response, index: int, sessions: list[str]) -> _State:
         holders = [Subject(self._store.layout.session(each)) for each in sessions]

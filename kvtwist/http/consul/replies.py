@@ -43,15 +43,28 @@ def with_index(response: Response, index: int) -> Response:
     return Response(*response[:3], ((b"X-Consul-Index", b"%d" % index), *LEADER_HEADERS))
 
 
-def found(form: Form, entries: Sequence[Entry], root: bytes) -> Response:
-    """:param root: is left out of each key."""
-    if form.name == "sessions":
-        return sessions(entries, form.argument)
-    if not entries:
-        return _NOTHING
-    if form.name == "raw":
-        return Response(200, entries[0].value, b"application/octet-stream")
-    return Response(200, b"[%s]" % b",".join([_entry(each, root) for each in entries]))
+def found(form: Form, entry: Entry | None, root: bytes) -> Response:
+    """Of one key or session."""
+    if entry is not None and form.name == "raw":
+        return Response(200, entry.value, b"application/octet-stream")
+    return listed(form, [] if entry is None else [element(form, entry, root)])
+
+
+def element(form: Form, entry: Entry, root: bytes) -> bytes:
+    """The JSON of a key or a session; empty for a session of another node.
+
+    :param root: is left out of the key.
+    """
+    if form.name != "sessions":
+        return _entry(entry, root)
+    session = json.loads(entry.value) | {"CreateIndex": entry.index, "ModifyIndex": entry.index}
+    return as_json(session).body if form.argument in ("", session["Node"]) else b""
+
+
+def listed(form: Form, elements: Sequence[bytes]) -> Response:
+    if elements or form.name == "sessions":
+        return Response(200, b"[%s]" % b",".join(elements))
+    return _NOTHING
 
 
 class Names:
@@ -82,14 +95,6 @@ class Names:
         if not (self._names or is_root):
             return _NOTHING
         return Response(200, b"".join((b"[", *self._pieces, as_json(self._names).body[1:])))
-
-
-def sessions(entries: Sequence[Entry], node: str = "") -> Response:
-    every = [
-        json.loads(each.value) | {"CreateIndex": each.index, "ModifyIndex": each.index}
-        for each in entries
-    ]
-    return as_json([each for each in every if node in ("", each["Node"])])
 
 
 def of_write(outcome: Outcome) -> Response:

@@ -6,7 +6,7 @@ in memory, and `kvtwist.node.external.partitions` over another database.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -87,7 +87,7 @@ class Watchable(Partitions, Protocol):
 
     def settled(
         self, number: int, ranges: Sequence[KeyRange], advances: bool
-    ) -> Awaitable[StateMachine]:
+    ) -> Deferred[StateMachine]:
         """`catch_up`, and wait for the transactions in *ranges* that may be decided by now. Use
         the result at once, and only to read what it has in memory.
 

@@ -9,7 +9,7 @@ confirmed the leader, so it sees all earlier writes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -29,7 +29,7 @@ from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
-from kvtwist.node.replication.range_reads import PageReader, read_applied, settled
+from kvtwist.node.replication.range_reads import PageRead, PageReader, Settling, read_applied
 from kvtwist.node.replication.replica import MakeCommand, Replica
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.storage.store import Store, StoreCondition
@@ -156,12 +156,12 @@ class RaftPartitions:
         return Deferred.fromCoroutine(opened())
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        return Deferred.fromCoroutine(self._pages.scan(self.leading_replica(number), wanted))
+        return PageRead(self.leading_replica(number), wanted, self._pages).begin()
 
     def settled(
         self, number: int, ranges: Sequence[KeyRange], advances: bool
-    ) -> Awaitable[StateMachine]:
-        return settled(self.leading_replica(number), ranges, advances)
+    ) -> Deferred[StateMachine]:
+        return Settling(self.leading_replica(number), ranges, advances).begin()
 
     def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         return read_applied(self.leading_replica(number), key)

@@ -1,4 +1,8 @@
-"""Reads ranges of keys at a leader: pages from the store, and the state for a snapshot's round."""
+"""Reads ranges of keys at a leader: pages from the store, and the state for a snapshot's round.
+
+A request has one such read for each partition, and most of them find next to nothing. So each is
+one Deferred: coroutines would cost more than the reads.
+"""
 
 from __future__ import annotations
 
@@ -9,127 +13,99 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.range_changes import in_doubt, is_due
 from kvtwist.core.state.records import FoundRecord
-from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, KeyRange, ScanPage, ScanRange
+from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, ScanRange
 from kvtwist.errors import KvtwistError, NotLeader
+from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.multiraft import MultiRaft
 from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.engine import Engine
-from kvtwist.storage.layout import TRANSACTION, group_key
-from kvtwist.storage.states import scan_end, scan_group
+from kvtwist.storage.states import scan_ends, scan_group
 from kvtwist.storage.store import Store
 
 PAGES_PER_JOB_MAX = 32
 
 
-class _Wanted(NamedTuple):
-    replica: Replica
-    keys: ScanRange
-    page: Deferred[ScanPage]
+class _RangeRead(Barrier):
+    """Fires with its own result, some steps after the barrier."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__()
+        self.replica = replica
+
+    def begin(self) -> Deferred[Any]:
+        """:raises KvtwistError: when the replica cannot be read."""
+        if error := self.replica.submit_read(self):
+            raise error
+        return self
+
+    def end(self, result: Any) -> None:
+        if not self.called:  # it is called if it was cancelled
+            self.callback(result)
+
+    def lost(self, error: KvtwistError) -> None:
+        self.end(Failure(error))
 
 
-class PageReader:
-    """Small pages share a trip to the store's thread, which costs more than they do."""
+class PageRead(_RangeRead):
+    """`kvtwist.node.partitions.interface.Partitions.scan`."""
 
-    def __init__(self, reactor: Any, store: Store, replicas: MultiRaft) -> None:
-        self._reactor = reactor
-        self._store = store
-        self._replicas = replicas
-        self._waiting: deque[_Wanted] = deque()
-        self._jobs = 0
+    def __init__(self, replica: Replica, wanted: ScanRange, reader: PageReader) -> None:
+        super().__init__(replica)
+        self.wanted = wanted
+        self._reader = reader
+        self._has_advanced = False
 
-    async def scan(self, replica: Replica, wanted: ScanRange) -> FoundPage:
-        """`kvtwist.node.partitions.interface.Partitions.scan`."""
-        await replica.when_saved()
-        page = await self._read(replica, wanted)
-        if page.has_expired(replica.stamp_ms()) and await replica.advance_time():
-            # It is read again, because an entry before the `Advance` may have been a touch.
-            await replica.applied_is_saved()
-            page = await self._read(replica, wanted)
-        return page.found_at(replica.stamp_ms())
+    def found(self, record: FoundRecord | None) -> None:
+        if self.replica.is_saved:
+            self._reader.add(self)
+        else:
+            saved = self.replica.applied_is_saved()
+            saved.addCallbacks(lambda _: self._reader.add(self), self.end)
 
-    def _read(self, replica: Replica, keys: ScanRange) -> Deferred[ScanPage]:
-        wanted = _Wanted(replica, keys, Deferred())
-        if not self._waiting:
-            self._begin_soon()
-        self._waiting.append(wanted)
-        return wanted.page
-
-    def _begin_soon(self) -> None:
-        """After this turn, in which more pages may be confirmed."""
-        if self._jobs < PAGES_AT_ONCE:
-            self._jobs += 1
-            self._reactor.callLater(0, self._begin)
-
-    def _begin(self) -> None:
-        job: list[_Wanted] = []
-        while self._waiting and len(job) < PAGES_PER_JOB_MAX:
-            each = self._waiting.popleft()
-            if self._replicas.all().get(each.replica.group) is each.replica:
-                job += [] if each.page.called else [each]
-            elif not each.page.called:  # its data may be gone
-                each.page.errback(NotLeader("the replica has left this node"))
-        if not job:
-            self._jobs -= 1
+    def was_read(self, page: ScanPage) -> None:
+        now_ms = self.replica.stamp_ms()
+        if self._has_advanced or not page.has_expired(now_ms):
+            self.end(page.found_at(now_ms))
             return
-        if self._waiting:
-            self._begin_soon()
-        wanted = [(each.replica.group, each.keys) for each in job]
-        self._store.read(lambda engine: _read_pages(engine, wanted)).addBoth(self._ended, job)
-
-    def _ended(self, pages: list[ScanPage | Failure] | Failure, job: list[_Wanted]) -> None:
-        results = [pages] * len(job) if isinstance(pages, Failure) else pages
-        self._waiting.extend(job[len(results) :])
-        self._jobs -= 1
-        if self._waiting:
-            self._begin_soon()
-        for each, result in zip(job, results, strict=False):
-            if not each.page.called:  # it is called if it was cancelled
-                each.page.callback(result)
+        self._has_advanced = True
+        advancing = Deferred.fromCoroutine(self.replica.advance_time())
+        # It is read again, because an entry before the `Advance` may have been a touch.
+        advancing.addCallback(lambda done: self.found(None) if done else self.was_read(page))
+        advancing.addErrback(self.end)
 
 
-def _read_pages(
-    engine: Engine, wanted: Sequence[tuple[int, ScanRange]]
-) -> list[ScanPage | Failure]:
-    """The first of these pages, up to the work of a full one: other reads wait for the thread."""
-    pages: list[ScanPage | Failure] = []
-    count = size_bytes = 0
-    for group, keys in wanted:
-        try:
-            ends = scan_end(engine, group, keys), group_key(TRANSACTION, group + 1)
-            with engine.view(*ends) as view:
-                page = scan_group(view, group, keys)
-        except KvtwistError as error:
-            return [*pages, Failure(error)]
-        pages.append(page)
-        count += len(page.records)
-        size_bytes += sum([len(record[0]) for _, record in page.records])
-        is_cut = page.next_key is not None and len(page.records) < keys.records_max
-        if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
-            break
-    return pages
-
-
-async def settled(replica: Replica, ranges: Sequence[KeyRange], advances: bool) -> StateMachine:
+class Settling(_RangeRead):
     """`kvtwist.node.partitions.interface.Watchable.settled`.
 
     It passes the intents that come after the barrier: they were undecided when the request began.
     """
-    await replica.catch_up()
-    index = replica.applied_index
-    if advances and is_due(replica.applier.machine, ranges, replica.stamp_ms()):
-        await replica.advance_time()
-    while lock := in_doubt(replica.applier.machine, ranges, index):
-        if replica.stop_reason is not None:
-            raise NotLeader(str(replica.stop_reason))
-        ended: Deferred[KvtwistError | None] = Deferred()
-        replica.lock_waits.wait(lock, ended.callback)
-        if error := await ended:
-            raise error
-    return replica.applier.machine
+
+    def __init__(self, replica: Replica, ranges: Sequence[KeyRange], advances: bool) -> None:
+        super().__init__(replica)
+        self._ranges = ranges
+        self._advances = advances
+        self._index = 0
+
+    def found(self, record: FoundRecord | None) -> None:
+        replica = self.replica
+        self._index = replica.applied_index
+        if self._advances and is_due(replica.applier.machine, self._ranges, replica.stamp_ms()):
+            advancing = Deferred.fromCoroutine(replica.advance_time())
+            advancing.addCallback(lambda _: self._go_on(None)).addErrback(self.end)
+        else:
+            self._go_on(None)
+
+    def _go_on(self, error: KvtwistError | None) -> None:
+        replica = self.replica
+        if error is not None or replica.stop_reason is not None:
+            self.lost(error or NotLeader(str(replica.stop_reason)))
+        elif lock := in_doubt(replica.applier.machine, self._ranges, self._index):
+            replica.lock_waits.wait(lock, self._go_on)
+        else:
+            self.end(replica.applier.machine)
 
 
 def read_applied(replica: Replica, key: bytes) -> Deferred[FoundRecord | None]:
@@ -139,3 +115,87 @@ def read_applied(replica: Replica, key: bytes) -> Deferred[FoundRecord | None]:
         return replica.read(key) if found is None and key in replica.transactions.locks else found
 
     return replica.read(key, is_stale=True).addCallback(checked)
+
+
+class _Job(NamedTuple):
+    """What the store's thread needs for a page."""
+
+    group: int
+    wanted: ScanRange
+    ends: Sequence[bytes]
+
+
+class PageReader:
+    """Small pages share a trip to the store's thread, which costs more than they do."""
+
+    def __init__(self, reactor: Any, store: Store, replicas: MultiRaft) -> None:
+        self._reactor = reactor
+        self._store = store
+        self._replicas = replicas
+        self._waiting: deque[PageRead] = deque()
+        self._trips = 0
+
+    def add(self, read: PageRead) -> None:
+        if not self._waiting:
+            self._begin_soon()
+        self._waiting.append(read)
+
+    def _begin_soon(self) -> None:
+        """After this turn, in which more pages may be confirmed."""
+        if self._trips < PAGES_AT_ONCE:
+            self._trips += 1
+            self._reactor.callLater(0, self._begin)
+
+    def _begin(self) -> None:
+        reads: list[PageRead] = []
+        while self._waiting and len(reads) < PAGES_PER_JOB_MAX:
+            read = self._waiting.popleft()
+            if self._replicas.all().get(read.replica.group) is not read.replica:
+                read.lost(NotLeader("the replica has left this node"))  # its data may be gone
+            elif not read.called:
+                reads.append(read)
+        if not reads:
+            self._trips -= 1
+            return
+        if self._waiting:
+            self._begin_soon()
+        jobs = [_job(each.replica, each.wanted) for each in reads]
+        self._store.read(lambda engine: _read_pages(engine, jobs)).addBoth(self._ended, reads)
+
+    def _ended(self, pages: list[ScanPage | Failure] | Failure, reads: list[PageRead]) -> None:
+        results = [pages] * len(reads) if isinstance(pages, Failure) else pages
+        self._waiting.extend(reads[len(results) :])
+        self._trips -= 1
+        if self._waiting:
+            self._begin_soon()
+        for read, result in zip(reads, results, strict=False):
+            if isinstance(result, Failure):
+                read.end(result)
+            else:
+                read.was_read(result)
+
+
+def _job(replica: Replica, wanted: ScanRange) -> _Job:
+    has_items = bool(replica.transactions.latest)
+    return _Job(
+        replica.group, wanted, scan_ends(replica.group, replica.data_version, wanted, has_items)
+    )
+
+
+def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> list[ScanPage | Failure]:
+    """The first of these pages, up to the work of a full one: other reads wait for the thread."""
+    pages: list[ScanPage | Failure] = []
+    count = size_bytes = 0
+    for group, wanted, ends in jobs:
+        try:
+            with engine.view(*ends) as view:
+                page = scan_group(view, group, wanted)
+        except KvtwistError as error:
+            return [*pages, Failure(error)]
+        pages.append(page)
+        count += len(page.records)
+        size_bytes += sum([len(record[0]) for _, record in page.records])
+        is_cut = page.next_key is not None and len(page.records) < wanted.records_max
+        if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
+            break
+    return pages

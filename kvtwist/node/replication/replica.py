@@ -232,6 +232,11 @@ class Replica:
             raise Unavailable(str(error)) from error
         return True
 
+    @property
+    def is_saved(self) -> bool:
+        """Whether the store has the changes of all applied entries."""
+        return self._persistence.saved_index >= self.applied_index
+
     def applied_is_saved(self) -> Deferred[None]:
         saved = self._persistence.when_saved(self.applied_index)
         if not saved.called:

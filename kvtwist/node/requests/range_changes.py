@@ -10,7 +10,7 @@ Unlike a watch, a round misses nothing that took place before it was sent:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
@@ -22,9 +22,9 @@ from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, KeyRange
 from kvtwist.errors import MalformedRequest
 from kvtwist.gather import all_of
 from kvtwist.node.partitions.interface import Watchable
+from kvtwist.node.requests.page_answers import PageAnswer
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
 from kvtwist.node.requests.router import Router
-from kvtwist.node.requests.scans import Room, answer_with, checked_partitions
 from kvtwist.wire.amp.arguments import NATURAL_MAX
 from kvtwist.wire.commands import HoldRanges, ReadChanges
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
@@ -48,10 +48,9 @@ class _Round(NamedTuple):
 
     ranges: Sequence[KeyRange]
     keys_only: bool
-    advances: bool
     keys_max: int
     changes_max: int
-    room: Room
+    answer: PageAnswer
 
 
 class RangeChanges:
@@ -78,20 +77,25 @@ class RangeChanges:
         return {}
 
     def _respond(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
-        router, numbers, ranges = self._router, checked_partitions(arguments), ranges_of(arguments)
-        if not ranges or not len(numbers) == len(arguments["revisions"]) == len(arguments["times"]):
+        router, answer, ranges = self._router, PageAnswer(arguments), ranges_of(arguments)
+        numbers, revisions, times = answer.numbers, arguments["revisions"], arguments["times"]
+        if not ranges or not len(numbers) == len(revisions) == len(times):
             raise MalformedRequest("ReadChanges needs ranges, and a revision and time of each")
         for each in ranges:
             router.check_range(connection.principal.reading, max(numbers), *each)
         keys_max = min(RECORDS_MAX, max(1, ANSWER_RECORDS_MAX // len(numbers)))
-        flags = bool(arguments["keys_only"]), bool(arguments["advances"])
-        wanted = _Round(ranges, *flags, keys_max, arguments["changes_max"] or NATURAL_MAX, Room())
-        marks = zip(numbers, arguments["revisions"], arguments["times"], strict=True)
-        reading = Deferred.fromCoroutine(answer_with([self._page(wanted, *each) for each in marks]))
-        return router.with_deadline(reading, ReadChanges, router.deadline(arguments))
+        changes_max = arguments["changes_max"] or NATURAL_MAX
+        wanted = _Round(ranges, bool(arguments["keys_only"]), keys_max, changes_max, answer)
 
-    async def _page(self, wanted: _Round, number: int, revision: int, time_ms: int) -> Page:
-        machine = await self._partitions.settled(number, wanted.ranges, wanted.advances)
+        def read(at: int) -> Deferred[Page]:
+            settled = self._partitions.settled(numbers[at], ranges, bool(arguments["advances"]))
+            return settled.addCallback(self._page, wanted, numbers[at], revisions[at], times[at])
+
+        return router.with_deadline(answer.collect(read), ReadChanges, router.deadline(arguments))
+
+    def _page(
+        self, machine: StateMachine, wanted: _Round, number: int, revision: int, time_ms: int
+    ) -> Any:
         ranges, history, latest = wanted.ranges, machine.history, machine.revision
         assert history is not None, "only the meta group has none"
         now_ms, hidden = settled_ms(machine, ranges), None
@@ -100,19 +104,23 @@ class RangeChanges:
         if hidden is None or len(hidden) > wanted.keys_max:
             return Page(revision=latest, time_ms=now_ms, note=FORGOTTEN)
         changed = changed_since(history, ranges, revision, wanted.keys_max)
-        is_atomic = _has_no_intents(machine, ranges)
-        records, reached = await self._records(number, changed)  # now the state may be later
-        is_atomic = is_atomic and all(
-            record[1] == changed.keys[key].version for key, record in records.items()
-        )
-        note = MORE if reached < latest else ATOMIC * is_atomic
-        found = FoundPage(
-            [*(dict.fromkeys(hidden, _GONE) | records).items()], None, reached, now_ms
-        )
-        page = page_of(found, wanted.keys_only, note | WRITTEN * changed.is_written)
-        return (
-            page if wanted.room.take(page) else Page((), (), (), (), None, revision, time_ms, MORE)
-        )
+        if not (hidden or changed.keys):
+            note = MORE * (changed.revision < latest)
+            return Page(revision=changed.revision, time_ms=now_ms, note=note)
+        has_intents = _has_intents(machine, ranges)
+
+        async def with_records() -> Page:
+            records, reached = await self._records(number, changed)  # the state may go on meanwhile
+            is_atomic = not has_intents and all(
+                record[1] == changed.keys[key].version for key, record in records.items()
+            )
+            note = (MORE if reached < latest else ATOMIC * is_atomic) | WRITTEN * changed.is_written
+            found = [*(dict.fromkeys(hidden, _GONE) | records).items()]
+            page = page_of(FoundPage(found, None, reached, now_ms), wanted.keys_only, note)
+            unread = Page(revision=revision, time_ms=time_ms, note=MORE)
+            return page if wanted.answer.has_room_for(page) else unread
+
+        return Deferred.fromCoroutine(with_records())
 
     async def _records(self, number: int, changed: Changed) -> tuple[dict[bytes, FoundRecord], int]:
         """The present records of the first keys, and the revision before the next key's change.
@@ -131,7 +139,7 @@ class RangeChanges:
         return records, changed.revision
 
 
-def _has_no_intents(machine: StateMachine, ranges: Sequence[KeyRange]) -> bool:
+def _has_intents(machine: StateMachine, ranges: Sequence[KeyRange]) -> bool:
     """A round passes an intent that came after it. But that transaction may be decided by now, and
     other keys may have later writes."""
-    return not any(map(machine.transactions.is_exclusive, locked(machine, ranges)))
+    return any(map(machine.transactions.is_exclusive, locked(machine, ranges)))
