@@ -207,7 +207,13 @@ class Api:
 
     async def _transaction(self, request: Request, _: bytes) -> Response:
         operations = parsing.transaction(request.body, self._settings.operations_max)
-        outcome = await self._writes.transaction([*map(self._checked, operations)])
+        operations = [*map(self._checked, operations)]
+        if [each.verb for each in operations] == ["get-tree"]:  # a listing in another form
+            query = Query(Subject(operations[0].key, is_prefix=True), Form("tree"))
+            return (await self._queries.answer(query, 0, 0))._replace(
+                headers=replies.LEADER_HEADERS
+            )
+        outcome = await self._writes.transaction(operations)
         return replies.of_transaction(outcome, self._layout.prefix)
 
     def _checked(self, operation: Operation) -> Operation:

@@ -22,6 +22,8 @@ TRUE: Final = Response(200, b"true")
 FALSE: Final = Response(200, b"false")
 LEADER_HEADERS: Final = ((b"X-Consul-KnownLeader", b"true"), (b"X-Consul-LastContact", b"0"))
 _NOTHING: Final = Response(404, b"", TEXT)
+_RESULT: Final = b'{"KV":%s}'
+_RESULTS: Final = b'{"Results":[%s],"Errors":null}'
 _NAMES_PER_PIECE: Final = 1000
 _ENTRY: Final = (
     b'{"LockIndex":%d,"Key":%s,"Flags":%d,"Value":%s,%s"CreateIndex":%d,"ModifyIndex":%d}'
@@ -31,7 +33,7 @@ _ENTRY: Final = (
 class Form(NamedTuple):
     """:ivar argument: the separator of keys, or the node of sessions."""
 
-    name: Literal["entries", "raw", "keys", "sessions"]
+    name: Literal["entries", "raw", "keys", "sessions", "tree"]
     argument: str = ""
 
 
@@ -55,6 +57,8 @@ def element(form: Form, entry: Entry, root: bytes) -> bytes:
 
     :param root: is left out of the key.
     """
+    if form.name == "tree":
+        return _RESULT % _entry(entry, root)
     if form.name != "sessions":
         return _entry(entry, root)
     session = json.loads(entry.value) | {"CreateIndex": entry.index, "ModifyIndex": entry.index}
@@ -62,6 +66,8 @@ def element(form: Form, entry: Entry, root: bytes) -> bytes:
 
 
 def listed(form: Form, elements: Sequence[bytes]) -> Response:
+    if form.name == "tree":
+        return Response(200, _RESULTS % b",".join(elements))
     if elements or form.name == "sessions":
         return Response(200, b"[%s]" % b",".join(elements))
     return _NOTHING
@@ -110,10 +116,10 @@ def of_transaction(outcome: Outcome, root: bytes) -> Response:
         errors = [{"OpIndex": number, "What": what} for number, what in outcome.errors]
         return as_json({"Results": None, "Errors": errors}, 409)._replace(headers=LEADER_HEADERS)
     results = b",".join(
-        b'{"KV":%s}' % _entry(entry if verb in READING else entry._replace(value=b""), root)
+        _RESULT % _entry(entry if verb in READING else entry._replace(value=b""), root)
         for verb, entry in outcome.results
     )
-    return Response(200, b'{"Results":[%s],"Errors":null}' % results, JSON, LEADER_HEADERS)
+    return Response(200, _RESULTS % results, JSON, LEADER_HEADERS)
 
 
 def of_error(error: KvtwistError | Rejected) -> Response:

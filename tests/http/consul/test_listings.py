@@ -108,6 +108,8 @@ class BusyTests(ListingCase):
             self.assertEqual([each["Flags"] for each in reply.json], [*range(len(reply.json))])
             self.assertGreater(reply.index, index)
             index = reply.index
+        tree = (await self.a.txn(op("get-tree", "p/"))).json["Results"]
+        self.assertEqual([each["KV"] for each in tree[: len(reply.json)]], reply.json)
         self.assertGreater(await end(), 10)
 
     @simulated

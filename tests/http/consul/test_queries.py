@@ -18,8 +18,8 @@ class QueryTests(ProxyCase):
         await self.a.put("q/a")
         rename = op("delete", "q/a"), op("set", "q/b")
         self.before_next(writes.Writes, "_attempt", lambda: self.b.txn(*rename))
-        results = (await self.a.txn(op("get-tree", "q/"))).json["Results"]
-        self.assertEqual([each["KV"]["Key"] for each in results], ["q/b"])
+        results = (await self.a.txn(*[op("get-tree", "q/")] * 2)).json["Results"]
+        self.assertEqual([each["KV"]["Key"] for each in results], ["q/b"] * 2)
 
     @simulated
     async def test_each_change_wakes_and_raises_the_index(self):
