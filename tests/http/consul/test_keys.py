@@ -78,7 +78,7 @@ class KeyTests(ProxyCase):
         await self.kv.put("other", "")
         before = await self.contents()
         await together(proxy.put(f"{key}?acquire={name}") for key in "abcdwxyz")
-        self.assertEqual((await proxy.txn(op("get-tree", ""))).status, 413)
+        self.assertEqual((await proxy.txn(*[op("get-tree", "")] * 2)).status, 413)
         self.assertTrue(await proxy.delete("?recurse"))
         self.assertEqual(await self.contents(), before)
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
-
 from kvtwist.cli.files.backup_cut import Cut
 from kvtwist.client.snapshots import copy
 from kvtwist.core.state import two_phase
@@ -222,11 +220,11 @@ def failure_skips_the_session(patch: Patch) -> None:
 def round_without_barrier(patch: Patch) -> None:
     """A leader answers the round of a snapshot without asking a quorum."""
 
-    def made(before: Any) -> Any:
-        def settled(*arguments: Any) -> Any:
-            at_once = instead(lambda _: succeed(None))
-            with planted(lambda inner: inner.replace(Replica, "catch_up", at_once)):
-                return Deferred.fromCoroutine(before(*arguments))  # the barrier is its first step
+    def made(_: Any) -> Any:
+        def settled(self: RaftPartitions, number: int, *arguments: Any) -> Any:
+            settling = range_reads.Settling(self.leading_replica(number), *arguments)
+            settling.found(None)
+            return settling
 
         return settled
 
