@@ -61,7 +61,7 @@ class Gateway:
         wanted, names, self.reads = wanted._replace(**options), [], []
         while True:
             reads = len(self.reads)
-            records, bound, _ = await self.records.scan(wanted)
+            records, bound, *_ = await self.records.scan(wanted)
             size_bytes = sum(len(key) + len(record[0]) for key, record in records)
             assert len(records) <= wanted.records_max
             assert len(records) <= 1 or size_bytes <= wanted.bytes_max
