@@ -22,6 +22,7 @@ from time import monotonic
 from typing import NamedTuple, TypeVar
 from urllib.request import urlopen
 
+from harness.generator import KEY_FORMAT
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds
@@ -127,28 +128,24 @@ def scan(options: argparse.Namespace) -> Iterator[str]:
 
 
 async def snapshot(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
-    await fill(nodes, {f"s/{at:06}": VALUE for at in range(100_000)})
-    async with aio.Client(nodes.peers) as reader, aio.Client(nodes.peers) as writer:
+    """The writers are in another process."""
+    await fill(nodes, {(KEY_FORMAT % at).decode(): VALUE for at in range(100_000)})
+    load, length = nodes.load(keys=1), options.rounds * options.seconds
+    load.fill(len(VALUE))
+    async with aio.Client(nodes.peers) as reader:
 
         async def read() -> None:
-            if len([item async for item in reader.scan("s/", snapshot=True)]) != 100_000:
+            if len([item async for item in reader.scan("key:", snapshot=True)]) != 100_000:
                 raise Failed("a snapshot has other keys")
 
-        async def read_some() -> list[float]:
-            return [await timed(read()) for _ in range(options.rounds)]
-
         for writers in (0, 1, 8, 256):
-            reading = asyncio.ensure_future(read_some())
-
-            def is_on(reading: asyncio.Future[list[float]] = reading) -> bool:
-                return not reading.done()
-
-            puts = (
-                repeat(lambda: timed(writer.put("s/000000", VALUE)), is_on) for _ in range(writers)
-            )
-            written = [each for some in await asyncio.gather(*puts) for each in some]
+            load.ask(f"put {len(VALUE)} {writers} {length}")
+            end, took = monotonic() + length, []
+            while monotonic() < end:
+                took.append(await timed(read()))
+            written = load.sample(length).latencies
             rest = f"; {len(written):,} puts, {times(written)}" if writers else ""
-            yield f"snapshot, {writers} writers: {times(await reading)}{rest}"
+            yield f"snapshot, {writers} writers: {times(took)}{rest}"
 
 
 async def folders(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:

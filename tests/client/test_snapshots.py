@@ -6,6 +6,7 @@ from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Delete, Increment, Put, Touch
 from kvtwist.client import client as client_module
+from kvtwist.client.snapshots.copy import PLAIN_ROUNDS
 from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.node.limits import Limits
@@ -93,6 +94,20 @@ class DiskTests(SnapshotCase):
             self.assertLess(slowest, 0.25)
             self.assertEqual(self.holds(), [])
             self.result(self.writer.put_many(dict.fromkeys(KEYS, "0")))
+
+    def test_writers_do_not_wait_for_the_readers_loop(self):
+        """The release has left before the first item, with which it may block its reactor."""
+        self.before_rounds(*[lambda: self.writer.put(KEYS[0], "")] * PLAIN_ROUNDS)
+        sent = []
+        self.cluster.network.overhear = lambda data, _: sent.append(data.count(b"HoldRanges"))
+
+        async def first():
+            await anext(self.client.scan("p/", snapshot=True))
+            return sum(sent)
+
+        before = self.result(start(first()))
+        self.cluster.run(0.01)
+        self.assertTrue(0 < before == sum(sent))
 
     def test_bulk_writers(self):
         def write(number, turn):

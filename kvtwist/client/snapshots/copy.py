@@ -100,7 +100,7 @@ class RangeCopy:
                 notes = await self._take(pages, marks)
                 unsettled = [each for each in numbers if not _is_settled(notes[each], is_together)]
                 if not unsettled:
-                    return
+                    break
                 numbers = numbers if is_together else unsettled
                 if tries > PLAIN_ROUNDS + HELD_ROUNDS_MIN and seconds() > deadline:
                     raise _restless(notes.values(), timeout_seconds)
@@ -113,6 +113,8 @@ class RangeCopy:
         finally:
             if hold:
                 self._rounds.release(hold)
+        if hold:  # the release leaves before the caller gets to work on the keys
+            await self._source.runner.links.pause(0)
 
     async def _take(self, pages: dict[int, Page], marks: dict[int, Mark]) -> dict[int, int]:
         """Finish a round. Returns the flags of each partition; none if it has not changed."""
