@@ -99,7 +99,7 @@ class DiskTests(SnapshotCase):
         """The release has left before the first item, with which it may block its reactor."""
         self.before_rounds(*[lambda: self.writer.put(KEYS[0], "")] * PLAIN_ROUNDS)
         sent = []
-        self.cluster.network.overhear = lambda data, _: sent.append(data.count(b"HoldRanges"))
+        self.cluster.network.overhear = lambda _, data: sent.append(data.count(b"HoldRanges"))
 
         async def first():
             await anext(self.client.scan("p/", snapshot=True))
