@@ -73,6 +73,8 @@ class Groups(Generic[_Job, _Result]):
                 self._timeout_seconds, self._is_overdue, member, arrived_at
             )
             member.answer.addBoth(self._answered, member)
+        if self._turns and not is_last:
+            self._turns.hurry(subject)
         if is_first:
             Deferred.fromCoroutine(self._serve(subject))
         return member.answer
@@ -103,7 +105,7 @@ class Groups(Generic[_Job, _Result]):
         waiting, turns = self._waiting[subject], self._turns
         while waiting:
             if turns:
-                await turns.take(all(each.is_last for each in waiting))
+                await turns.take(subject, all(each.is_last for each in waiting))
             await self._run_group(waiting)
             if turns:
                 turns.give_back()

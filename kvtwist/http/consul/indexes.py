@@ -60,19 +60,20 @@ async def exact_index(
 
     Returns ``None`` if the listing must be read again.
     """
-    key = store.layout.revision(prefix)
+    key, value = store.layout.revision(prefix), digest + revision.to_bytes(8, "big")
     with suppress(DiskFull, Forbidden), _as_outage():
-        record, first = await store.within(deadline).get(key), 0
-        if record is not None:
-            first = int.from_bytes(record.value[_DIGEST_BYTES:], "big")
-            first *= first < record.version  # or it was imported from another cluster
-            if first and record.value[:_DIGEST_BYTES] == digest:
-                return 2 * first + 1
-        if revision > first or record is None:
+        while True:
+            record, first = await store.within(deadline).get(key), 0
+            if record is not None:
+                first = int.from_bytes(record.value[_DIGEST_BYTES:], "big")
+                first *= first < record.version  # or it was imported from another cluster
+                if first and record.value[:_DIGEST_BYTES] == digest:
+                    return 2 * first + 1
+                if revision <= first:  # a later listing is there, or one with other expiries
+                    return 2 * revision + 1 if 0 < revision < first else None
             with suppress(VersionMismatch):
-                await _replace(store, key, digest + revision.to_bytes(8, "big"), record, deadline)
+                await _replace(store, key, value, record, deadline)
                 return 2 * revision + 1 if revision else None
-        return None
     return UNKNOWN_INDEX
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
+from math import inf
 from typing import Final, NamedTuple
+
+from twisted.internet.task import deferLater
 
 from kvtwist.client import Item
 from kvtwist.errors import TooLarge
@@ -18,7 +21,9 @@ from kvtwist.http.messages import Response
 
 NAMES_FACTOR: Final = 3
 """A list of names may be so much larger than the limit: the proxy keeps nothing but its JSON."""
-HOLDER_BYTES: Final = 128
+ENTRY_BYTES: Final = 128
+"""A key counts so much more than its name and value."""
+PAUSE_SECONDS: Final = 0.02
 COPY_FACTOR: Final = 4
 """A copy needs so much more memory than it counts."""
 RESTLESS: Final = "the time is up: the cluster is slow, or sessions and indexes keep changing"
@@ -35,10 +40,11 @@ class Listed(NamedTuple):
 
 
 class _Shown(NamedTuple):
-    """What one key adds to the response, and to the hash."""
+    """What one key adds to the response, the hash and the size."""
 
     json: bytes
     line: bytes
+    size_bytes: int
 
 
 _NOT_READ: Final = Listed(Response(500, b""), 0, [])
@@ -62,14 +68,12 @@ class Listing:
     def memory_bytes(self) -> int:
         return len(self._last.response.body)
 
-    async def read(self, bytes_max: int, known: int) -> Listed:
-        """:param known: an index that a client has. Another proxy may have raised it.
+    async def read(self, bytes_max: int) -> Listed:
+        """The index is looked up each time: another proxy may have raised it.
+
         :raises TooLarge: as soon as it is over *bytes_max*.
         """
         raise NotImplementedError
-
-    def _needs_index(self, known: int) -> bool:
-        return self._last.number <= UNKNOWN_INDEX or self._last.number < known
 
 
 class Entries(Listing):
@@ -88,32 +92,36 @@ class Entries(Listing):
         self._items: dict[bytes | None, Item] = {}
         self._shown: dict[bytes, _Shown] = {}
         self._held: dict[bytes, Entry] = {}
+        self._key_bytes = 0
 
     @property
     def memory_bytes(self) -> int:
-        return super().memory_bytes + COPY_FACTOR * self.size_bytes
+        return super().memory_bytes + COPY_FACTOR * self._copy.size_bytes
 
-    async def read(self, bytes_max: int, known: int) -> Listed:
-        store, deadline = self._store, None
-        self._copy.bytes_max = bytes_max
+    async def read(self, bytes_max: int) -> Listed:
+        """Only passes that are in vain count for the timeout."""
+        store, deadline = self._store, inf
         while True:
-            await self._refresh()
-            deadline = deadline or store.deadline()
-            if not await store.settle(self._held.values(), deadline):
-                number = await self._index(deadline) if self._needs_index(known) else 0
-                if number is not None:
-                    self._last = self._last._replace(number=number or self._last.number)
-                    return self._last
+            await self._refresh(bytes_max)
+            if not await store.settle(self._held.values(), store.deadline()):
+                if (number := await self._index()) is not None:
+                    return self._last._replace(number=number)
+                await deferLater(store.reactor, PAUSE_SECONDS)
             store.check_time(deadline, RESTLESS)
+            deadline = min(deadline, store.deadline())
 
-    async def _refresh(self) -> None:
+    async def _refresh(self, bytes_max: int) -> None:
+        self._copy.bytes_max = 2 * bytes_max  # the sidecars have as much again
         try:
             changes = await self._copy.refresh(self._is_atomic)
         except TooLarge as error:
             is_own = error.limit == self._copy.bytes_max
             raise _too_large(self._store) if is_own else error from None
-        self.size_bytes = self._copy.size_bytes
-        if self._apply(changes) or self._last is _NOT_READ:
+        has_changed = self._apply(changes)
+        self.size_bytes = max(self._key_bytes, self._copy.size_bytes // 2)
+        if self.size_bytes > bytes_max:
+            raise _too_large(self._store)
+        if has_changed or self._last is _NOT_READ:
             shown = [self._shown[key] for key in sorted(self._shown)]
             self._digest = new_hash(b"".join([each.line for each in shown])).digest()
             response = replies.listed(self._form, [each.json for each in shown if each.json])
@@ -130,18 +138,23 @@ class Entries(Listing):
             if (old and old.version) != (item and item.version):
                 keys.add(layout.key_of(key) if key.startswith(layout.sidecars) else key)
         for key in keys:
-            self._shown.pop(key, None)
+            if shown := self._shown.pop(key, None):
+                self._key_bytes -= shown.size_bytes
             self._held.pop(key, None)
             if item := items.get(key):
                 entry = entry_of(key, item, items.get(layout.sidecar(key) or None))
                 json = replies.element(self._form, entry, layout.prefix)
-                self._shown[key] = _Shown(json, line_of(key, entry.index))
+                size_bytes = len(key) + len(item.value) + ENTRY_BYTES
+                self._shown[key] = _Shown(json, line_of(key, entry.index), size_bytes)
+                self._key_bytes += size_bytes
                 if entry.extras.session:
                     self._held[key] = entry
         return bool(keys)
 
-    async def _index(self, deadline: float) -> int | None:
-        store, revision = self._store, self._copy.revision
+    async def _index(self) -> int | None:
+        store, revision, deadline = self._store, self._copy.revision, self._store.deadline()
+        if self._form.name == "tree":  # a transaction has none
+            return UNKNOWN_INDEX
         if store.layout.has_tag and revision is not None:
             return await exact_index(store, self._prefix, self._digest, revision, deadline)
         return await index_of(store, store.layout.view(self._prefix), self._digest, deadline)
@@ -155,20 +168,19 @@ class Names(Listing):
         self._probe = store.client.change_probe(_visible(store, prefix, prefix))
         self._count = 0
 
-    async def read(self, bytes_max: int, known: int) -> Listed:
+    async def read(self, bytes_max: int) -> Listed:
         store, separator = self._store, self._form.argument.encode()
         has_changed = await self._probe.has_changed(self._count)
         if has_changed is not False or await self._dead(self._last.sessions):
             sessions = await self._settle(bytes_max)
             response = await self._scan(separator, bytes_max)
             self._last = Listed(response, 0, sessions)
-        if self._needs_index(known):
-            view = store.layout.view(self._prefix, separator)
-            # As in Consul, a change inside a folder raises the index, though the names stay.
-            rises = bool(separator and has_changed)
-            number = await index_of(store, view, self._digest, store.deadline(), rises)
-            self._last = self._last._replace(number=number)
-        return self._last
+        view = store.layout.view(self._prefix, separator)
+        # As in Consul, a change inside a folder raises the index, though the names stay.
+        rises = bool(separator and has_changed)
+        return self._last._replace(
+            number=await index_of(store, view, self._digest, store.deadline(), rises)
+        )
 
     async def _settle(self, bytes_max: int) -> list[str]:
         """The keys of dead sessions may have to go, at any depth. Returns the live sessions."""
@@ -177,7 +189,7 @@ class Names(Listing):
             async for each in sidecars:
                 if session := unpack(each.value).session:
                     holders[store.layout.key_of(each.key)] = session
-                    if (size_bytes := size_bytes + len(each.key) + HOLDER_BYTES) > bytes_max:
+                    if (size_bytes := size_bytes + len(each.key) + ENTRY_BYTES) > bytes_max:
                         raise _too_large(store)
         dead = await self._dead(sorted({*holders.values()}))
         await together(

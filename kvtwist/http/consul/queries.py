@@ -91,7 +91,7 @@ class Queries:
         try:
             wait_seconds *= 1 + JITTER_PART * self._store.random()
             state = await self._changed(query, known, self._store.seconds() + wait_seconds)
-            return (state or await self._read(query, known)).answer(known)
+            return (state or await self._read(query, is_blocking=True)).answer(known)
         finally:
             self.waiters -= 1
 
@@ -102,7 +102,7 @@ class Queries:
             with self._alarms.set([query.subject, *holders]) as alarm:
                 state, until = None, end
                 try:
-                    state = await self._read(query, known)
+                    state = await self._read(query, is_blocking=True)
                 except (Unavailable, Overloaded):
                     if now() >= end or self._is_stopped:
                         raise
@@ -127,11 +127,11 @@ class Queries:
             if timer.active():
                 timer.cancel()
 
-    def _read(self, query: Query, known: int = 0) -> Deferred[_State]:
+    def _read(self, query: Query, is_blocking: bool = False) -> Deferred[_State]:
         (key, is_prefix), form, is_stale = query
         if not is_prefix:
             return self._keys.run(query, query)
-        listing = self._shelf.read(Wanted(key, form, is_stale), known)
+        listing = self._shelf.read(Wanted(key, form, is_stale), is_blocking)
         return listing.addCallback(lambda listed: self._state_of(*listed))
 
     async def _get(self, queries: list[Query]) -> list[_State]:

@@ -46,30 +46,29 @@ class Shelf:
         self._small = self._groups(min(SMALL_BYTES_MAX, limit), SMALL_AT_ONCE)
         self._large = self._groups(limit, LARGE_AT_ONCE)
 
-    def read(self, wanted: Wanted, known: int) -> Deferred[Listed]:
-        """:param known: the index of a blocking query; otherwise 0."""
+    def read(self, wanted: Wanted, is_blocking: bool) -> Deferred[Listed]:
 
         def as_large(failure: Failure) -> Deferred[Listed]:
             failure.trap(TooLarge)
             return run(self._large)
 
-        def run(groups: Groups[tuple[Wanted, int], Listed]) -> Deferred[Listed]:
-            return groups.run(wanted, (wanted, known), is_last=bool(known))
+        def run(groups: Groups[Wanted, Listed]) -> Deferred[Listed]:
+            return groups.run(wanted, wanted, is_last=is_blocking)
 
         kept = self._kept.get(wanted)
         if (kept and kept.size_bytes > SMALL_BYTES_MAX) or self._large.has(wanted):
             return run(self._large)
         return run(self._small).addErrback(as_large)
 
-    def _groups(self, bytes_max: int, at_once: int) -> Groups[tuple[Wanted, int], Listed]:
+    def _groups(self, bytes_max: int, at_once: int) -> Groups[Wanted, Listed]:
         store = self._store
         work = partial(self._read, bytes_max)
         return Groups(store.reactor, work, store.settings.timeout_seconds, at_once)
 
-    async def _read(self, bytes_max: int, jobs: list[tuple[Wanted, int]]) -> list[Listed]:
-        wanted = jobs[0][0]
+    async def _read(self, bytes_max: int, jobs: list[Wanted]) -> list[Listed]:
+        wanted = jobs[0]
         listing = self._take(wanted) or self._new(*wanted)
-        listed = await listing.read(bytes_max, max(known for _, known in jobs))
+        listed = await listing.read(bytes_max)
         self._keep(wanted, listing)
         return [listed] * len(jobs)
 

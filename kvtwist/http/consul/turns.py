@@ -3,7 +3,8 @@ latecomer nor starves anybody."""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
+from collections.abc import Hashable
 from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
@@ -18,17 +19,25 @@ class Turns:
     def __init__(self, count: int) -> None:
         self.free = count
         self._first: deque[Deferred[None]] = deque()
-        self._last: deque[Deferred[None]] = deque()
+        self._last: OrderedDict[Hashable, Deferred[None]] = OrderedDict()
         self._given = 0
         self._is_giving = False
 
-    def take(self, is_last: bool) -> Deferred[None]:
+    def take(self, name: Hashable, is_last: bool) -> Deferred[None]:
+        """:param name: no other waiter has it."""
         if self.free and not self._is_giving:
             self.free -= 1
             return succeed(None)
         turn: Deferred[None] = Deferred()
-        (self._last if is_last else self._first).append(turn)
+        self._last[name] = turn
+        if not is_last:
+            self.hurry(name)
         return turn
+
+    def hurry(self, name: Hashable) -> None:
+        """If it waits among those that come last, it no longer does."""
+        if name in self._last:
+            self._first.append(self._last.pop(name))
 
     def give_back(self) -> None:
         """In a loop, because a turn may end at once."""
@@ -44,5 +53,5 @@ class Turns:
     def _next(self) -> Deferred[None]:
         self._given += 1
         if self._last and not (self._first and self._given % LAST_EVERY):
-            return self._last.popleft()
+            return self._last.popitem(last=False)[1]
         return self._first.pop() if self._given % 2 else self._first.popleft()

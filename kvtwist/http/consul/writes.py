@@ -24,7 +24,7 @@ from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
 from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
 from kvtwist.http.consul.groups import Groups
-from kvtwist.http.consul.listings import keys_from
+from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
 from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
 from kvtwist.http.consul.verbs import (
@@ -38,8 +38,6 @@ from kvtwist.http.consul.verbs import (
     View,
 )
 
-ENTRY_BYTES: Final = 256
-"""A result counts so much more than its key and value."""
 BATCH_KEYS_MAX: Final = 32
 PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.1

@@ -2,11 +2,12 @@
 
 from itertools import count
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, gatherResults
 
-from kvtwist.client import scan
+from kvtwist.client import RangeCopy, scan
 from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.http.consul import replies, shelf
+from kvtwist.http.consul.store import Store
 from kvtwist.testing.network import NetworkQuality
 from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.inside import tallies_of
@@ -57,6 +58,30 @@ class NameTests(ListingCase):
             reply = await proxy.get(target)
             self.assertEqual(reply.status, 413)
             self.assertIn(b"--listing-bytes-max=200", reply.body)
+
+    @simulated
+    async def test_flags_do_not_count(self):
+        await self.a.txn(*(op("set", f"{at:0100}", Flags=1) for at in range(10)))
+        self.assertEqual((await Proxy(self.kv, listing_bytes_max=3560).get("?recurse")).status, 200)
+        self.assertEqual((await Proxy(self.kv, listing_bytes_max=2270).get("?recurse")).status, 413)
+
+    @simulated
+    async def test_a_tree_writes_nothing(self):
+        await self.a.txn(op("get-tree", "p/"))
+        self.assertEqual(await self.kv.count(), 0)
+
+    @simulated
+    async def test_a_slow_second_pass(self):
+        """The first one has met a dead holder."""
+        session = await self.a.session()
+        await self.a.put(f"p/lock?acquire={session}")
+        await self.b.send("PUT", f"session/destroy/{session}")
+
+        async def delay_the_next():
+            self.before_next(RangeCopy, "refresh", lambda: self.sleep(3.1))
+
+        self.before_next(Store, "settle", delay_the_next)
+        self.assertEqual((await self.a.get("p/?recurse")).status, 200)
 
     @simulated
     async def test_a_folder_goes_with_its_dead_session(self):
@@ -146,6 +171,24 @@ class BusyTests(ListingCase):
         await proxies[0].put("other")
         self.assertEqual([(await p.get("p/?recurse")).index for p in proxies], [index] * 2)
 
+    @simulated
+    async def test_with_a_hash_tag_a_distant_proxy_gets_an_index(self):
+        """A nearer one always stores a later index first."""
+        distant = self.new_client()
+        ip, network = self.hosts[distant], self.cluster.network
+        network.delay_seconds = lambda *ends: 0.025 if ip in ends else 0.0002
+        near, far = (Proxy(each, prefix=b"{t}:") for each in (self.kv, distant))
+
+        async def write(number):
+            await near.put("p/a", str(number))
+            await near.get("p/?recurse")
+
+        end = self.writing(write, writers=1)
+        await self.sleep(0.1)
+        reply = await far.get("p/?recurse")
+        self.assertGreater(reply.index, reply.json[0]["ModifyIndex"])
+        await end()
+
 
 class ManyTests(ListingCase):
     @simulated
@@ -187,13 +230,18 @@ class ManyTests(ListingCase):
 
         end = self.now + 12
         watching = together(map(watch, range(90)))
-        await proxy.get("late?recurse")
-        self.assertLess(len(listed), 6)
+        waiting = [proxy.get(f"{each}?recurse&index=1") for each in (*"abcdef", "watched")]
+        await together([self.listed(proxy, "late"), self.listed(proxy, "watched")])
+        self.assertLess(len(listed), 8)
+        await gatherResults(waiting)
         await self.sleep(3)
         before = self.pages()
         await self.kv.put("other", "")
         await watching
         self.assertEqual((self.pages(), {*ended}), (before, {(200, 0)}))
+
+    async def listed(self, proxy, prefix):
+        self.assertEqual((await proxy.get(f"{prefix}?recurse")).status, 404)
 
     @simulated
     async def test_large_listings_do_not_hold_up_small_ones(self):
@@ -222,8 +270,9 @@ class ManyTests(ListingCase):
         """One has missed a key that came and went."""
         await self.a.put("p/a")
         await self.a.get("p/?keys")
+        await self.a.get("p/?recurse")
         await self.b.put("p/b")
         await self.b.get("p/?keys")
         await self.b.delete("p/b")
         for target in ("p/?keys", "p/?recurse"):
-            self.assertEqual((await self.b.get(target)).index, (await self.a.get(target)).index)
+            self.assertEqual((await self.a.get(target)).index, (await self.b.get(target)).index)
