@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet import task
 from twisted.internet.defer import Deferred
@@ -46,7 +46,6 @@ _EXIT_CODES: tuple[tuple[type[KvtwistError], int], ...] = (
     (OutcomeUnknown, EXIT_UNKNOWN),
 )
 
-_Result = TypeVar("_Result")
 MakeClient = Callable[[Any], Client]
 """Makes a client for a reactor: `kvtwist.cli.group.Invocation.client`."""
 Work = Callable[[Client, Printer], Coroutine[Any, Any, int]]

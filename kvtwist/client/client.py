@@ -64,7 +64,7 @@ from kvtwist.client.sending.retries import ATTEMPT_SECONDS
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.snapshots.copy import RangeCopy, snapshot
-from kvtwist.client.snapshots.rounds import ChangeProbe, Range, Rounds, Source
+from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
 from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, check_held, endless_lock
@@ -743,14 +743,18 @@ class Client(Recipes):
         )
         return stripped(self._prefix, self._started(reading))
 
-    def range_copy(self, ranges: Iterable[Range], bytes_max: int) -> RangeCopy:
+    def range_copy(
+        self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]], bytes_max: int
+    ) -> RangeCopy:
         """For proxies: a snapshot of up to four disjoint ranges, which is cheap to take again.
 
         :param ranges: each has the prefix, start and end of a `scan`. The items have whole keys.
         """
         return RangeCopy(self._rounds(ranges, False), self._random, bytes_max)
 
-    def change_probe(self, ranges: Iterable[Range]) -> ChangeProbe:
+    def change_probe(
+        self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]]
+    ) -> ChangeProbe:
         """For proxies: find out whether any key of such ranges has changed."""
         return ChangeProbe(self._rounds(ranges, True))
 
@@ -889,7 +893,9 @@ class Client(Recipes):
             None if end is None else self._prefix + checked_bytes("end", end),
         )
 
-    def _rounds(self, ranges: Iterable[Range], keys_only: bool) -> Rounds:
+    def _rounds(
+        self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]], keys_only: bool
+    ) -> Rounds:
         whole = (self._whole_range(*each) for each in ranges)
         wanted = [checked_scan(*each, None, keys_only, False, True) for each in whole]
         return Rounds(self._source(), wanted)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from kvtwist.core.state.fields import KEY_BYTES_MAX
 from kvtwist.core.state.scan import FoundPage, KeyRange
 from kvtwist.errors import KvtwistError, MalformedRequest, OutcomeUnknown
 from kvtwist.wire.amp.codec import Values
@@ -126,4 +127,9 @@ def ranges_of(arguments: Values) -> list[KeyRange]:
     starts, ends = arguments["starts"], arguments["ends"]
     if len(starts) != len(ends) or len(starts) > RANGES_MAX or None in starts:
         raise MalformedRequest(f"a request has up to {RANGES_MAX} starts, and an end for each")
-    return [*map(KeyRange, starts, ends)]
+    return [*map(cut_range, starts, ends)]
+
+
+def cut_range(start: bytes, end: bytes | None) -> KeyRange:
+    """The same keys. A node copies the bounds for each partition, so they must not be huge."""
+    return KeyRange(start[: KEY_BYTES_MAX + 1], end and end[: KEY_BYTES_MAX + 1])

@@ -1,18 +1,25 @@
 """Snapshots of a prefix: under writers that never pause, expiry, lost histories and old nodes."""
 
-from itertools import count
+from itertools import count, islice
 
 from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Delete, Increment, Put, Touch
 from kvtwist.client import client as client_module
+from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.snapshots.copy import PLAIN_ROUNDS
 from kvtwist.client.snapshots.rounds import Rounds
+from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.ring import partition_of
+from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
 from kvtwist.wire import commands
+from kvtwist.wire.pages import range_arguments, ranges_of
 from tests.client.test_scan import ScanCase, items_of, without_commands
 from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.durable import DurableCluster
@@ -286,6 +293,46 @@ class TransactionTests(SnapshotCase):
         self.assertRaises(Unavailable, self.snapshot)
 
 
+class SlowLinkTests(SnapshotCase):
+    def make_cluster(self):
+        return DurableCluster(3, partitions=32)
+
+    def test_keys_expire_all_the_time(self):
+        """In each round, some partition would remove expired keys."""
+        for at in range(2000):
+            self.writer.put(b"p/t%d" % at, "", ttl_seconds=2 + at / 200)
+        self.cluster.run(2.0)
+        self.cluster.network.delay_seconds = lambda *_: 0.025
+        self.cluster.run(0.5)
+        self.assertGreater(len(self.snapshot()), 1500)
+        self.cluster.run(12.0)
+        nodes = self.cluster.nodes.values()
+        replicas = [r for each in nodes for r in partitions_of(each).replicas.all().values()]
+        self.assertLess(sum(each.key_count for each in replicas), 100)
+
+    def test_long_values_are_read_once(self):
+        copy, reads = self.client.range_copy([(b"{t}", None, None)], 32 << 20), []
+        self.result(start(copy.refresh()))
+        for at in range(50):
+            self.result(self.writer.put(b"{t}%d" % at, bytes(270_000)))
+        read = RaftPartitions.read_applied
+        self.patch(RaftPartitions, "read_applied", lambda *a: reads.append(1) or read(*a))
+        self.cluster.network.delay_seconds = lambda *_: 0.03
+        self.assertEqual((len(self.result(start(copy.refresh()))), len(reads)), (50, 50))
+
+
+class BoundTests(SnapshotCase):
+    def test_huge_bounds(self):
+        """They are cut to the longest key, and hold nothing."""
+        huge = KEYS[3] + bytes(1 << 20)
+        rounds = self.client._rounds([(b"p/", huge, None)], False)
+        self.assertEqual([*self.snapshot(start=huge)], KEYS[4:])
+        self.assertEqual(len(ranges_of(range_arguments(rounds.ranges))[0].start), 1 << 16)
+        rounds.hold(1, False)
+        self.cluster.run(0.1)
+        self.assertEqual(self.holds(), [])
+
+
 class ShortHistoryTests(SnapshotCase):
     limits = Limits(watch_bytes_max=100_000)
 
@@ -337,6 +384,39 @@ class OldNodeTests(SnapshotCase):
         self.before_rounds(blink, change)
         self.assertEqual(self.snapshot(), dict.fromkeys(KEYS, b"0") | {key.encode(): b"1"})
         self.assertEqual(len(rounds), 1)
+
+    def test_a_key_that_comes_and_goes_behind_its_lock(self):
+        """One transaction is decided before the second scan, and one runs between its pages."""
+        old, first, second = (
+            self.cluster.key_of(n, f"p/{p}").encode() for n, p in ((1, "k"), (2, "a"), (2, "b"))
+        )
+        number = partition_of(old, 8)
+        more = (b"p/z%d" % at for at in count())
+        beside = (each for each in more if partition_of(each, 8) == partition_of(first, 8))
+        self.result(self.writer.put_many(dict.fromkeys(islice(beside, 1100), "")))  # two pages
+        late, submit, read = [], Replica.submit_write, ScanPages.read
+
+        def held_back(replica, command, callback):
+            if isinstance(command, Resolve) and replica.group == group_of(number):
+                return late.append((replica, command, callback))
+            return submit(replica, command, callback)
+
+        async def commit(*operations):
+            await self.writer.transaction(*operations)
+            await deferLater(self.reactor, 0.01)
+
+        async def between_pages(pages, seconds, arguments, bounds):
+            if bounds.get(number) == old and late:
+                holding.restore()
+                while late:
+                    submit(*late.pop())
+                await commit(Put(second, ""), Delete(old))
+            return await read(pages, seconds, arguments, bounds)
+
+        holding = self.patch(Replica, "submit_write", held_back)
+        self.patch(ScanPages, "read", lambda *arguments: start(between_pages(*arguments)))
+        self.before_rounds(lambda: commit(Put(first, ""), Put(old, "")))
+        self.assertEqual(self.snapshot().keys() & {old, first, second}, {first, second})
 
     def test_other_writes_do_not_disturb(self):
         found, _ = self.under(8, lambda n, _: self.writer.put(b"q%d" % n, ""), self.snapshot)

@@ -15,10 +15,12 @@ import kvtwist
 NEVER_CONSTRUCTED = (
     *("Mirror", "RealCluster", "Scan", "SimulatedNode", "Watch", "Acquisition", "ClaimedJob"),
     *("Election", "HeldLock", "Job", "Leader", "Lease", "Lock", "Queue", "Registration"),
+    *("ChangeProbe", "RangeCopy"),
 )
 OPAQUE = ("ExternalEngine", "Storage")
 """Programs only pass these on. Their members are internal (``docs/api.md``)."""
 INTERNAL_MEMBERS = {
+    "RangeCopy": ("position",),
     "Node": ("cluster", "events", "peers", "server"),
     **dict.fromkeys(("Condition", "Delete", "Get", "Increment", "Put", "Touch"), ("checked",)),
 }

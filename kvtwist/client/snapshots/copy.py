@@ -31,11 +31,12 @@ from kvtwist.core.state.scan import ITEM_BYTES
 from kvtwist.errors import TooLarge, Unavailable, UnknownCommand
 from kvtwist.gather import all_of
 from kvtwist.wire.commands import ReadSnapshot
-from kvtwist.wire.pages import ATOMIC, FORGOTTEN, WRITTEN, Page, Paged, range_arguments
+from kvtwist.wire.pages import ATOMIC, FORGOTTEN, MORE, WRITTEN, Page, Paged, range_arguments
 
 PLAIN_ROUNDS: Final = 3
 HELD_ROUNDS_MIN: Final = 5
 """So many are tried, however slow they are."""
+CATCH_UP_ROUNDS_MAX: Final = 256
 _EXPIRED: Final = 1 << 17
 """A flag of the client's own: keys of the copy have expired, and none was written."""
 
@@ -102,6 +103,8 @@ class RangeCopy:
                 if not unsettled:
                     break
                 numbers = numbers if is_together else unsettled
+                if tries < CATCH_UP_ROUNDS_MAX and any(each & MORE for each in notes.values()):
+                    deadline = seconds() + timeout_seconds  # as for the pages of a scan
                 if tries > PLAIN_ROUNDS + HELD_ROUNDS_MIN and seconds() > deadline:
                     raise _restless(notes.values(), timeout_seconds)
                 if tries >= PLAIN_ROUNDS:
@@ -135,19 +138,19 @@ class RangeCopy:
     async def _compare(self, numbers: Sequence[int], marks: dict[int, Mark]) -> dict[int, int]:
         """A round with leaders of release 0.3.0, which have only scans and watches."""
         before = {number: (marks[number], self._versions(number)) for number in numbers}
-        await self._scan(numbers, marks)
+        latest = await self._scan(numbers, marks)
         notes = dict.fromkeys(numbers, UNKNOWN_COMMAND)
         for number, (mark, versions) in before.items():
-            if versions == self._versions(number):
-                revisions = mark.revision, marks[number].revision
-                if not await was_written(self._rounds, number, *revisions):
-                    notes[number] = 0
+            is_same = versions == self._versions(number)
+            if is_same and not await was_written(
+                self._rounds, number, mark.revision, latest[number]
+            ):
+                notes[number] = 0
         return notes
 
-    async def _scan(self, numbers: Sequence[int], marks: dict[int, Mark]) -> None:
-        """Replace the items and the marks of these partitions."""
-        if not numbers:
-            return
+    async def _scan(self, numbers: Sequence[int], marks: dict[int, Mark]) -> dict[int, int]:
+        """Replace the items and the marks of these partitions. Returns their highest revisions."""
+        latest = dict.fromkeys(numbers, 0)
         for number in numbers:
             self._clear(number)
             marks.pop(number, None)
@@ -162,6 +165,7 @@ class RangeCopy:
             for number, page in [pair for wave in waves for pair in wave.items()]:
                 mark = Mark(page.revision, page.time_ms)
                 first[number] = Mark(*map(min, mark, first.get(number, mark)))
+                latest[number] = max(latest[number], page.revision)
                 self._apply(number, page)
             marks |= first | marks
             bounds = [
@@ -169,6 +173,7 @@ class RangeCopy:
             ]
             if any(bounds):
                 await self._keep_up(numbers, marks)
+        return latest
 
     async def _keep_up(self, numbers: Sequence[int], marks: dict[int, Mark]) -> None:
         """Apply the changes so far. A partition that has forgotten some says so again later."""

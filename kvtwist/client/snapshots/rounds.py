@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kvtwist.client.scan import ScanArguments, partitions_of
 from kvtwist.client.sending.node_calls import NodeCalls
@@ -23,10 +23,6 @@ CHANGES_PER_KEY: Final = 100
 """A node passes over so many changes of other keys in the time that a scan takes."""
 UNKNOWN_COMMAND: Final = 1 << 16
 """A flag of the client's own: the leader runs release 0.3.0 or an earlier one."""
-
-
-Range: TypeAlias = tuple[bytes, bytes | None, bytes | None]
-"""A prefix, and the start and end of its keys."""
 
 
 class Mark(NamedTuple):

@@ -24,10 +24,12 @@ class KeyChanges(NamedTuple):
 
     :ivar first: the revision of the first one.
     :ivar version: after the last one; 0 if the key is gone.
+    :ivar is_long: whether its value is too long for the history.
     """
 
     first: int
     version: int
+    is_long: bool
 
 
 class Changed(NamedTuple):
@@ -58,18 +60,19 @@ def changed_since(
     if len(changes) > 16:  # a faster first test
         prefixes = tuple([_shared_prefix(each) for each in ranges])
         near = [each for each in changes if each[2].startswith(prefixes)]
-    for version, kind, key, _ in near:
+    for version, kind, key, value in near:
         if is_in(ranges, key):
             known = keys.get(key)
             if known is None and len(keys) == keys_max:
                 return Changed(keys, version - 1, is_written)
-            keys[key] = KeyChanges(known.first if known else version, version * (kind == PUT))
+            first = known.first if known else version
+            keys[key] = KeyChanges(first, version * (kind == PUT), value is None)
             is_written = is_written or kind != EXPIRED
     return Changed(keys, revision + len(changes), is_written)
 
 
 def _shared_prefix(keys: KeyRange) -> bytes:
-    pairs = zip(keys.start, keys.end or b"", strict=False)
+    pairs = zip(keys.start[:64], keys.end or b"", strict=False)
     return bytes([one for one, _ in takewhile(lambda pair: pair[0] == pair[1], pairs)])
 
 

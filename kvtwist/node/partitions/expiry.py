@@ -48,12 +48,13 @@ class ExpiringGroup(Protocol):
 class Expiry:
     """Removes what has expired in one group. It is the `WriteCallback` of its own entries."""
 
-    __slots__ = ("_has_more", "_is_waiting", "_replica")
+    __slots__ = ("_has_more", "_is_waiting", "_replica", "is_paused")
 
     def __init__(self, replica: ExpiringGroup) -> None:
         self._replica = replica
         self._is_waiting = False
         self._has_more = False
+        self.is_paused = False
 
     def tick(self, number: int) -> None:
         """Propose an entry if something has expired. It checks every `EXPIRY_TICKS`, or at each
@@ -63,9 +64,9 @@ class Expiry:
         """
         if self._is_waiting or not (self._has_more or number % EXPIRY_TICKS == 0):
             return
-        self._has_more = False
+        self._has_more = self.is_paused  # so it checks at the end of the pause
         replica = self._replica
-        if not replica.leads:
+        if self.is_paused or not replica.leads:
             return
         due_ms = replica.next_expiry_ms()
         if due_ms is None:

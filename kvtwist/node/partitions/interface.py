@@ -98,6 +98,9 @@ class Watchable(Partitions, Protocol):
     def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         """A stale read at the leader."""
 
+    def pause_expiry(self, is_paused: bool) -> None:
+        """Meanwhile no entry removes what has expired, because that advances log time."""
+
     def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
         """Whether a key of *ranges* may expire so soon in a partition that this node leads."""
 

@@ -223,6 +223,10 @@ class MemoryPartitions:
             record = with_time_left(record, partition.stamp_ms())
         return succeed(record)
 
+    def pause_expiry(self, is_paused: bool) -> None:
+        for each in self._partitions.values():
+            each.expiry.is_paused = is_paused
+
     def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
         partitions = self._partitions.values()
         return any(is_due(each.machine, ranges, each.stamp_ms() + span_ms) for each in partitions)

@@ -166,6 +166,10 @@ class RaftPartitions:
     def read_applied(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         return read_applied(self.leading_replica(number), key)
 
+    def pause_expiry(self, is_paused: bool) -> None:
+        for each in self.replicas.all().values():
+            each.expiry.is_paused = is_paused
+
     def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
         led = [each for each in self.replicas.all().values() if each.leads]
         return any(is_due(each.applier.machine, ranges, each.stamp_ms() + span_ms) for each in led)

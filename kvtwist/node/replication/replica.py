@@ -139,7 +139,7 @@ class Replica:
             raft.log.entries(raft.applied_index + 1, last_written)
         )
         self.stop_reason: KvtwistError | None = None
-        self._expiry = Expiry(self)
+        self.expiry = Expiry(self)
         self._may_write = True
         self.parked_reads = ParkedReads()
         self.applier = Applier(
@@ -259,7 +259,7 @@ class Replica:
     def save_time(self) -> None:
         """A leader puts the present log time into the log, where it survives a restart."""
         if self._may_write:
-            self._expiry.save_time()
+            self.expiry.save_time()
 
     # -- state ----------------------------------------------------------------------------------
 
@@ -270,7 +270,7 @@ class Replica:
 
     @property
     def history(self) -> ChangeHistory | None:
-        """The latest changes that it has applied; ``None`` if the node keeps none."""
+        """The latest changes that it has applied; ``None`` in the meta group."""
         return self.applier.machine.history
 
     @property
@@ -383,7 +383,7 @@ class Replica:
         if self.parked_reads.by_key and not self.leads:
             self.parked_reads.end()
         if may_write:
-            self._expiry.tick(number + self.group)
+            self.expiry.tick(number + self.group)
             if self._compaction.is_long:  # it must shrink without further writes, too
                 self._compact()
         transactions = self.transactions

@@ -335,7 +335,9 @@ class BulkRequests:
     async def _wait_for_holds(self, keys: Sequence[bytes], deadline: float) -> None:
         """:raises KeyLocked: at the deadline."""
         released: Deferred[Any] = Deferred()
-        if self._router.holds.delays(keys, released.callback):
+        numbers = partitions_of(keys, len(self._router.ownership()))
+        led = [key for at, key in enumerate(keys) if self._partitions.leads(numbers[at])]
+        if led and self._router.holds.delays(led, released.callback):
             try:
                 await self._router.with_deadline(released, GetMany, deadline)
             except Unavailable:

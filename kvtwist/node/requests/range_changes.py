@@ -9,7 +9,7 @@ Unlike a watch, a round misses nothing that took place before it was sent:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
@@ -73,7 +73,7 @@ class RangeChanges:
         holds.begin(id, ranges)
         is_wanted = arguments["stops_time"] and holds.may_hold_all(id)
         if is_wanted and self._partitions.expires_within(ranges, int(1000 * HOLD_SECONDS_MAX)):
-            holds.hold_all(id)
+            holds.hold_all(id, self._partitions.pause_expiry)
         return {}
 
     def _respond(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
@@ -110,7 +110,8 @@ class RangeChanges:
         has_intents = _has_intents(machine, ranges)
 
         async def with_records() -> Page:
-            records, reached = await self._records(number, changed)  # the state may go on meanwhile
+            # The state may go on meanwhile.
+            records, reached = await self._records(number, changed, wanted.keys_only)
             is_atomic = not has_intents and all(
                 record[1] == changed.keys[key].version for key, record in records.items()
             )
@@ -122,21 +123,35 @@ class RangeChanges:
 
         return Deferred.fromCoroutine(with_records())
 
-    async def _records(self, number: int, changed: Changed) -> tuple[dict[bytes, FoundRecord], int]:
+    async def _records(
+        self, number: int, changed: Changed, keys_only: bool
+    ) -> tuple[dict[bytes, FoundRecord], int]:
         """The present records of the first keys, and the revision before the next key's change.
         The history has neither TTLs nor long values."""
-        keys, records, size_bytes = [*changed.keys], dict[bytes, FoundRecord](), 0
-        for at in range(0, len(keys), READS_AT_ONCE):
-            some = keys[at : at + READS_AT_ONCE]
+        records, size_bytes = dict[bytes, FoundRecord](), 0
+        for some in _batches(changed):
+            if size_bytes > BYTES_MAX:
+                return records, changed.keys[some[0]].first - 1
             put = [key for key in some if changed.keys[key].version]
             reads = await all_of([self._partitions.read_applied(number, key) for key in put])
             found = dict(zip(put, reads, strict=True))
             for key in some:
-                if size_bytes > BYTES_MAX:
-                    return records, changed.keys[key].first - 1
-                records[key] = record = found.get(key) or _GONE
-                size_bytes += len(key) + len(record[0])
+                record = found.get(key) or _GONE
+                records[key] = (b"", *record[1:]) if keys_only else record
+                size_bytes += len(key) + len(records[key][0])
         return records, changed.revision
+
+
+def _batches(changed: Changed) -> Iterator[list[bytes]]:
+    """The keys that are read together. A long value is the last of them."""
+    some: list[bytes] = []
+    for key, changes in changed.keys.items():
+        some.append(key)
+        if changes.is_long or len(some) == READS_AT_ONCE:
+            yield some
+            some = []
+    if some:
+        yield some
 
 
 def _has_intents(machine: StateMachine, ranges: Sequence[KeyRange]) -> bool:

@@ -6,7 +6,8 @@ it has a lock, and those under way go on. So no hold is part of a deadlock.
 
 Any client that may read can ask for one, so:
 
-1. **A write waits only for the holds that were there before it**, `HOLD_SECONDS_MAX` at most.
+1. **An attempt of a write waits only for the holds that were there before it**, so
+   `HOLD_SECONDS_MAX` at most.
 2. **Other keys wait only while keys of the ranges expire**, because any entry advances log time.
    They then have `FREE_FACTOR` times as long without a wait.
 """
@@ -26,6 +27,8 @@ from kvtwist.wire.connection.timeouts import Timeouts
 
 HOLD_SECONDS_MAX: Final = 1.0
 HOLDS_MAX: Final = 256
+BOUNDS_BYTES_MAX: Final = 32 << 10
+"""Of all ranges of a hold."""
 FREE_FACTOR: Final = 3
 
 
@@ -57,17 +60,22 @@ class RangeHolds:
         self._timeouts = timeouts
         self.by_id: dict[int, _Hold] = {}
         self._free_until = -inf
+        self._pause_expiry: Callable[[bool], None] = lambda _: None
 
     def begin(self, id: int, ranges: Sequence[KeyRange]) -> None:
         """Nothing happens if it exists."""
-        if id not in self.by_id and len(self.by_id) < HOLDS_MAX:
+        size_bytes = sum(len(start) + len(end or b"") for start, end in ranges)
+        if id not in self.by_id and len(self.by_id) < HOLDS_MAX and size_bytes <= BOUNDS_BYTES_MAX:
             self.by_id[id] = _Hold(ranges, self._timeouts.seconds() + HOLD_SECONDS_MAX)
             self._timeouts.watch(self)
 
     def may_hold_all(self, id: int) -> bool:
         return id in self.by_id and self._timeouts.seconds() >= self._free_until
 
-    def hold_all(self, id: int) -> None:
+    def hold_all(self, id: int, pause_expiry: Callable[[bool], None]) -> None:
+        """:param pause_expiry: `kvtwist.node.partitions.interface.Watchable.pause_expiry`."""
+        self._pause_expiry = pause_expiry
+        pause_expiry(True)
         self.by_id[id].all_since, self._free_until = self._timeouts.seconds(), inf
 
     def end(self, id: int) -> None:
@@ -77,6 +85,7 @@ class RangeHolds:
         if hold.all_since is not None:
             now = self._timeouts.seconds()
             self._free_until = now + FREE_FACTOR * (now - hold.all_since)
+            self._pause_expiry(False)
         if not self.by_id:
             self._timeouts.forget(self)
         for write in hold.waiting:

@@ -23,6 +23,7 @@ from kvtwist.wire.pages import (
     ANSWER_BYTES_MAX,
     ANSWER_RECORDS_MAX,
     Page,
+    cut_range,
     page_of,
 )
 
@@ -120,8 +121,7 @@ def _range(arguments: Arguments, partitions: int, reverse: bool) -> ScanRange:
     records_max = min(RECORDS_MAX, max(1, ANSWER_RECORDS_MAX // partitions))
     bytes_max = min(BYTES_MAX, ANSWER_BYTES_MAX // partitions)
     return ScanRange(
-        arguments["start"] or b"",
-        arguments["end"],
+        *cut_range(arguments["start"] or b"", arguments["end"]),
         min(arguments["limit"] or records_max, records_max),
         min(arguments["bytes_max"] or bytes_max, bytes_max),
         reverse,

@@ -222,7 +222,10 @@ class IncomingRequests:
             codec, responder, tally = self._find(name, box)
             arguments = _read(codec, box)
         except Exception:
-            self._failed(Failure(), name, tag)
+            failure = Failure()
+            if name in self._table and box.get(b"forwarded") != b"True":
+                self._count(failure, self._table[name][2], self._timeouts.seconds())
+            self._failed(failure, name, tag)
         else:
             self._execute(codec, responder, tally, arguments, tag, size_bytes(box))
 

@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.address import Address
 from kvtwist.core.rights import Kind
 from kvtwist.wire import commands
+from kvtwist.wire.amp.boxes import write_box
 from kvtwist.wire.amp.codec import codec_of
 from tests.cluster import PORT, MemoryCluster, ip_of
 from tests.durable import DurableCluster
@@ -65,6 +66,13 @@ class MemoryTests(SynchronousTestCase):
                 label = "GetMany" if name == "ObserveKeys" else name
                 expected = {label: 1, "writes" if command in commands.WRITES else "reads": 1}
             self.assertEqual(self.added(before), expected, name)
+
+    def test_a_request_that_reaches_no_responder(self):
+        Caller(self.cluster, None, ADDRESS).peer.say_bytes(
+            write_box({b"_ask": b"1", b"_command": b"Put"})
+        )
+        self.network.run(0.5)
+        self.assertEqual(self.tallies.by_label["Put"].outcomes()["refused"], 1)
 
     def test_long_polls_have_no_duration(self):
         revisions = self.ask(commands.Watch, watched=[0])["revisions"]
