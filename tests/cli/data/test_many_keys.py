@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -10,7 +11,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvtwist.cli.data import many_keys
 from kvtwist.cli.data import one_key as data
 from kvtwist.cli.show import Printer
-from kvtwist.errors import ConfigurationError
+from kvtwist.client import client as client_module
+from kvtwist.errors import ConfigurationError, TooLarge
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console
 
@@ -28,6 +30,18 @@ class ManyKeysTests(CommandTestCase):
         self.assert_printed(console, "a:1\n")
         said = self.said(many_keys.scan, b"a:", True, 1)
         self.assertEqual(said, {"key": "a:1", "version": self.version_of(b"a:1")})
+
+    def test_folders(self):
+        scan = partial(many_keys.scan, separator=b":")
+        self.assert_printed(self.run_command(scan, b"", False, None)[1], "a:\nb\\xff\t\\xfe\n")
+        self.assertEqual(self.said(scan, b"", False, 1), {"folder": "a:"})
+
+    def test_export_of_a_snapshot(self):
+        plain = self.run_command(many_keys.export, b"a:", False)[1].out
+        self.assertEqual(self.run_command(many_keys.export, b"a:", True)[1].out, plain)
+        self.assertEqual(plain.count("\n"), 2)
+        self.patch(client_module, "SNAPSHOT_BYTES_MAX", 200)
+        self.assertRaises(TooLarge, self.run_command, many_keys.export, b"a:", True)
 
     def test_scan_is_unambiguous(self) -> None:
         """Different keys print differently, and each line has one tab."""
