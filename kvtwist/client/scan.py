@@ -3,6 +3,9 @@
 Each partition has its own sequence of pages, and this module merges them. The first pages take one
 request for each node (`kvtwist.wire.commands.ScanMany`). The next page of a partition is on its way
 while the caller goes through the current one, unless the scan may reach its limit without it.
+
+No Deferred that an iterator awaits may fire with a tuple, such as a `Page`: Twisted sends it into
+the coroutine, and CPython's ``anext(items, default)`` takes it for several arguments.
 """
 
 from __future__ import annotations
@@ -155,9 +158,8 @@ async def scan(
     arguments = wanted.page_arguments() | {"bytes_max": MEMORY_BYTES // (2 * len(numbers))}
     turns = Semaphore(AT_ONCE)
 
-    def read(number: int, bound: bytes, limit: int) -> Deferred[Page]:
-        reading = turns.run(read_pages, arguments | {"limit": limit}, {number: bound})
-        return reading.addCallback(lambda pages: pages[number])
+    def read(number: int, bound: bytes, limit: int) -> Deferred[Pages]:
+        return turns.run(read_pages, arguments | {"limit": limit}, {number: bound})
 
     first = await read_pages(arguments | {"limit": _first_limit(wanted)}, dict.fromkeys(numbers))
     position.revisions = {number: first[number].revision for number in numbers}
@@ -223,13 +225,13 @@ class _Partition:
     """
 
     def __init__(
-        self, read: Callable[[bytes, int], Deferred[Page]], wanted: ScanArguments, partitions: int
+        self, read: Callable[[bytes, int], Deferred[Pages]], wanted: ScanArguments, partitions: int
     ) -> None:
         self._read = read
         self._wanted = wanted
         self._partitions = partitions
         self._items: Iterator[Item] = iter(())
-        self._page: Deferred[Page] | None = None
+        self._page: Deferred[Pages] | None = None
         self._bound: bytes | None = None  # of the next page, if there is one
         self._page_limit = _first_limit(wanted)
 
@@ -252,8 +254,9 @@ class _Partition:
 
     async def next(self, left: float) -> Item | None:
         """The first item of the next page; ``None`` if there is no more."""
-        while (page := self._ask()) is not None:
-            self.take(await page, left)
+        while (reading := self._ask()) is not None:
+            (page,) = (await reading).values()
+            self.take(page, left)
             if (item := self.following()) is not None:
                 return item
         return None
@@ -263,7 +266,7 @@ class _Partition:
         if self._page is not None:
             abandon(self._page)
 
-    def _ask(self) -> Deferred[Page] | None:
+    def _ask(self) -> Deferred[Pages] | None:
         """Ask for the next page, unless it is on its way. ``None`` if there is none."""
         if self._page is None and self._bound is not None:
             if not self._wanted.helper_keys:  # they can fill any number of small pages

@@ -117,7 +117,8 @@ class Watch(AsyncIterator[Change]):
         """
         (version, kind, key, value), cluster = first, self._cluster
         if value is None:
-            record = await cluster.runner.request(Get, {"key": key}, cluster.timeout_seconds)
+            reading = cluster.runner.request(Get, {"key": key}, cluster.timeout_seconds)
+            (record,) = await reading.addCallback(lambda each: [each])  # no tuple: see `scan.py`
             if record is not None and record.version == version:
                 value = record.value
         self._backlog.remove_first(cluster.runner.leaders.locate(key).number)

@@ -153,6 +153,21 @@ class MemoryTests(ScanCase):
                 first = self.keys(prefix, separator=separator, limit=3, **options)
                 self.assertEqual(first, [name for name, _ in expected[:3]])
 
+    def test_anext_with_a_default(self):
+        """As the blocking and asyncio clients call it, here across pages and for a long value."""
+        self.patch(client_scan, "RECORDS_MAX", 2)
+        self.result(self.client.put_many(dict.fromkeys([f"{{t}}{at}" for at in range(9)], "")))
+
+        async def read():
+            items, count = self.client.scan(), 0
+            while await anext(items, None):
+                count += 1
+            async with self.client.watch(after=items.cursor) as watch:
+                await self.client.put("long", bytes(5000))
+                return count, (await anext(watch, None)).key
+
+        self.assertEqual(self.result(Deferred.fromCoroutine(read())), (9, b"long"))
+
     def test_a_folder_of_expired_keys(self):
         gone = [f"{folder}/{{t}}{at:04}" for folder in "ab" for at in range(EXPIRED_MAX + 5)]
         self.result(self.client.put_many(dict.fromkeys(gone, ""), ttl_seconds=5))

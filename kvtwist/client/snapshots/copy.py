@@ -227,7 +227,7 @@ class RangeCopy:
         if self.size_bytes > self.bytes_max:
             raise TooLarge(
                 f"a snapshot has at most {self.bytes_max:,} bytes, in which each key counts "
-                f"{ITEM_BYTES} more: use a longer prefix, or scan without a snapshot",
+                f"{ITEM_BYTES} more: use a longer prefix, only keys, or no snapshot",
                 limit=self.bytes_max,
             )
         return has_changed
