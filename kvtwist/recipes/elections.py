@@ -76,6 +76,9 @@ class _Observer(AsyncIterator[bytes | None]):
         self._version: int | None = None
 
     async def __anext__(self) -> bytes | None:
+        return await Deferred.fromCoroutine(self._next())  # no tuple: see `kvtwist.client.scan`
+
+    async def _next(self) -> bytes | None:
         context = self._context
         if self._version is None:
             record = await context.persist(lambda: context.read(self._key), inf)

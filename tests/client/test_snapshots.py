@@ -318,10 +318,30 @@ class SlowLinkTests(SnapshotCase):
         read = RaftPartitions.read_applied
         self.patch(RaftPartitions, "read_applied", lambda *a: reads.append(1) or read(*a))
         self.cluster.network.delay_seconds = lambda *_: 0.03
+        self.patch(Rounds, "hold", lambda *_: self.fail("nobody is writing"))
         self.assertEqual((len(self.result(start(copy.refresh()))), len(reads)), (50, 50))
 
 
 class BoundTests(SnapshotCase):
+    def test_values_that_have_grown_since_their_change(self):
+        keys, sizes, read = [b"{t}%d" % at for at in range(8)], [], Rounds.read
+
+        async def change():
+            for key in keys:
+                await self.writer.put(key, "")
+            await self.writer.put_many({b"{t}z%d" % at: "" for at in range(1000)})
+            await self.writer.put_many(dict.fromkeys(keys, bytes(300_000)))
+
+        async def measured(*arguments):
+            pages = await read(*arguments)
+            sizes.extend(each.size_bytes for each in pages.values())
+            return pages
+
+        self.patch(Rounds, "read", measured)
+        self.before_rounds(change)
+        self.assertEqual(len(self.snapshot("{t}")), 1008)
+        self.assertLess(max(sizes), 600_000)
+
     def test_huge_bounds(self):
         """They are cut to the longest key, and hold nothing."""
         huge = KEYS[3] + bytes(1 << 20)

@@ -21,7 +21,7 @@ class ElectionTests(RecipeCase):
         self.assertIsNone(await anext(values))
         first = await self.kv.election("boss").lead("a", on_lost=lambda: lost.append(1)).take()
         token = first.token
-        self.assertEqual(await anext(values), b"a")
+        self.assertEqual(await anext(values, None), b"a")
         await first.set_value("b")
         await self.sleep(20)
         self.assertEqual((await anext(values), first.token), (b"b", token))

@@ -105,6 +105,7 @@ class RangeCopy:
                 numbers = numbers if is_together else unsettled
                 if tries < CATCH_UP_ROUNDS_MAX and any(each & MORE for each in notes.values()):
                     deadline = seconds() + timeout_seconds  # as for the pages of a scan
+                    continue
                 if tries > PLAIN_ROUNDS + HELD_ROUNDS_MIN and seconds() > deadline:
                     raise _restless(notes.values(), timeout_seconds)
                 if tries >= PLAIN_ROUNDS:

@@ -71,7 +71,7 @@ class Listing:
     async def read(self, bytes_max: int) -> Listed:
         """The index is looked up each time: another proxy may have raised it.
 
-        :raises TooLarge: as soon as it is over *bytes_max*.
+        :raises TooLarge: when it is over *bytes_max*. It reads twice as much at most.
         """
         raise NotImplementedError
 

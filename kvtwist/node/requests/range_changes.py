@@ -40,6 +40,8 @@ from kvtwist.wire.pages import (
 )
 
 READS_AT_ONCE: Final = 64
+READ_BYTES_MAX: Final = 4 << 20
+"""For a page without values, a partition reads so much."""
 _GONE: Final[FoundRecord] = (b"", 0, 0)
 
 
@@ -128,17 +130,17 @@ class RangeChanges:
     ) -> tuple[dict[bytes, FoundRecord], int]:
         """The present records of the first keys, and the revision before the next key's change.
         The history has neither TTLs nor long values."""
-        records, size_bytes = dict[bytes, FoundRecord](), 0
+        records, left_bytes = dict[bytes, FoundRecord](), READ_BYTES_MAX if keys_only else BYTES_MAX
         for some in _batches(changed):
-            if size_bytes > BYTES_MAX:
-                return records, changed.keys[some[0]].first - 1
-            put = [key for key in some if changed.keys[key].version]
+            put = [key for key in some if changed.keys[key].version and left_bytes >= 0]
             reads = await all_of([self._partitions.read_applied(number, key) for key in put])
             found = dict(zip(put, reads, strict=True))
-            for key in some:
+            for key in some:  # any value may have become long since the change
+                if left_bytes < 0:
+                    return records, changed.keys[key].first - 1
                 record = found.get(key) or _GONE
                 records[key] = (b"", *record[1:]) if keys_only else record
-                size_bytes += len(key) + len(records[key][0])
+                left_bytes -= len(key) + len(record[0])
         return records, changed.revision
 
 
