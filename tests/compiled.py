@@ -56,6 +56,14 @@ SINGLE = (
         f"tests.client.test_scan.DiskTests.test_{name}"
         for name in ("ranges", "values", "arguments", "own_writes", "a_node_dies", "no_majority")
     ]
+    + [
+        f"tests.client.test_snapshots.{name}"
+        for name in (
+            "DiskTests.test_bulk_writers",
+            "TransactionTests.test_renames",
+            "MemoryTests.test_bulk_writers",
+        )
+    ]
     + ["tests.client.routing.test_table.TableTests.test_frozen"]
     + [f"tests.processes.test_chaos.ChaosTests.test_{name}" for name in ("short", "transactions")]
 )

@@ -128,7 +128,7 @@ class Writer:
             revocations=Revocations(self._cluster, shared["storage"], None),
             **shared,
         )
-        self._partitions = RaftPartitions(NAME, host, store, transport)
+        self._partitions = RaftPartitions(reactor, NAME, host, store, transport)
         host.on_tick = controller.tick
         self._cluster.when_founded(host.start)
         self._cluster.when_founded(controller.start)
