@@ -30,6 +30,7 @@ class MemoryCluster:
     """Nodes node-1, node-2, and so on, each on its own host.
 
     :ivar fatal_errors: by the name of the node that has reported it.
+    :ivar wall_errors: by the number of a node, how many seconds its wall clock is ahead.
     :ivar certificates: the nodes use TLS if this is set before they start.
     """
 
@@ -43,6 +44,7 @@ class MemoryCluster:
         self.failed_addresses: list[Address] = []
         self.open_storage: Any = None
         self.certificates: Certificates | None = None
+        self.wall_errors: dict[int, float] = {}
         self._start_count = 0
 
     @property
@@ -76,7 +78,7 @@ class MemoryCluster:
             random=Random(
                 self._start_count
             ).random,  # nodes with equal timeouts never elect a leader
-            wall_seconds=lambda: self.network.clock.now,
+            wall_seconds=lambda: self.network.clock.now + self.wall_errors.get(number, 0),
             open_storage=self.open_storage,
         )
         node.privilegedStartService()

@@ -58,6 +58,7 @@ from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
+from kvtwist.client.sending.cluster_clock import Bounds, ClusterClock
 from kvtwist.client.sending.links import Links
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.client.sending.retries import ATTEMPT_SECONDS
@@ -833,6 +834,10 @@ class Client(Recipes):
         async def successor() -> Context:
             return (await self._latest())._context()
 
+        async def read_clock(key: bytes) -> Bounds | None:
+            clock = ClusterClock(self._runner, self._calls, lease_clock(self._reactor))
+            return await clock.read(store._prefix + key, self._timeout_seconds)
+
         store = self if has_prefix else self._view(b"", self._timeout_seconds)
         return Context(
             store=store,
@@ -843,6 +848,7 @@ class Client(Recipes):
             random=self._random,
             connections=self._links,
             locks=self._locks,
+            read_clock=read_clock,
             successor=successor,
         )
 

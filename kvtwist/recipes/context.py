@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, Protocol, Self, TypeVar
@@ -76,6 +76,8 @@ class Context:
     :ivar prefix: what *store* puts before each key.
     :ivar seconds: the `kvtwist.wire.clock.lease_clock`.
     :ivar locks: who holds which of this client's locks, by whole key.
+    :ivar read_clock: the lowest and the highest Unix time that it can be now, by a majority of the
+        replicas of a key. ``None`` if nodes up to 0.3.0 prevent that. It raises `Unavailable`.
     :ivar successor: the same view of the cluster that is at the user's addresses now.
     """
 
@@ -87,6 +89,7 @@ class Context:
     random: Callable[[], float]
     connections: Connections
     locks: dict[bytes, object]
+    read_clock: Callable[[bytes], Coroutine[Any, Any, tuple[float, float] | None]]
     successor: Callable[[], Awaitable[Context]]
 
     def wall_seconds(self) -> float:

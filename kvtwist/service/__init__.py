@@ -92,7 +92,7 @@ class Node(Service):
     :param identity: 32 hexadecimal digits, for a new node. A node in memory needs a new one at each
         start.
     :param random: numbers from 0 to 1, for jitter.
-    :param wall_seconds: the wall clock, read once.
+    :param wall_seconds: the wall clock, as Unix time.
     :param open_storage: opens the data directory.
     :param open_engine: makes the external engine of a gateway.
     :raises ConfigurationError: when the configuration contradicts itself.

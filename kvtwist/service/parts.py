@@ -210,6 +210,7 @@ def _responders(
         reports=assembly.reports,
         trouble=trouble,
         uptime_ms=shared.uptime_ms,
+        wall_seconds=shared.environment.wall_seconds,
         security_notice=shared.environment.security_notice,
     )
     tunnels = Tunnels(

@@ -24,6 +24,7 @@ class Machine:
     :ivar is_up: whether it runs. It can be frozen.
     :ivar is_stopping: whether it is being stopped properly.
     :ivar error: why the last node has stopped by itself, if it has.
+    :ivar wall_error_seconds: how far its wall clock is ahead.
     """
 
     host: Host
@@ -47,6 +48,7 @@ class Machine:
         self.is_stopping = False
         self.start_count = 0
         self.error: KvtwistError | None = None
+        self.wall_error_seconds = 0.0
         self.network = network
         self._clock_rate = clock_rate
 
@@ -74,7 +76,7 @@ class Machine:
             on_fatal_error=on_fatal_error,
             identity=f"{self.random.getrandbits(128):032x}",
             random=self.random.random,
-            wall_seconds=lambda: 1e9 + self.network.clock.now,
+            wall_seconds=lambda: 1e9 + self.network.clock.now + self.wall_error_seconds,
             open_storage=self.disk.open,
         )
         try:

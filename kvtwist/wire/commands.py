@@ -375,6 +375,14 @@ class GetEpoch(amp.Command):
     errors: ClassVar[_Errors] = _ANY_ERRORS
 
 
+class ReadClock(amp.Command):
+    """Ask for the node's wall clock. ``wall_ms`` is Unix time, rounded down."""
+
+    arguments: ClassVar[_Pairs] = []
+    response: ClassVar[_Pairs] = [(b"wall_ms", Int64())]
+    errors: ClassVar[_Errors] = _ANY_ERRORS
+
+
 class Gossip(amp.Command):
     """Tell another member what this one knows of the map of the cluster. It has no answer.
 
@@ -1391,6 +1399,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     GetBootstrapState: Kind.NODE,
     DescribeTopology: Kind.CLIENT,
     GetEpoch: Kind.CLIENT,
+    ReadClock: Kind.CLIENT,
     Gossip: Kind.NODE,
     ReadTopology: Kind.ADMIN,
     ChangeMap: Kind.ADMIN,

@@ -19,6 +19,7 @@ Tunnel              Refused             Refused             Refused
 GetBootstrapState   ok                  ok                  ok
 DescribeTopology    ok                  ok                  ok
 GetEpoch            ok                  ok                  ok
+ReadClock           ok                  ok                  ok
 ReadTopology        ok                  UnknownCommand      Refused
 ReadPolicy          ok                  UnknownCommand      UnknownCommand
 ChangeMap           ok                  UnknownCommand      Refused

@@ -175,6 +175,7 @@ class CommandTests(SynchronousTestCase):
                 "Tunnel": ["member", "dry_run"],
                 "Unpark": ["tag"],
                 "GetEpoch": [],
+                "ReadClock": [],
                 "Fragment": ["number", "last", "piece"],
                 "GetBootstrapState": [],
                 "DescribeTopology": [],
@@ -262,6 +263,7 @@ class CommandTests(SynchronousTestCase):
                 "Tunnel": ["is_here"],
                 "Unpark": [],
                 "GetEpoch": ["epoch"],
+                "ReadClock": ["wall_ms"],
                 "Fragment": [],
                 "GetBootstrapState": [
                     *member, *settings, "founders", "cluster_id", "founded", "members", "restored?",

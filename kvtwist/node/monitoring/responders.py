@@ -63,6 +63,7 @@ class StatusResponders:
         reports: Reports,
         trouble: Callable[[], str],
         uptime_ms: Callable[[], int],
+        wall_seconds: Callable[[], float],
         security_notice: Callable[[], str],
     ) -> None:
         self._cluster = cluster
@@ -74,6 +75,7 @@ class StatusResponders:
         self._reports = reports
         self._trouble = trouble
         self._uptime_ms = uptime_ms
+        self._wall_seconds = wall_seconds
         self._security_notice = security_notice
 
     def responders(self) -> dict[type[amp.Command], Responder]:
@@ -82,6 +84,7 @@ class StatusResponders:
             commands.GetBootstrapState: lambda _, __: write_view(self._cluster.view()),
             commands.DescribeTopology: lambda _, __: self._topology(),
             commands.GetEpoch: lambda _, __: {"epoch": self._epoch()},
+            commands.ReadClock: lambda _, __: {"wall_ms": int(self._wall_seconds() * 1000)},
             commands.Status: self._status,
             commands.DescribeReplicas: self._describe,
             commands.DescribeDisks: lambda _, __: {"sync_ms": self._reports.sync_ms()},

@@ -23,6 +23,7 @@ _NO_LOAD: Final = (
     commands.Fragment,
     commands.DescribeTopology,
     commands.GetEpoch,
+    commands.ReadClock,
     commands.ReadTopology,
     commands.Status,
     commands.DescribeReplicas,

@@ -40,6 +40,7 @@ Fragment          yes    -     -        -      -        yes    yes     yes    ye
 GetBootstrapState yes    -     -        -      -        no     no      no     no     yes
 DescribeTopology  yes    -     -        -      -        yes    yes     yes    yes    yes
 GetEpoch          yes    -     -        -      -        yes    yes     yes    yes    yes
+ReadClock         yes    -     -        -      -        yes    yes     yes    yes    yes
 Gossip            yes    -     -        -      -        no     no      no     no     yes
 ReadTopology      yes    -     -        -      -        no     no      no     yes    yes
 ChangeMap         yes    -     -        -      -        no     no      no     yes    yes
@@ -102,6 +103,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.GetBootstrapState: {},
     commands.DescribeTopology: {},
     commands.GetEpoch: {},
+    commands.ReadClock: {},
     commands.Gossip: {"epoch": 1, "reached": [], "voters": [], "stopped": [], "liveness": b""},
     commands.ReadTopology: {},
     commands.ChangeMap: {"change": "pause", "subjects": []},
