@@ -54,6 +54,7 @@ from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
 from kvtwist.client.mirror import Follower, Mirror
+from kvtwist.client.peek import peek
 from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
@@ -665,9 +666,7 @@ class Client(Recipes):
         :param timeout_seconds: if no change comes for so long, it raises `TimeoutError`, and can be
             continued.
         """
-        cluster = WatchedCluster(
-            self._runner, self._calls, self._timeout_seconds, self._reactor, self._prefix, self
-        )
+        cluster = self._watched_cluster()
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         position = Position() if after is None else read_cursor(after)
         return Watch(checked_bytes("prefix", prefix), position, cluster, seconds)
@@ -830,6 +829,11 @@ class Client(Recipes):
         client = await self._successor.find()
         return self if client is None else client._view(self._prefix, self._timeout_seconds)
 
+    def _watched_cluster(self) -> WatchedCluster:
+        return WatchedCluster(
+            self._runner, self._calls, self._timeout_seconds, self._reactor, self._prefix, self
+        )
+
     def _context(self, has_prefix: bool = True) -> Context:
         async def successor() -> Context:
             return (await self._latest())._context()
@@ -850,6 +854,7 @@ class Client(Recipes):
             locks=self._locks,
             read_clock=read_clock,
             successor=successor,
+            peek=partial(peek, store._watched_cluster(), self._pages),
         )
 
     def _update(self, ttl_seconds: Duration | None, held: HeldLock | None) -> Update:

@@ -50,6 +50,11 @@ def short_id(cluster_id: str) -> bytes:
     return bytes.fromhex(cluster_id[:16])
 
 
+def cursor_at(cluster_id: str, partition: int, revision: int) -> bytes:
+    """The cursor of keys that are in one partition."""
+    return _HEAD.pack(_FORMAT, short_id(cluster_id)) + _PARTITION.pack(partition, revision)
+
+
 def read_cursor(cursor: bytes) -> Position:
     """:raises TypeError, ValueError: when *cursor* comes from no scan or watch."""
     if not isinstance(cursor, bytes):

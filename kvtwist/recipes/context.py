@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
@@ -22,6 +22,22 @@ RETRY_SECONDS_MAX: Final = 1.0
 
 _Result = TypeVar("_Result")
 _Item_co = TypeVar("_Item_co", covariant=True)
+
+
+class Peeked(NamedTuple):
+    """One page, as it was at one moment. It can be short or empty, and yet not the last.
+
+    :ivar items: the committed records, also of locked keys. One that has expired under a lock has
+        1 ms left, until the lock ends.
+    :ivar locked: the keys in the page's range that a transaction may yet write, whether or not they
+        exist. If it aborts, no change reports that.
+    :ivar next_start: ``None`` at the end of the prefix.
+    """
+
+    items: list[Item]
+    locked: set[bytes]
+    next_start: bytes | None
+    cursor: bytes
 
 
 class Stream(Protocol[_Item_co]):
@@ -79,6 +95,8 @@ class Context:
     :ivar read_clock: the lowest and the highest Unix time that it can be now, by a majority of the
         replicas of a key. ``None`` if nodes up to 0.3.0 prevent that. It raises `Unavailable`.
     :ivar successor: the same view of the cluster that is at the user's addresses now.
+    :ivar peek: reads up to *limit* keys with a *prefix*, which has a hash tag, from *start* on. It
+        waits for no transaction, except at a node of release 0.3.0.
     """
 
     store: Store
@@ -91,6 +109,7 @@ class Context:
     locks: dict[bytes, object]
     read_clock: Callable[[bytes], Coroutine[Any, Any, tuple[float, float] | None]]
     successor: Callable[[], Awaitable[Context]]
+    peek: Callable[[bytes, bytes, int], Awaitable[Peeked]]
 
     def wall_seconds(self) -> float:
         return time.time() if IReactorCore.providedBy(self.reactor) else self.seconds()

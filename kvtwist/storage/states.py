@@ -237,7 +237,8 @@ def scan_ends(group: int, data_version: int, wanted: ScanRange, has_items: bool)
 
 
 def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
-    """Read a page of the records of a group, on the store's thread. It ends before a locked key.
+    """Read a page of the records of a group, on the store's thread. It ends before a locked key,
+    unless it passes locks.
 
     :raises StoreDamaged: a record is damaged.
     """
@@ -245,19 +246,22 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     if header is None:
         return ScanPage([], None, 0)
     start, end = wanted.start, wanted.end
-    locks = load_transactions(view, group, header).locks if header.has_transactions else {}
-    locked = [key for key in locks if start <= key and (end is None or key < end)]
     read = partial(scan_records, view, group, header.data_version)
     records = by_folder(read, wanted, header.log_time_ms)
-    page = scan_page(records, wanted, header.log_time_ms, header.revision)
+    if not header.has_transactions:
+        return scan_page(records, wanted, header.log_time_ms, header.revision)
+    transactions = load_transactions(view, group, header)
+
+    def is_kept_alive(key: bytes, expires_at_ms: int) -> bool:
+        return key in transactions.locks and transactions.has_found_alive(key, expires_at_ms)
+
+    page = scan_page(records, wanted, header.log_time_ms, header.revision, is_kept_alive)
+    locked = [key for key in transactions.locks if start <= key and (end is None or key < end)]
+    if wanted.passes_locks:
+        return page.with_locked(filter(transactions.is_exclusive, locked), wanted)
     if not locked:
         return page
-    first = max(locked) if wanted.reverse else min(locked)
-    bound = wanted.bound_before(first)
-    if page.next_key is not None and wanted.precedes(page.next_key, bound):
-        return page
-    before = [each for each in page.records if wanted.precedes(each[0], first)]
-    return page._replace(records=before, next_key=bound)
+    return page.ending_before(max(locked) if wanted.reverse else min(locked), wanted)
 
 
 def load_state(

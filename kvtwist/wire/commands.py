@@ -952,6 +952,9 @@ class ScanMany(amp.Command):
     * ``separator`` (optional): of the keys that have it after their first ``prefix_bytes``, and are
       equal up to its end, a page has only the first, without its value.
     * ``count_ms`` (optional): count the keys for so long, 1 s at most, and send none.
+    * ``passes_locks`` (optional): do not wait for transactions. The page has the committed records,
+      and ``locked`` the keys in its range that one may yet write. Only for one partition, and
+      without the three options above.
 
     ``keys``, ``values``, ``versions`` and ``ttls`` have one page after the other. Each page has an
     item in ``next_keys`` and in ``errors`` (as for `GetMany`), and four ``numbers``: its length,
@@ -966,8 +969,9 @@ class ScanMany(amp.Command):
         (b"separator", Blob(optional=True)),
         (b"prefix_bytes", Natural(optional=True)),
         (b"count_ms", Natural(optional=True)),
+        (b"passes_locks", amp.Boolean(optional=True)),
     ]
-    response: ClassVar[_Pairs] = _PAGES
+    response: ClassVar[_Pairs] = [*_PAGES, (b"locked", Blobs(optional=True))]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
 
 

@@ -34,6 +34,7 @@ class Page(NamedTuple):
     :ivar ttls: in ms, 0 for a key that stays. Empty if all do.
     :ivar time_ms: with *revision*, where `ReadChanges` goes on.
     :ivar note: the flags of `ReadChanges`, or the number of keys that `ScanMany` has counted.
+    :ivar locked: see ``passes_locks`` of `ScanMany`. Such an answer has only one page.
     """
 
     keys: Sequence[bytes] = ()
@@ -44,6 +45,7 @@ class Page(NamedTuple):
     revision: int = 0
     time_ms: int = 0
     note: int = 0
+    locked: Sequence[bytes] = ()
 
     @property
     def size_bytes(self) -> int:
@@ -57,7 +59,7 @@ _NUMBERS: Final = 4
 
 
 def page_of(found: FoundPage, keys_only: bool, note: int = 0) -> Page:
-    ends = found.next_key, found.revision, found.log_time_ms, note
+    ends = found.next_key, found.revision, found.log_time_ms, note, found.locked
     if not found.records:
         return Page((), (), (), (), *ends)
     keys, records = zip(*found.records, strict=True)
@@ -72,10 +74,12 @@ def answer_of(results: Sequence[Paged]) -> Values:
         "values": [value for each in pages for value in each.values] or None,
         "versions": [version for each in pages for version in each.versions],
         "next_keys": [each.next_key for each in pages],
-        "numbers": [number for each in pages for number in (len(each.keys), *each[-3:])],
+        "numbers": [n for p in pages for n in (len(p.keys), p.revision, p.time_ms, p.note)],
     }
     if any(each.ttls for each in pages):
         answer["ttls"] = [ttl for each in pages for ttl in each.ttls or (0,) * len(each.keys)]
+    if pages and pages[0].locked:
+        answer["locked"] = pages[0].locked
     if any(each is _FAILED for each in pages):
         answer["errors"] = [None if isinstance(r, Page) else pack_error(r) for r in results]
     return answer
@@ -97,7 +101,7 @@ def pages_of(answer: Values, count: int) -> list[Paged]:
     for at, error in enumerate(errors):
         size, revision, time_ms, note = numbers[_NUMBERS * at : _NUMBERS * (at + 1)]
         own, end = slice(end, end + size), end + size
-        ends = next_keys[at], revision, time_ms, note
+        ends = next_keys[at], revision, time_ms, note, answer.get("locked") or ()
         page = Page(keys[own], values[own], versions[own], ttls[own], *ends)
         pages.append(page if error is None else unpack_error(error))
     return pages

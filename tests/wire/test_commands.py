@@ -218,7 +218,7 @@ class CommandTests(SynchronousTestCase):
                 ],
                 "ScanMany": [
                     "numbers", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
-                    "bounds", "reverse", "separator", "prefix_bytes", "count_ms",
+                    "bounds", "reverse", "separator", "prefix_bytes", "count_ms", "passes_locks",
                 ],
                 "ReadChanges": [
                     "numbers", "revisions", "times", "starts", "ends", "keys_only", "advances",
@@ -311,6 +311,7 @@ class CommandTests(SynchronousTestCase):
                 **{
                     name: [
                         "keys", "values?", "versions", "ttls?", "numbers", "next_keys", "errors?",
+                        *(["locked?"] if name == "ScanMany" else []),
                     ]
                     for name in ("ScanMany", "ReadChanges", "ReadSnapshot")
                 },

@@ -9,7 +9,7 @@ The client turns the key into the folder's name.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from kvtwist.core.state.records import NEVER, FoundRecord, RecordTuple, with_time_left
@@ -45,6 +45,8 @@ class ScanRange(NamedTuple):
     :ivar bytes_max: so many bytes can their keys and values have. The first record may be longer.
     :ivar reverse: the page begins with the highest key.
     :ivar separator: its first place after *depth* bytes of a key ends the name of a folder.
+    :ivar passes_locks: the page lists locked keys, instead of ending before the first. Not with
+        *reverse* or *separator*.
     """
 
     start: bytes = b""
@@ -54,6 +56,7 @@ class ScanRange(NamedTuple):
     reverse: bool = False
     separator: bytes = b""
     depth: int = 0
+    passes_locks: bool = False
 
     def folder_of(self, key: bytes) -> bytes | None:
         """With the separator at its end; ``None`` if *key* is in no folder."""
@@ -96,16 +99,41 @@ class ScanPage(NamedTuple):
         page. A page can be empty and not the last.
     :ivar revision: of the partition at the moment that the page shows.
     :ivar log_time_ms: of that moment.
+    :ivar locked: the keys in the page's range that a transaction may yet write.
     """
 
     records: list[tuple[bytes, RecordTuple]]
     next_key: bytes | None
     revision: int
     log_time_ms: int = 0
+    locked: Sequence[bytes] = ()
 
     def has_expired(self, now_ms: int) -> bool:
-        """Whether one of its records has expired at log time *now_ms*."""
-        return any(record[2] != NEVER and record[2] <= now_ms for _, record in self.records)
+        """Whether one of its records has expired since, at log time *now_ms*."""
+        then_ms = self.log_time_ms
+        return any(
+            record[2] != NEVER and then_ms < record[2] <= now_ms for _, record in self.records
+        )
+
+    def ending_before(self, key: bytes, wanted: ScanRange) -> ScanPage:
+        """The page without *key*, and all that follows it."""
+        bound = wanted.bound_before(key)
+        if self.next_key is not None and wanted.precedes(self.next_key, bound):
+            return self
+        before = [each for each in self.records if wanted.precedes(each[0], key)]
+        return self._replace(records=before, next_key=bound)
+
+    def with_locked(self, keys: Iterable[bytes], wanted: ScanRange) -> ScanPage:
+        """Add those of *keys*, which are in *wanted*, that are in the page's range. Too many of
+        them end the page early."""
+        locked: list[bytes] = []
+        bytes_left = BYTES_MAX
+        for key in sorted(each for each in keys if self.next_key is None or each < self.next_key):
+            bytes_left -= len(key)
+            if len(locked) == RECORDS_MAX or (locked and bytes_left < 0):
+                return self.ending_before(key, wanted)._replace(locked=locked)
+            locked.append(key)
+        return self._replace(locked=locked)
 
     def found_at(self, now_ms: int) -> FoundPage:
         """The page as reads at log time *now_ms* find it."""
@@ -113,7 +141,7 @@ class ScanPage(NamedTuple):
             (key, record if record[2] == NEVER else with_time_left(record, now_ms))
             for key, record in self.records
         ]
-        return FoundPage(found, self.next_key, self.revision, self.log_time_ms)
+        return FoundPage(found, self.next_key, self.revision, self.log_time_ms, self.locked)
 
 
 class FoundPage(NamedTuple):
@@ -123,13 +151,18 @@ class FoundPage(NamedTuple):
     next_key: bytes | None
     revision: int
     log_time_ms: int = 0
+    locked: Sequence[bytes] = ()
 
 
 def scan_page(
-    items: Iterable[tuple[bytes, RecordTuple]], wanted: ScanRange, log_time_ms: int, revision: int
+    items: Iterable[tuple[bytes, RecordTuple]],
+    wanted: ScanRange,
+    log_time_ms: int,
+    revision: int,
+    is_kept_alive: Callable[[bytes, int], bool] = lambda key, expires_at_ms: False,
 ) -> ScanPage:
     """Take the first page from *items*, the records of this range. Those that have expired are left
-    out."""
+    out, unless a lock keeps them alive."""
     records: list[tuple[bytes, RecordTuple]] = []
     expired, bytes_left = 0, wanted.bytes_max
     for key, record in items:
@@ -138,7 +171,7 @@ def scan_page(
         is_full = len(records) == wanted.records_max or (records and bytes_left < 0)
         if is_full or expired == EXPIRED_MAX:
             return ScanPage(records, wanted.bound_before(key), revision, log_time_ms)
-        if expires_at_ms != NEVER and expires_at_ms <= log_time_ms:
+        if NEVER != expires_at_ms <= log_time_ms and not is_kept_alive(key, expires_at_ms):
             expired += 1
         else:
             records.append((key, record))

@@ -52,7 +52,8 @@ class Partitions(Protocol):
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         """A page of partition *number*, with all changes that were answered before.
 
-        It ends before a key that a transaction has locked, also if that is its first one.
+        It ends before a key that a transaction has locked, also if that is its first one,
+        unless *wanted* passes locks.
 
         :raises NotLeader: when another node leads it.
         """

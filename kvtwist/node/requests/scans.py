@@ -58,8 +58,13 @@ class Scans:
         router, answer = self._router, PageAnswer(arguments)
         numbers, keys_only = answer.numbers, bool(arguments["keys_only"])
         whole = _range(arguments, len(numbers), bool(arguments["reverse"]))._replace(
-            separator=arguments["separator"] or b"", depth=arguments["prefix_bytes"] or 0
+            separator=arguments["separator"] or b"",
+            depth=arguments["prefix_bytes"] or 0,
+            passes_locks=bool(arguments["passes_locks"]),
         )
+        is_plain = not (whole.reverse or whole.separator or arguments["count_ms"])
+        if whole.passes_locks and not (is_plain and len(numbers) == 1):
+            raise MalformedRequest("ScanMany passes locks only in a plain page of one partition")
         bounds = arguments["bounds"] or (None,) * len(numbers)
         if len(bounds) != len(numbers):
             raise MalformedRequest("ScanMany needs a bound for each partition")
