@@ -17,6 +17,8 @@ means all keys.
 
 Rule 3: Who may write a key may also read it. A failed comparison and an increment answer with the
 value, so any other rule would need an exception for each answer.
+
+Rule 4: Who has a right for a key also has it for `INDEX_PREFIX` and that key.
 """
 
 from __future__ import annotations
@@ -33,6 +35,8 @@ from kvtwist.errors import ConfigurationError, Forbidden
 URI_LENGTH_MAX: Final = 4096
 ALL_KEYS: Final = (b"",)
 """Each key begins with the empty prefix."""
+INDEX_PREFIX: Final = b"kvtwist-index:"
+"""Clients list their queues under it, so that nobody has to read all keys to find them."""
 
 _SCHEME: Final = "kvtwist"
 _NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9_])?")
@@ -52,20 +56,22 @@ class KeyRights:
     :ivar has_all: whether these are all keys. Check this first: it is fast.
     """
 
-    __slots__ = ("_name", "_prefixes", "_verb", "has_all")
+    __slots__ = ("_all_prefixes", "_name", "_prefixes", "_verb", "has_all")
 
     def __init__(self, name: str, verb: str, prefixes: tuple[bytes, ...]) -> None:
         self._name = name
         self._verb = verb
         self._prefixes = prefixes
+        # Those of the index come last: only a key that has none of the others is compared to them.
+        self._all_prefixes = (*prefixes, *(INDEX_PREFIX + each for each in prefixes))
         self.has_all = b"" in prefixes
 
     def has(self, key: bytes) -> bool:
-        return key.startswith(self._prefixes)
+        return key.startswith(self._all_prefixes)
 
     def check(self, key: bytes) -> None:
         """:raises Forbidden: when *key* is none of them."""
-        if not key.startswith(self._prefixes):
+        if not key.startswith(self._all_prefixes):
             raise self._forbidden(f"{_shown(key) or 'the empty key'} lacks it")
 
     def check_range(self, start: bytes, end: bytes | None) -> None:
@@ -74,7 +80,7 @@ class KeyRights:
         :param end: ``None``: the range has no end.
         :raises Forbidden: when one of them is missing here.
         """
-        for prefix in self._prefixes:
+        for prefix in self._all_prefixes:
             last = after_prefix(prefix)
             if start >= prefix and (last is None or (end is not None and end <= last)):
                 return

@@ -6,7 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.rights import ALL_KEYS, ANY_CALLER, Kind, Principal, read_principal
+from kvtwist.core.rights import ALL_KEYS, ANY_CALLER, INDEX_PREFIX, Kind, Principal, read_principal
+from kvtwist.core.state.scan import after_prefix
 from kvtwist.errors import ConfigurationError, Forbidden
 from tests.seeds import scaled
 
@@ -160,3 +161,52 @@ class KeyTests(SynchronousTestCase):
             self.assertRaises(Forbidden, self.web.reading.check_range, start, end)
         last = Principal(Kind.CLIENT, "last", (b"\xff",)).reading
         last.check_range(b"\xff", None)
+
+
+class IndexTests(SynchronousTestCase):
+    """A key in the index has the rights of the key that it names."""
+
+    web = KeyTests.web
+
+    def test_keys(self) -> None:
+        self.web.writing.check(b"kvtwist-index:app:kvtwist-queue{app}:")
+        self.assertTrue(self.web.reading.has(b"kvtwist-index:shared:x"))
+        for key in (
+            b"kvtwist-index:shared:x",
+            b"kvtwist-index:",
+            b"kvtwist-index:app",
+            b"kvtwist-index:other:app:",
+            b"kvtwist-indexapp:",
+            b"kvtwist-other:app:",
+            b"kvtwist-index:kvtwist-index:app:",
+        ):
+            self.assertFalse(self.web.writing.has(key), key)
+            self.assertRaises(Forbidden, self.web.writing.check, key)
+
+    def test_right_to_the_index_gives_no_other_keys(self) -> None:
+        rights = Principal(Kind.CLIENT, "lister", (INDEX_PREFIX,)).reading
+        rights.check_range(INDEX_PREFIX, after_prefix(INDEX_PREFIX))
+        self.assertRaises(Forbidden, rights.check, b"app:")
+        self.assertFalse(Principal(Kind.CLIENT, "grafana").reading.has(INDEX_PREFIX))
+
+    def test_ranges(self) -> None:
+        start = b"kvtwist-index:app:"
+        self.web.reading.check_range(start, after_prefix(start))
+        for wrong in (
+            (INDEX_PREFIX, after_prefix(start)),
+            (start, after_prefix(INDEX_PREFIX)),
+            (start, b"kvtwist-index:app<"),
+            (start, None),
+            (b"app:", after_prefix(start)),
+        ):
+            self.assertRaises(Forbidden, self.web.reading.check_range, *wrong)
+
+    def test_last_prefix_ends_with_the_index(self) -> None:
+        rights, start = Principal(Kind.CLIENT, "last", (b"\xff",)).reading, INDEX_PREFIX + b"\xff"
+        rights.check_range(start, after_prefix(start))
+        for end in (None, b"l"):
+            self.assertRaises(Forbidden, rights.check_range, start, end)
+
+    def test_error_names_only_the_certificates_prefixes(self) -> None:
+        error = self.assertRaises(Forbidden, self.web.writing.check, b"kvtwist-index:x")
+        self.assertIn("with the prefix app:, and kvtwist-index:x lacks it", str(error))
