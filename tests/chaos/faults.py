@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -52,6 +51,8 @@ class Faults:
     :ivar stops_seconds: how long each stop after SIGTERM took.
     :ivar starts_seconds: how long each start took, until the node was part of the cluster.
     :ivar problems: errors of the cluster, for example a node that did not stop.
+    :ivar can_start: false while the database of gateways takes no writes. A gateway waits for it,
+        so that time does not count for `START_SECONDS_MAX`.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class Faults:
         self.stops_seconds: list[float] = []
         self.starts_seconds: list[float] = []
         self.problems: list[str] = []
+        self.can_start = True
 
     async def run(self, schedule: Schedule, began: float) -> None:
         """Make all faults. *began* is when the load began. Each track has one fault after
@@ -189,13 +191,23 @@ class Faults:
         join may need longer, and those that were told to leave may end."""
         began, cluster = self._clock(), self._cluster
         for node in nodes:
-            is_back = partial(self._is_back, node)
-            if not await self._until(is_back, START_SECONDS_MAX):
+            if not await self._comes_back(node):
                 self.problems.append(f"node-{node} did not start within {START_SECONDS_MAX:g} s")
             if node not in cluster.joining | cluster.away:
                 self.starts_seconds.append(self._clock() - began)
             cluster.starting.discard(node)
             self.note()
+
+    async def _comes_back(self, node: int) -> bool:
+        left_seconds = START_SECONDS_MAX
+        while not self._is_back(node):
+            if left_seconds < 0:
+                return False
+            began = self._clock()
+            await self._pause(_LOOK_SECONDS)
+            if self.can_start:
+                left_seconds -= self._clock() - began
+        return True
 
     def _is_back(self, node: int) -> bool:
         cluster = self._cluster

@@ -8,6 +8,7 @@ from tests.chaos.report import Report, counted, too_little
 from tests.chaos.schedule import Fault, Kind
 from tests.linearizability.history import Outcome
 from tests.linearizability.written import got, not_swapped, put, swapped
+from tests.processes import test_chaos
 
 SCHEDULE = (Fault(1, Kind.KILL, 1, (1,)), Fault(5, Kind.FREEZE, 1, (2,)))
 HISTORY = [
@@ -99,3 +100,14 @@ class ReportTests(SynchronousTestCase):
             report.too_little = ["something else"]
             self.assertEqual(report.verdict, "FAILED")
             self.assertEqual(report.as_json()["verdict"], "FAILED")
+
+
+class FailureMessageTests(SynchronousTestCase):
+    def test_reasons_come_first(self) -> None:
+        """CI shows only the first lines of a failure."""
+        report = Report(1, 18, 2, 4, 8, "", problems=["no start"], wrong=["a stale\nread"])
+        case = test_chaos.ChaosCase()
+        case.said = "the output"
+        error = self.assertRaises(self.failureException, case.assert_passed, 1, report.as_json())
+        lines = ["FAILED, exit code 1", "a stale read", "no start", "the output"]
+        self.assertEqual(str(error).splitlines(), lines)

@@ -73,7 +73,11 @@ class ChaosCase(SynchronousTestCase):
 
     def assert_passed(self, status: int, report: dict[str, Any]) -> None:
         """X1: check that the campaign passed, and that enough happened in it."""
-        self.assertEqual((status, report["verdict"]), (0, "PASSED"), self.said)
+        if (status, report["verdict"]) != (0, "PASSED"):
+            # The reasons come first, because CI shows only the first lines.
+            reasons = (*report["wrong"], *report["problems"], *report["too_little"])
+            lines = [" ".join(each.split())[:500] for each in reasons]
+            self.fail("\n".join((f"{report['verdict']}, exit code {status}", *lines, self.said)))
         self.assertGreaterEqual(report["outcomes"]["answered"], ANSWERS_MIN)
         self.assertIn(f"{sum(report['operations'].values()):,} operations", report["judged"])
 

@@ -64,9 +64,11 @@ class GatewayCampaign(Campaign):
             await self._sleep(max(1.0, self._began + fault.at_seconds - self._clock()))
             began = self._clock()
             self._say(fault.kind.value)
+            self._faults.can_start = not self._servers.stops_writes(fault.kind)
             making = self._servers.make(fault)
             while not making.done():
                 await self._sleep(_LOOK_SECONDS)
+            self._faults.can_start = True
             making.result()
             self._say("the database is whole")
             self._at_servers.append(Happened(fault, (), began, self._clock()))
