@@ -68,6 +68,7 @@ from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.snapshots.copy import RangeCopy, snapshot
 from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
 from kvtwist.client.successor import Successor
+from kvtwist.client.take_turn import take_turn
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, check_held, endless_lock
 from kvtwist.client.turns import Turns
@@ -855,6 +856,7 @@ class Client(Recipes):
             read_clock=read_clock,
             successor=successor,
             peek=partial(peek, store._watched_cluster(), self._pages),
+            take_turn=partial(take_turn, store._watched_cluster(), self._pages),
         )
 
     def _update(self, ttl_seconds: Duration | None, held: HeldLock | None) -> Update:

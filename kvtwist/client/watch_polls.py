@@ -40,9 +40,10 @@ from kvtwist.client.watch_backlog import Backlog
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, fills_page
-from kvtwist.errors import Compacted, KvtwistError, OutcomeUnknown, Unavailable
+from kvtwist.errors import Compacted, KvtwistError, Unavailable
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import STALE
+from kvtwist.wire.watch_answers import changes_of
 
 WAIT_SECONDS: Final = 30.0
 """For so long a node waits for the next change before it answers."""
@@ -324,12 +325,9 @@ class Polls:
 
         :raises OutcomeUnknown: when the lists in the answer do not fit together.
         """
-        columns = answer["versions"], answer["kinds"], answer["keys"], answer["values"]
-        if len({*map(len, columns)}) > 1 or not KINDS.keys() >= {*answer["kinds"]}:
-            raise OutcomeUnknown("the node's answer contradicts itself: its changes are not whole")
         pairs = zip(answer["watched"], answer["revisions"], strict=False)
         reached = {number: revision for number, revision in pairs if number in numbers}
-        self._backlog.add([*zip(*columns, strict=True)], reached)
+        self._backlog.add(changes_of(answer), reached)
         for number in reached:
             self._troubles.pop(number, None)
         return reached
@@ -417,7 +415,7 @@ class Polls:
             may_have_them = may_have_them or number not in answer["forgotten"]
         if may_have_them:
             return None
-        raise _compacted()
+        raise compacted()
 
     async def _ask_follower(self, address: Address, number: int) -> Values:
         """After a full page it is asked again: going by the leader would halve the speed."""
@@ -443,13 +441,13 @@ class Polls:
         if isinstance(answer, Failure):
             raise kvtwist_error(answer)
         if answer is None:
-            self._look_for_leaders([number], _compacted(), None, 0.0)
+            self._look_for_leaders([number], compacted(), None, 0.0)
             self._troubles[number].searches += 1
         else:
             self._take(answer, [number])
 
 
-def _compacted() -> Compacted:
+def compacted() -> Compacted:
     return Compacted(
         "changes since the cursor are forgotten: scan the keys again, and watch from the cursor of "
         "that scan"

@@ -40,6 +40,16 @@ class Peeked(NamedTuple):
     cursor: bytes
 
 
+class Turn(NamedTuple):
+    """:ivar changes: in their order; none if the time is up.
+    :ivar has_skipped: they begin at another waiter's later cursor, so some may be missing.
+    """
+
+    changes: list[Change]
+    cursor: bytes
+    has_skipped: bool
+
+
 class Stream(Protocol[_Item_co]):
     """A scan or a watch."""
 
@@ -97,6 +107,9 @@ class Context:
     :ivar successor: the same view of the cluster that is at the user's addresses now.
     :ivar peek: reads up to *limit* keys with a *prefix*, which has a hash tag, from *start* on. It
         waits for no transaction, except at a node of release 0.3.0.
+    :ivar take_turn: waits for some *seconds* until a *prefix* changes. The *cursor* tells all who
+        do so that there is nothing to do up to it. Each change wakes one of them, and more unless
+        one soon comes back with a cursor after it. It raises `Compacted` as a watch does.
     """
 
     store: Store
@@ -110,6 +123,7 @@ class Context:
     read_clock: Callable[[bytes], Coroutine[Any, Any, tuple[float, float] | None]]
     successor: Callable[[], Awaitable[Context]]
     peek: Callable[[bytes, bytes, int], Awaitable[Peeked]]
+    take_turn: Callable[[bytes, bytes, float], Awaitable[Turn]]
 
     def wall_seconds(self) -> float:
         return time.time() if IReactorCore.providedBy(self.reactor) else self.seconds()

@@ -1050,6 +1050,11 @@ class Watch(amp.Command):
       an answer comes earlier if many other keys change.
     * ``consistency`` (optional): with 1, any voter answers at once with the changes that it has.
       Use this when the leader has forgotten changes.
+    * ``takes_turns`` (optional): for clients that share the work under ``prefix``, in one
+      partition. The revision says that there is nothing to do up to it. A change is told to one of
+      them, and to more if none comes back with its revision (`kvtwist.core.line`). With a
+      ``timeout_ms`` of 1 the answer comes at once. It is ignored up to release 0.3.0, and for a
+      caller that may not write ``prefix``.
 
     The answer has:
 
@@ -1059,6 +1064,7 @@ class Watch(amp.Command):
     * ``versions``, ``kinds``, ``keys`` and ``values``: the changes. Those of each partition are in
       their order. A kind is 0 (put), 1 (deleted) or 2 (expired). The value of a put is missing if
       it has more than 4 KiB: then read the key.
+    * ``has_skipped`` (optional): the changes begin at another client's later revision.
 
     An answer has a few thousand changes at most. Ask again for the others.
     """
@@ -1069,6 +1075,7 @@ class Watch(amp.Command):
         (b"prefix", Blob(optional=True)),
         (b"timeout_ms", Natural(optional=True)),
         _CONSISTENCY,
+        (b"takes_turns", amp.Boolean(optional=True)),
     ]
     response: ClassVar[_Pairs] = [
         (b"watched", Numbers()),
@@ -1078,6 +1085,7 @@ class Watch(amp.Command):
         (b"kinds", Numbers()),
         (b"keys", Blobs()),
         (b"values", Blobs()),
+        (b"has_skipped", amp.Boolean(optional=True)),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
 

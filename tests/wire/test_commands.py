@@ -226,7 +226,9 @@ class CommandTests(SynchronousTestCase):
                 ],
                 "HoldRanges": ["hold", "starts", "ends", "stops_time"],
                 "ReadSnapshot": ["starts", "ends", "keys_only", "bytes_max", "timeout_ms"],
-                "Watch": ["watched", "revisions", "prefix", "timeout_ms", "consistency"],
+                "Watch": [
+                    "watched", "revisions", "prefix", "timeout_ms", "consistency", "takes_turns",
+                ],
                 "Wait": ["key", "version", "timeout_ms"],
                 "PauseTransactions": ["paused"],
                 "SurveyTransactions": ["numbers", "confirmed"],
@@ -318,6 +320,7 @@ class CommandTests(SynchronousTestCase):
                 "HoldRanges": [],
                 "Watch": [
                     "watched", "revisions", "forgotten", "versions", "kinds", "keys", "values",
+                    "has_skipped?",
                 ],
                 "Wait": ["version", "value?", "ttl_ms?"],
                 "PauseTransactions": [],

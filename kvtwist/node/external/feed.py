@@ -42,7 +42,10 @@ Revision: TypeAlias = tuple[int, Sequence[Change]]
 
 
 class ChangeFeed:
-    """:param bytes_max: the memory for changes."""
+    """:param bytes_max: the memory for changes.
+
+    :ivar checkpoint: the revision at the latest checkpoint.
+    """
 
     def __init__(self, reactor: Any, engine: GroupedEngine, bytes_max: int) -> None:
         self._reactor = reactor
@@ -51,6 +54,7 @@ class ChangeFeed:
         self._known: list[Revision] = []  # without a gap
         self._size_bytes = 0
         self._since_checkpoint_bytes = 0
+        self.checkpoint = 0
         self._waiting: dict[Deferred[int], tuple[bytes, int]] = {}
         self._polling: Deferred[None] | None = None
         self._polled_seconds = 0.0
@@ -137,7 +141,7 @@ class ChangeFeed:
             elif revision < last:
                 woken.append(waiting)
         if self._since_checkpoint_bytes > self._bytes_max * CHECKPOINT_STEPS // STEPS:
-            self._since_checkpoint_bytes, woken = 0, [*self._waiting]
+            self._since_checkpoint_bytes, self.checkpoint, woken = 0, last, [*self._waiting]
         for waiting in woken:
             self._wake(waiting)
         count = 0

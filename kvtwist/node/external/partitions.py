@@ -69,7 +69,7 @@ class ExternalPartitions:
         self._parked = ParkedReads()
         self._pages = Semaphore(PAGES_AT_ONCE)
         self._feed = ChangeFeed(reactor, engine, watch_bytes_max)
-        self._watches = GatewayWatches(engine, self._feed if watch_bytes_max else None)
+        self._watches = GatewayWatches(reactor, engine, self._feed, bool(watch_bytes_max))
         self._is_running = False
         self._trouble = self._untried = f"{name} has not written to {engine.name} yet"
         self._next_count_seconds = 0.0

@@ -8,7 +8,7 @@ at the end of an answer is marked with `WHOLE`, and then they are not.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -16,10 +16,12 @@ from kvtwist.core.state.changes import EXAMINED_MAX, READ_BYTES_MAX, Change
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.errors import MalformedRequest, Refused, Unavailable
 from kvtwist.node.external.feed import ChangeFeed, Revision
-from kvtwist.node.requests.watches import NO_HISTORY, watch_answer
+from kvtwist.node.requests.turns import Polled, Turns, takes_turns
+from kvtwist.node.requests.watches import NO_HISTORY
 from kvtwist.storage.external import Forgotten
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
+from kvtwist.wire.watch_answers import watch_answer
 
 WHOLE: Final = 1 << 62
 
@@ -27,21 +29,26 @@ WHOLE: Final = 1 << 62
 class GatewayWatches:
     """The responder of `kvtwist.wire.commands.Watch`.
 
-    :param feed: ``None`` if no key may be watched.
+    :param is_on: whether keys may be watched.
     """
 
-    def __init__(self, engine: GroupedEngine, feed: ChangeFeed | None) -> None:
+    def __init__(self, reactor: Any, engine: GroupedEngine, feed: ChangeFeed, is_on: bool) -> None:
         self._engine = engine
-        self._feed = feed
+        self._is_on = is_on
+        self._source = _FeedSource(feed)
+        self._turns = Turns(reactor, self._source)
 
     def respond(self, connection: Connection, arguments: Arguments) -> Parked:
         prefix, known = arguments["prefix"] or b"", arguments["revisions"]
         connection.principal.reading.check_range(prefix, after_prefix(prefix))
-        if self._feed is None:
+        if not self._is_on:
             raise Refused(NO_HISTORY)
         if [*arguments["watched"]] != [0] or (known is not None and len(known) != 1):
             raise MalformedRequest("a gateway has only partition 0: Watch needs its revision")
-        work = self._begin() if known is None else self._answer(self._feed, prefix, known[0])
+        if takes_turns(connection.principal, arguments):
+            work = self._turns.take(prefix, 0, known[0] & ~WHOLE, arguments["timeout_ms"])
+        else:
+            work = self._begin() if known is None else self._answer(prefix, known[0])
         return Parked(Deferred.fromCoroutine(work))
 
     async def _begin(self) -> Arguments:
@@ -50,18 +57,44 @@ class GatewayWatches:
         except CancelledError:
             raise Unavailable(f"{self._engine.name} has not answered in time") from None
 
-    async def _answer(self, feed: ChangeFeed, prefix: bytes, cursor: int) -> Arguments:
-        """A client that has waited gets no changes yet: it asks again, and the feed has them."""
+    async def _answer(self, prefix: bytes, cursor: int) -> Arguments:
         try:
-            revisions = await feed.read(cursor & ~WHOLE)
+            return self._source.answer(0, await self._source.read(prefix, cursor, may_wait=True))
         except CancelledError:
             return watch_answer([], {0: cursor}, [])
+
+
+class _FeedSource:
+    """The `kvtwist.node.requests.turns.Source` of a gateway. A turn's cursor is always whole."""
+
+    def __init__(self, feed: ChangeFeed) -> None:
+        self._feed = feed
+
+    async def read(self, prefix: bytes, cursor: int, may_wait: bool) -> Polled:
+        """A client that has waited gets no changes yet: it asks again, and the feed has them."""
+        try:
+            revisions = await self._feed.read(cursor & ~WHOLE)
         except Forgotten:
-            return watch_answer([], {}, [0])
+            return Polled([], None, is_forgotten=True)
         changes, reached = _matching(revisions[bool(cursor & WHOLE) :], prefix, revisions[0][0])
-        if not changes and len(revisions) == 1:
-            reached = await feed.wait(prefix, reached)
-        return watch_answer(changes, {0: reached | WHOLE}, [])
+        if may_wait and not changes and len(revisions) == 1:
+            reached = await self._feed.wait(prefix, reached)
+        return Polled(changes, reached)
+
+    async def poll(self, prefix: bytes, number: int, after: int, may_wait: bool) -> Polled:
+        try:
+            return await self.read(prefix, after | WHOLE, may_wait)
+        except CancelledError:
+            if not may_wait:
+                raise
+            return Polled([], after)
+
+    def checkpoint(self, number: int) -> int:
+        return self._feed.checkpoint
+
+    def answer(self, number: int, polled: Polled) -> Arguments:
+        reached = {} if polled.reached is None else {0: polled.reached | WHOLE}
+        return watch_answer(polled.changes, reached, [0] if polled.is_forgotten else [])
 
 
 def _matching(

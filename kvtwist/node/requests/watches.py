@@ -24,14 +24,16 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults, mayb
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvtwist.core.state.changes import Change, ChangeHistory, ChangeReader
+from kvtwist.core.state.changes import ChangeHistory, ChangeReader
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused
 from kvtwist.node.partitions.interface import Watchable
 from kvtwist.node.requests.router import Router
+from kvtwist.node.requests.turns import WOKEN_PER_TURN_MAX, Polled, Turns, takes_turns
 from kvtwist.wire.commands import Watch
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked, Responder
 from kvtwist.wire.connection.timeouts import Timeouts
+from kvtwist.wire.watch_answers import changes_of, watch_answer
 
 NO_HISTORY: Final = "no key can be watched: start the nodes without --watch-bytes-max=0"
 PREFIX_LENGTHS_MAX: Final = 256
@@ -39,8 +41,6 @@ PREFIX_LENGTHS_MAX: Final = 256
 WAKE_SECONDS: Final = 0.0005
 """After *n* requests were woken, the next ones wait for *n* times this long. An answer and the next
 request cost about a fifth of it. So watchers use a fifth of the processor at most."""
-WOKEN_PER_TURN_MAX: Final = 200
-"""More in one turn of the reactor would delay the node's heartbeats."""
 
 Unchanged: TypeAlias = Mapping[int, int]
 """By partition, a revision up to which a prefix has not changed since a request began to wait."""
@@ -181,7 +181,7 @@ def _count_down(counts: Counter[int], key: int) -> None:
 
 
 class Watches:
-    """The responder of `Watch`."""
+    """The responder of `Watch`, and the `kvtwist.node.requests.turns.Source` of a node."""
 
     def __init__(
         self, reactor: Any, router: Router, partitions: Watchable, timeouts: Timeouts
@@ -189,6 +189,7 @@ class Watches:
         self._router = router
         self._partitions = partitions
         self._waiting = WaitingRequests(reactor, partitions, timeouts)
+        self._turns = Turns(reactor, self)
 
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {Watch: self._watch}
@@ -204,14 +205,30 @@ class Watches:
             raise Refused(NO_HISTORY)
         if known is not None and len(known) != len(numbers):
             raise MalformedRequest("Watch needs a revision for each partition")
+        if takes_turns(connection.principal, arguments):
+            taking = self._turns.take(prefix, numbers[0], known[0], arguments["timeout_ms"])
+            return Parked(Deferred.fromCoroutine(taking))
         revisions = dict(zip(numbers, known or (None,) * len(numbers), strict=True))
         return Parked(Deferred.fromCoroutine(self._answer(prefix, revisions, is_stale)))
 
+    async def poll(self, prefix: bytes, number: int, after: int, may_wait: bool) -> Polled:
+        answer = await self._answer(prefix, {number: after}, False, may_wait)
+        reached = answer["revisions"][0] if answer["watched"] else None
+        return Polled(changes_of(answer), reached, bool(answer["forgotten"]))
+
+    def checkpoint(self, number: int) -> int:
+        history = self._history(number)
+        return 0 if history is None else history.checkpoint
+
+    def answer(self, number: int, polled: Polled) -> Arguments:
+        reached = {} if polled.reached is None else {number: polled.reached}
+        return watch_answer(polled.changes, reached, [number] if polled.is_forgotten else [])
+
     async def _answer(
-        self, prefix: bytes, revisions: dict[int, int | None], is_stale: bool
+        self, prefix: bytes, revisions: dict[int, int | None], is_stale: bool, may_wait: bool = True
     ) -> Arguments:
         """:param revisions: by partition, up to which one the client knows all changes."""
-        must_answer = is_stale or not await self._catch_up(revisions)
+        must_answer = is_stale or not await self._catch_up(revisions) or not may_wait
         unchanged: Unchanged = {}
         while True:
             answer = self._read(prefix, revisions, unchanged, is_stale, must_answer)
@@ -286,16 +303,3 @@ class Watches:
         if must_answer or is_incomplete or reader.changes or reader.is_full:
             return watch_answer(reader.changes, reached, forgotten)
         return None
-
-
-def watch_answer(changes: list[Change], reached: dict[int, int], forgotten: list[int]) -> Arguments:
-    """:param reached: by partition, the revision after these changes."""
-    return {
-        "watched": [*reached],
-        "revisions": [*reached.values()],
-        "forgotten": forgotten,
-        "versions": [version for version, _, _, _ in changes],
-        "kinds": [kind for _, kind, _, _ in changes],
-        "keys": [key for _, _, key, _ in changes],
-        "values": [value for _, _, _, value in changes],
-    }

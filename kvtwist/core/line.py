@@ -1,0 +1,81 @@
+"""Decides which of the clients that share the work under a prefix hears of its changes.
+
+A waiter says: "As of my cursor there is nothing to do. Tell one of us when that may have changed."
+
+1. **A cursor settles the changes up to it.** Nobody else gets them.
+2. **Unsettled changes go to the latest waiter**, so the same few clients do all the work.
+3. **If nobody settles them within `PATIENCE_SECONDS`, one more gets them, then 2, 4, and so on.**
+   So a burst reaches everybody, and a dead waiter strands nothing.
+
+The caller tells the `Line` of waiters and changes. After each, and at `Line.due_seconds`, it
+answers those that `Line.take_due` returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import Final, Generic, TypeVar
+
+from kvtwist.core.state.changes import Change, fills_page
+
+PATIENCE_SECONDS: Final = 0.025
+
+_Waiter = TypeVar("_Waiter")
+
+
+class Line(Generic[_Waiter]):
+    """The waiters of one prefix in one partition. All numbers are revisions.
+
+    :ivar waiters: their cursors, in the order of their arrival.
+    :ivar settled: the highest cursor that any has had.
+    :ivar reached: up to here, each change is settled or known.
+    :ivar due_seconds: when more waiters get the unsettled changes.
+    """
+
+    def __init__(self, cursor: int) -> None:
+        self.waiters: dict[_Waiter, int] = {}
+        self.settled = self.reached = cursor
+        self.due_seconds = inf
+        self._unsettled: list[Change] = []
+        self._offered = 0  # the last change that the first of the answered waiters has got
+        self._answered = 0  # how many have got it
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the unsettled changes fill an answer."""
+        size_bytes = sum(len(key) + len(value or b"") for _, _, key, value in self._unsettled)
+        return fills_page(len(self._unsettled), size_bytes)
+
+    def arrive(self, waiter: _Waiter, cursor: int) -> None:
+        self.waiters[waiter] = cursor
+        if cursor > self.settled:
+            self.settled, self.reached = cursor, max(cursor, self.reached)
+            self._unsettled = [each for each in self._unsettled if each[0] > cursor]
+            if cursor >= self._offered:
+                self._answered, self.due_seconds = 0, inf
+
+    def learn(self, changes: Sequence[Change], reached: int) -> None:
+        """:param changes: all from `reached`, or from before it, up to *reached*."""
+        self._unsettled += [each for each in changes if each[0] > self.reached]
+        self.reached = max(self.reached, reached)
+
+    def take_due(self, now_seconds: float, has_newcomer: bool = False) -> list[_Waiter]:
+        """Remove the waiters that get the unsettled changes now.
+
+        :param has_newcomer: the latest waiter has just come, and must not wait behind changes.
+        """
+        if not self._unsettled:
+            return []
+        count = int(has_newcomer)
+        if not self._answered:
+            self._offered = self._unsettled[-1][0]
+        if not self._answered or now_seconds >= self.due_seconds:
+            count = max(1, self._answered)
+            self._answered += count
+            self.due_seconds = now_seconds + PATIENCE_SECONDS
+        return [self.waiters.popitem()[0] for _ in range(min(count, len(self.waiters)))]
+
+    def unsettled(self) -> list[Change]:
+        """The changes from `settled` to `reached`."""
+        return [*self._unsettled]
