@@ -122,10 +122,14 @@ async def add_key(store: Store, key: bytes, value: bytes, ttl_seconds: float) ->
         return None
 
 
+def unheard() -> None:
+    """The ``on_lost`` of a program that has passed none."""
+
+
 def checked_callback(on_lost: Callable[[], object] | None) -> Callable[[], None]:
     """A function that calls *on_lost*, if there is one, and logs its exceptions."""
     if on_lost is None:
-        return lambda: None
+        return unheard
     checked_function("on_lost", on_lost)
     try:
         signature(on_lost).bind()

@@ -89,6 +89,7 @@ class Connections(Protocol):
     """`kvtwist.client.sending.links.Links`."""
 
     is_stopped: bool
+    is_inherited: bool
     why_stopped: str
 
     def may_recover(self, end_seconds: float) -> bool: ...

@@ -38,10 +38,12 @@ class HeldLock:
     @property
     def seconds_left(self) -> float:
         """How long the client can count on the lock if no renewal succeeds; 0 if it is lost."""
-        return self._renewal.seconds_left
+        return 0.0 if self._renewal.tell() else self._renewal.seconds_left
 
     def check(self) -> None:
-        """:raises LockLost: when the client no longer has the lock."""
+        """:raises LockLost: when the client can no longer count on the lock.
+        :raises Unavailable: instead, in a forked child: it does not see its parent's renewals.
+        """
         self._renewal.check()
 
     def when_lost(self) -> Deferred[LockLost]:

@@ -36,7 +36,9 @@ class Lease:
     def check(self) -> None:
         """:raises LockLost: when one of its keys could not be renewed in time."""
         for each in self._renewals.copy().values():
-            if not each.seconds_left and each.why_over in ("", LEASE_OVER):
+            if each.tell().startswith(LEASE_OVER):
+                if self._context.connections.is_inherited:
+                    each.check()  # says that the parent renews it
                 raise _loss(_late(each))
         if self._why_over:
             raise _loss(self._why_over)
@@ -57,7 +59,7 @@ class Lease:
         renewal.when_lost().addCallback(lambda _: self._key_lost(renewal))
 
     def _key_lost(self, renewal: Renewal) -> None:
-        if renewal.why_over == LEASE_OVER:
+        if renewal.why_over.startswith(LEASE_OVER):
             self._lose(renewal)
         else:
             self._renewals.pop(renewal.key, None)
@@ -134,7 +136,8 @@ async def _delete(renewal: Renewal) -> None:
 
 
 def _late(renewal: Renewal) -> str:
-    return f"{quoted(renewal.key)} could not be renewed in time"
+    why = renewal.tell().removeprefix(LEASE_OVER)
+    return f"{quoted(renewal.key)} could not be renewed in time{why}"
 
 
 def _loss(reason: str) -> LockLost:

@@ -30,7 +30,7 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
-from kvtwist.recipes.acquisition import Acquisition, add_key, checked_callback, unique_name
+from kvtwist.recipes.acquisition import Acquisition, add_key, checked_callback, unheard, unique_name
 from kvtwist.recipes.arguments import checked_lease, checked_wait
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
@@ -58,7 +58,8 @@ def hold(
     """Keep a key that this client has just added. The arguments are those of a `Renewal`."""
     renewal = Renewal(context, what, key, version, ttl_seconds, began)
     renewal.protect()
-    renewal.when_lost().addCallback(lambda _: on_lost())
+    if on_lost is not unheard:
+        renewal.when_lost().addCallback(lambda _: on_lost())
     return HeldLock(renewal)
 
 

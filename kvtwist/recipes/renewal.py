@@ -4,10 +4,13 @@ The TTL is the *lease*. Every third of it, the key is touched on condition of it
 
 1. The client counts the lease from *before* the request that wrote or renewed the key. The answer
    to a retry may be the answer to an earlier attempt.
-2. The key counts as lost after 0.9 of the lease. Until then it cannot have expired, even if the
-   clocks of the two machines run differently. A loss is final.
+2. The program can count on the key for 0.9 of the lease. Until then it cannot have expired, even if
+   the clocks of the two machines run differently. A program that asks or listens after that is told
+   of a loss, which is final.
 3. The lease goes on while the machine sleeps (`kvtwist.wire.clock.lease_clock`).
 4. While the holder itself changes the key, a request that finds another version proves no loss.
+5. The end of that time proves no loss either: the process may have stalled, or be a forked child.
+   So the cluster judges each fenced write, and also renewals and the deletion if nobody was told.
 """
 
 from __future__ import annotations
@@ -38,6 +41,8 @@ SAFE_PART: Final = 0.9
 RENEWAL_PART: Final = 1 / 3
 RETRY_PART: Final = 1 / 30
 """The pause after a failed renewal, as a part of the lease."""
+STALL_PART: Final = (SAFE_PART - RENEWAL_PART) / 2
+"""A timer that is late by this part of the lease has taken half of the time for a renewal."""
 
 LEASE_OVER: Final = "its lease expired before it could be renewed"
 GIVEN_BACK: Final = "it was given back"
@@ -52,7 +57,7 @@ class Renewal:
     :param what: the key stands for, in errors.
     :param began: when the request that wrote it has begun.
     :ivar token: its first version.
-    :ivar why_over: empty while it is renewed.
+    :ivar why_over: empty while it is renewed. It begins with `LEASE_OVER` if the time ran out.
     """
 
     def __init__(
@@ -76,20 +81,39 @@ class Renewal:
         self._overtaken: list[tuple[Deferred[None], Deferred[None]]] = []
         self._changes = 0
         self._turns = Semaphore(1)
-        self._next: Any = None  # a timer, or a request
+        self._is_gone = False  # given back, or lost by the cluster's word
+        self._told = ""  # why the lease has run out, once the program knows; set by any thread
+        self._stall = began, 0.0  # the end and the length of the longest one
+        self._trouble = ""  # of the last renewal
+        self._request: Deferred[bool] | None = None
+        self._timer: Any = None
+        self._due_seconds = began
         self._renew_at(began + RENEWAL_PART * ttl_seconds)
 
     @property
     def seconds_left(self) -> float:
-        return 0.0 if self.why_over else max(0.0, self._end_seconds - self.context.seconds())
+        is_over = self.why_over or self._told
+        return 0.0 if is_over else max(0.0, self._end_seconds - self.context.seconds())
+
+    def tell(self) -> str:
+        """Why the program cannot count on the key, which is final; empty while it can."""
+        if not self.seconds_left:
+            self._told = self._told or self.why_over or self._why_late()
+        return self.why_over or self._told
 
     def check(self) -> None:
-        if not self.seconds_left:
-            raise self._loss(self.why_over or LEASE_OVER)
+        """:raises Unavailable: in a forked child, once its copy of the lease has run out."""
+        if reason := self.tell():
+            if self.context.connections.is_inherited and not self._is_gone:
+                raise Unavailable(
+                    f"{self._what} belongs to the parent process, whose renewals this one does not "
+                    "see: write with held=, or read the token before the fork"
+                )
+            raise self._loss(reason)
 
     def when_lost(self) -> Deferred[LockLost]:
-        if self.why_over:
-            return succeed(self._loss(self.why_over))
+        if reason := self.tell():
+            return succeed(self._loss(reason))
         waiting: Deferred[LockLost] = Deferred(self._waiting.remove)
         self._waiting.append(waiting)
         return waiting
@@ -99,36 +123,33 @@ class Renewal:
         self.context.locks[self._whole_key] = self
 
     def stop(self, reason: str = GIVEN_BACK) -> None:
-        """Renew the key no more, and leave it as it is. `when_lost` does not fire."""
-        self.why_over = self.why_over or reason
-        if self.context.locks.get(self._whole_key) is self:
-            del self.context.locks[self._whole_key]
-        pending, self._next = self._next, None
-        if pending is not None:
-            pending.cancel()
+        """Renew the key no more, refuse fenced writes, and leave the key as it is. `when_lost`
+        does not fire."""
+        self._is_gone = True
+        self._halt(reason)
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
         """Call *send* with the condition that the key is unchanged, which must be its first.
 
         If `set_value` has overtaken the request, it is sent again, and the next one waits for it.
         """
-        try:
-            self.check()
-        except LockLost as error:
-            return fail(error)
+        if self._is_gone:
+            return fail(self._loss(self.why_over))
         version = self.version
 
         def failed(failure: Failure, is_last: bool = False) -> Any:
             error = failure.value
             if not isinstance(error, ConditionsFailed) or error.failures[0].key != self._whole_key:
                 return failure
-            if not is_last and (self._turns.tokens == 0 or version != self.version):
+            is_overtaken = self._turns.tokens == 0 or version != self.version
+            if is_overtaken and not (is_last or self.context.connections.is_inherited):
                 return self._after_change(again)
-            self._lose(_reason(error))
+            self._lose_for_sure(_reason(error))
             return Failure(self._loss(self.why_over))
 
         def again() -> Deferred[_Result]:
-            self.check()
+            if self._is_gone:
+                raise self._loss(self.why_over)
             return send(Fence(self._whole_key, self.version)).addErrback(failed, True)
 
         return send(Fence(self._whole_key, version)).addErrback(failed)
@@ -157,13 +178,16 @@ class Renewal:
     async def give_back(self) -> None:
         """Delete the key. If no node can be reached, it is left to expire.
 
-        :raises LockLost: when it was lost before.
+        :raises LockLost: when it was lost before, or may have been.
         """
-        if not self.seconds_left:
-            self._lose(LEASE_OVER)
+        if self.why_over == GIVEN_BACK:
+            return
+        if self.why_over or self._told:
+            self._lose_for_sure(self.why_over or self._told)
             raise self._loss(self.why_over)
-        self.stop()
         context = self.context
+        late = "" if self.seconds_left or context.connections.is_inherited else self._why_late()
+        self.stop()
         deleting = self._turns.run(lambda: context.store.delete(self.key, version=self.version))
         try:
             if await deleting.addTimeout(context.timeout_seconds, context.reactor):
@@ -172,8 +196,13 @@ class Renewal:
         except VersionMismatch as error:
             reason = _reason(error)
         except (KvtwistError, TimedOut):
-            return
-        if context.seconds() < self._end_seconds:  # otherwise it may have expired just now
+            reason = ""
+        if late:
+            self.why_over = late
+            self._announce()
+            raise self._loss(late)
+        if reason and context.seconds() < self._end_seconds:  # or it may have expired just now
+            self.why_over = reason
             raise self._loss(reason)
 
     def _after_change(self, send: Callable[[], Deferred[_Result]]) -> Deferred[_Result]:
@@ -202,15 +231,17 @@ class Renewal:
         return DeferredList([over for _, over in writes])
 
     async def _set_value(self, value: bytes) -> None:
-        self.check()
-        began, store = self.context.seconds(), self.context.store.with_timeout(self.seconds_left)
+        if self.why_over or self._told:
+            self.check()
+        began, seconds = self.context.seconds(), self.seconds_left or self.context.timeout_seconds
+        store = self.context.store.with_timeout(seconds)
         self._changes += 1
         try:
             self.version = await store.compare_and_set(
                 self.key, value, self.version, ttl_seconds=self._ttl_seconds
             )
         except VersionMismatch as error:
-            self._lose(_reason(error))
+            self._lose_for_sure(_reason(error))
             raise self._loss(self.why_over) from None
         except OutcomeUnknown:
             self._lose("the change of its value got no answer")
@@ -221,43 +252,96 @@ class Renewal:
 
     def _renew_at(self, seconds: float) -> None:
         # Timers stand still while the machine sleeps. So only the clock says what is left.
-        pause_seconds = min(seconds, self._end_seconds) - self.context.seconds()
-        self._next = self.context.reactor.callLater(max(0.0, pause_seconds), self._renew)
+        now = self.context.seconds()
+        if now < self._end_seconds or self._waiting:
+            seconds = min(seconds, self._end_seconds)
+        self._due_seconds = max(now, seconds)
+        self._timer = self.context.reactor.callLater(self._due_seconds - now, self._renew)
 
     def _renew(self) -> None:
-        self._next, context, began = None, self.context, self.context.seconds()
-        if began >= self._end_seconds:
+        """It also runs now and then while a request is in flight, to notice a stall."""
+        self._timer, context, began = None, self.context, self.context.seconds()
+        self._stall = self._longest_stall()
+        has_listeners = self._told or self._waiting
+        if not self.seconds_left and (has_listeners or context.connections.is_stopped):
             self._lose(LEASE_OVER)
             return
-        self._next = context.store.touch(self.key, self._ttl_seconds, version=self.version)
-        self._next.addTimeout(self._end_seconds - began, context.reactor)
-        self._next.addBoth(self._answered, self.version, began)
+        self._renew_at(began + RETRY_PART * self._ttl_seconds)
+        if self._request is None:
+            self._request = context.store.touch(self.key, self._ttl_seconds, version=self.version)
+            self._request.addBoth(self._answered, self.version, began)
 
     def _answered(self, result: bool | Failure, version: int, began: float) -> None:
-        self._next = None
+        self._request = None
         if self.why_over:
             return
+        self._stall = self._longest_stall()
+        self._stop_timer()
         error = result.value if isinstance(result, Failure) else None
         is_proof = not self._changes and version == self.version  # rule 4
+        self._trouble = "" if error is None else str(error)
         if result is True:
             self._extend(began)
             self._renew_at(began + RENEWAL_PART * self._ttl_seconds)
         elif is_proof and isinstance(error, VersionMismatch | None):
-            self._lose(_DELETED if error is None else _reason(error))
+            self._trouble = ""
+            self._lose_for_sure(_DELETED if error is None else _reason(error))
         else:
             self._renew_at(self.context.seconds() + RETRY_PART * self._ttl_seconds)
             if isinstance(result, Failure):
-                result.trap(KvtwistError, TimedOut)
+                result.trap(KvtwistError)
 
     def _extend(self, began: float) -> None:
-        if self.seconds_left:  # otherwise `check` may have reported the loss already
-            self._end_seconds = max(self._end_seconds, began + SAFE_PART * self._ttl_seconds)
+        self._end_seconds = max(self._end_seconds, began + SAFE_PART * self._ttl_seconds)
+
+    def _longest_stall(self) -> tuple[float, float]:
+        """Since the last renewal began. It may still last."""
+        now, (ended, seconds) = self.context.seconds(), self._stall
+        is_recent = ended > self._end_seconds - SAFE_PART * self._ttl_seconds
+        late_seconds = now - self._due_seconds
+        return self._stall if is_recent and seconds >= late_seconds else (now, late_seconds)
+
+    def _why_late(self) -> str:
+        connections, (_, seconds) = self.context.connections, self._longest_stall()
+        if connections.is_stopped:
+            return f"{LEASE_OVER}: {connections.why_stopped}"
+        if seconds < STALL_PART * self._ttl_seconds:
+            return f"{LEASE_OVER}: {self._trouble or 'the cluster did not answer'}"
+        return (
+            f"{LEASE_OVER}: the client did not run for at least {seconds:.1f} s, because the "
+            "process was suspended, or a call blocked the event loop or kept the GIL. Avoid that, "
+            "or raise ttl_seconds"
+        )
+
+    def _lose_for_sure(self, reason: str) -> None:
+        self._is_gone = True
+        self._lose(reason)
 
     def _lose(self, reason: str) -> None:
-        if not self.why_over:
-            self.stop(reason if self.seconds_left else LEASE_OVER)  # which is why the key is gone
-            while self._waiting:
-                self._waiting.pop(0).callback(self._loss(self.why_over))
+        if self.why_over:
+            return
+        if self._is_gone and self.context.connections.is_inherited:
+            self._halt(reason)
+        else:  # if the time has run out, that is why the key is gone
+            self._halt(self.tell() or reason)
+        self._announce()
+
+    def _announce(self) -> None:
+        while self._waiting:
+            self._waiting.pop(0).callback(self._loss(self.why_over))
+
+    def _halt(self, reason: str) -> None:
+        self.why_over = self.why_over or reason
+        if self.context.locks.get(self._whole_key) is self:
+            del self.context.locks[self._whole_key]
+        self._stop_timer()
+        if self._request is not None:
+            self._request.cancel()
+
+    def _stop_timer(self) -> None:
+        timer, self._timer = self._timer, None
+        if timer is not None:
+            timer.cancel()
 
     def _loss(self, reason: str) -> LockLost:
         return LockLost(f"{self._what} is lost: {reason}")

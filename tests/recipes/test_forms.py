@@ -117,6 +117,7 @@ class AioTests(NodeCase):
             async with aio.Client(self.node.peers) as kv:
                 with self.assertRaisesRegex(LockLost, "lease expired"):
                     async with kv.lock("l", on_lost=lambda: lost.append(1)) as held:
+                        await kv.delete("l")
                         held._renewal._end_seconds = 0  # as after a freeze, before any timer
 
         lost = []
