@@ -97,6 +97,7 @@ class ReplicaTests(Case):
 
     def test_one_old_node(self):
         self.start(old=["node-1"])
+        self.kv = self.cluster.client(1)  # it has yet to connect to the others
         self.assert_right(0.1)
         self.cluster.crash(2)
         self.assertIsNone(self.read()[0])
