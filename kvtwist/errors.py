@@ -37,6 +37,7 @@
     |   +-- NodeFault           the node had an internal error while it carried out the request
     +-- LockLost                the client no longer has the lock
     +-- ManyFailed              some keys of a request for many keys failed
+    QueueEmpty                  a TimeoutError: no job was free in time
 
 A write has three possible outcomes: an answer (it was done), `NotDone`, or `OutcomeUnknown`.
 
@@ -250,6 +251,11 @@ class Compacted(NotDone):
 
 class LockTaken(NotDone):
     """Another client had the lock for as long as this one wanted to wait."""
+
+
+class QueueEmpty(TimeoutError):
+    """No job was free for as long as the worker wanted to wait. It is no `KvtwistError`: nothing
+    has failed."""
 
 
 class SessionRefused(NotDone):

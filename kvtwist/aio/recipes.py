@@ -12,18 +12,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from kvtwist import client as core
 from kvtwist.aio.calls import awaited, wrapped
+from kvtwist.aio.work import start, work_until_stopped
 from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation, TransactionResult
 from kvtwist.errors import LockLost
 from kvtwist.recipes.acquisition import checked_callback, used_twice
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues.jobs import ClaimedJob
-from kvtwist.recipes.queues.queue import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.queue import NamedQueue
+from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options, logging_report
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
@@ -82,12 +87,13 @@ class Loss:
                     self._arm(None)
         except BaseException as error:
             # If the program was cancelled at the last moment, it has the lock and does not know it.
-            loss = LockLost("the lease has ended during the block")
+            is_lost = isinstance(error, TimeoutError) and limit.expired()
+            loss = acquisition._loss()
             try:
-                await acquisition.give_back().asFuture(loop)
+                await acquisition.abandon(loss if is_lost else error).asFuture(loop)
             except LockLost as known:
                 loss = known
-            if isinstance(error, TimeoutError) and limit.expired():
+            if is_lost:
                 raise loss from error
             raise
         await acquisition.finish().asFuture(loop)
@@ -122,6 +128,7 @@ class Job(ClaimedJob):
     _done = awaited(core.Job.done)
     _give_back = awaited(core.Job._give_back)
     _retry = awaited(core.Job.retry)
+    _release = awaited(core.Job.release)
 
     def done(
         self, *operations: Operation, when: Iterable[Condition] = ()
@@ -139,6 +146,11 @@ class Job(ClaimedJob):
         """As `kvtwist.client.Job.retry`."""
         self._core()._was_called = True
         return self._retry(delay_seconds)
+
+    def release(self, delay_seconds: Duration = 0) -> Coroutine[Any, Any, None]:
+        """As `kvtwist.client.Job.release`."""
+        self._core()._was_called = True
+        return self._release(delay_seconds)
 
 
 class _Values(AsyncIterator[bytes | None]):
@@ -178,16 +190,17 @@ class Election:
         return loss.ends_as(leading, Leader)
 
 
-class Queue:
+class Queue(NamedQueue):
     """`kvtwist.client.Queue` for asyncio."""
 
-    def __init__(self, make: Callable[[], core.Queue]) -> None:
+    def __init__(self, make: Callable[[], core.Queue], whole: Layout) -> None:
         self._core = make
+        super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters)
+        return Queue(lambda: self._core().dead_letters, self._whole.dead)
 
     put = awaited(core.Queue.put)
     count = awaited(core.Queue.count)
@@ -204,3 +217,24 @@ class Queue:
         loss = Loss(on_lost, cancel)
         taking = self._core().take(ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss)
         return loss.ends_as(taking, Job)
+
+    async def work(
+        self,
+        handle: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        timeout_seconds: Duration | None = None,
+        grace_seconds: Duration = GRACE_SECONDS,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """As `kvtwist.client.Queue.work`, until *stop* is set or this call is cancelled. It logs to
+        ``logging``, as ``kvtwist``."""
+        options = checked_options(handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds)
+        if not isinstance(stop, asyncio.Event | None):
+            raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")
+        source, variables = self._core()._source, copy_context()
+        worker = Worker(
+            source, options, lambda job: start(lambda: handle(Job(job)), variables), logging_report
+        )
+        await work_until_stopped(worker, stop)

@@ -124,6 +124,26 @@ class Get(Gives[Record | None], InTransaction[Record | None]):
 
 
 @dataclass(frozen=True, slots=True)
+class Enqueue(Gives[str | None], InTransaction[str | None]):
+    """Add a job. `Queue.enqueue` makes it. Its result is the job's id, or ``None`` if a job has
+    that id already."""
+
+    _layout: tuple[bytes, bytes]
+    value: bytes
+    _stored_id: bytes
+    delay_seconds: float
+
+
+class WholePut(Put):
+    """A write of an `Enqueue`. Its key is whole, whatever the prefix of the writing client."""
+
+    __slots__ = ()
+
+    def checked(self, prefix: bytes = b"") -> log.Operation:
+        return super().checked()
+
+
+@dataclass(frozen=True, slots=True)
 class Condition:
     """A batch is carried out only if *key* has this *version* before its first operation.
 
@@ -148,7 +168,8 @@ class Fence(Condition):
         return super().checked()
 
 
-Operation: TypeAlias = Put | Delete | Increment | Touch | Get
+KeyOperation: TypeAlias = Put | Delete | Increment | Touch | Get
+Operation: TypeAlias = KeyOperation | Enqueue
 
 
 def checked_batch(
@@ -164,7 +185,7 @@ def checked_batch(
     conditions = tuple(
         [_checked(kind, Condition, each, prefix) for each in checked_list("when", when)]
     )
-    parts = tuple([_checked(kind, Operation, each, prefix) for each in operations])
+    parts = tuple([_checked(kind, KeyOperation, each, prefix) for each in operations])
     if not parts and not conditions:
         raise ValueError(f"a {kind} needs an operation or a condition")
     is_batch = kind == "batch"

@@ -46,8 +46,8 @@ class Record(NamedTuple):
     ttl_seconds: float | None = None
 
 
-BatchResult: TypeAlias = int | bool | Counted | Record | None
+BatchResult: TypeAlias = int | bool | Counted | Record | str | None
 """The result of one operation of a batch (`kvtwist.api.operations`)."""
 
 
-TransactionResult: TypeAlias = int | bool | Record | None
+TransactionResult: TypeAlias = int | bool | Record | str | None

@@ -30,6 +30,7 @@ from kvtwist.client import (
     Counted,
     Delete,
     Duration,
+    Enqueue,
     Get,
     HeldLock,
     Increment,
@@ -51,7 +52,8 @@ from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import BlockingTransaction
 from kvtwist.client.watch import close_with
 from kvtwist.errors import KvtwistError
-from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, checked_queue
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff
+from kvtwist.recipes.queues.queue import checked_queue
 
 __all__ = [
     "BatchResult",
@@ -63,6 +65,7 @@ __all__ = [
     "Delete",
     "Duration",
     "Election",
+    "Enqueue",
     "Get",
     "HeldLock",
     "Increment",
@@ -185,10 +188,20 @@ class Client(LoopClient):
         checked_bytes("key", key)
         return Election(lambda: self._core().election(key))
 
-    def queue(self, name: bytes | str, *, attempts_max: int | None = ATTEMPTS_MAX) -> Queue:
+    def queue(
+        self,
+        name: bytes | str,
+        *,
+        attempts_max: int | None = ATTEMPTS_MAX,
+        backoff: Backoff | None = None,
+    ) -> Queue:
         """As `kvtwist.client.Client.queue`."""
-        checked_queue(name, attempts_max)
-        return Queue(lambda: self._core().queue(name, attempts_max=attempts_max))
+        layout, policy = checked_queue(name, attempts_max, backoff)
+        pauses = policy.pauses_seconds or None
+        return Queue(
+            lambda: self._core().queue(name, attempts_max=attempts_max, backoff=pauses),
+            layout._replace(prefix=self._prefix + layout.prefix),
+        )
 
     def close(self) -> None:
         """Close all connections. Requests in flight fail."""

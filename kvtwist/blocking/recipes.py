@@ -6,6 +6,7 @@ before a fork.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ContextDecorator, contextmanager, suppress
 from functools import partial
@@ -17,11 +18,17 @@ from twisted.internet.defer import Deferred
 from kvtwist import client as core
 from kvtwist.blocking import calls
 from kvtwist.blocking.calls import blocked, wrapped
+from kvtwist.blocking.work import Threads, work_until_stopped
+from kvtwist.api.operations import Duration, checked_function
 from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
 from kvtwist.client.loops.thread import LoopThread
 from kvtwist.errors import LockLost, Unavailable
 from kvtwist.recipes.acquisition import used_twice
 from kvtwist.recipes.queues.jobs import ClaimedJob
+from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.queue import NamedQueue
+from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.worker import GRACE_SECONDS, Running, Worker, checked_options, logging_report
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
@@ -58,10 +65,10 @@ def _held_on(
 ) -> Generator[_Wrapped]:
     try:
         yield wrap(worker.call(acquisition.take))
-    except BaseException:
+    except BaseException as error:
         # After Ctrl-C at the last moment, the program has the lock and does not know it.
         with suppress(LockLost):
-            worker.end(acquisition.give_back)
+            worker.end(partial(acquisition.abandon, error))
         raise
     worker.end(acquisition.finish)
 
@@ -109,6 +116,7 @@ class Job(_Lock, ClaimedJob):
     _done = blocked(core.Job.done)
     _give_back = blocked(core.Job._give_back)
     retry = blocked(core.Job.retry)
+    release = blocked(core.Job.release)
 
     def give_back(self) -> Any:
         """As `kvtwist.client.Job.give_back`."""
@@ -140,17 +148,44 @@ class Election:
     observe = wrapped(core.Election.observe, _values)
 
 
-class Queue:
+class Queue(NamedQueue):
     """`kvtwist.client.Queue` for blocking programs, and any number of threads."""
 
-    def __init__(self, make: Callable[[], core.Queue]) -> None:
+    def __init__(self, make: Callable[[], core.Queue], whole: Layout) -> None:
         self._core = make
+        super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters)
+        return Queue(lambda: self._core().dead_letters, self._whole.dead)
 
     put = blocked(core.Queue.put)
     take = wrapped(core.Queue.take, entered_as(Job))
     count = blocked(core.Queue.count)
+
+    def work(
+        self,
+        handle: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        timeout_seconds: Duration | None = None,
+        grace_seconds: Duration = GRACE_SECONDS,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """As `kvtwist.client.Queue.work`, with *handle* on other threads. It returns after *stop*
+        is set, and on the main thread after SIGTERM or Ctrl-C. It logs to ``logging``, as
+        ``kvtwist``."""
+        options = checked_options(handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds)
+        checked_function("handle", handle)
+        if stop is not None and not callable(getattr(stop, "is_set", None)):
+            raise TypeError(f"stop is a threading.Event, not {type(stop).__name__}")
+
+        def make(threads: Threads) -> Worker:
+            def start(job: core.Job) -> Running:
+                return threads.start(partial(handle, Job(job)))
+
+            return Worker(self._core()._source, options, start, logging_report)
+
+        work_until_stopped(make, stop)

@@ -34,6 +34,7 @@ from kvtwist.api.operations import (
     Consistency,
     Delete,
     Duration,
+    Enqueue,
     Increment,
     Operation,
     Put,
@@ -70,7 +71,7 @@ from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
 from kvtwist.client.successor import Successor
 from kvtwist.client.take_turn import take_turn
 from kvtwist.client.transaction_types import TwistedTransaction
-from kvtwist.client.transactions import Transactions, check_held, endless_lock
+from kvtwist.client.transactions import Transactions, endless_lock
 from kvtwist.client.turns import Turns
 from kvtwist.client.updates import Update
 from kvtwist.client.user_functions import result_of_call
@@ -87,7 +88,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.recipes.context import Context
-from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.leases import Lease, write_leased
 from kvtwist.recipes.methods import Recipes
 from kvtwist.wire import commands
@@ -411,6 +412,8 @@ class Client(Recipes):
         :param when: versions that keys must have before the first operation. If one of them has
             another version, the method fails with `ConditionsFailed`, and nothing is changed.
         """
+        if Enqueue in map(type, operations):
+            return self._commit_jobs("batch", operations, when, held)
         return self._transactions.batch(operations, when, held)
 
     @typed_as(TwistedTransaction)
@@ -424,6 +427,8 @@ class Client(Recipes):
 
         One that only reads needs no log entry and no right to write, and its records have TTLs.
         """
+        if Enqueue in map(type, operations):
+            return self._commit_jobs("transaction", operations, when, held)
         return self._transactions.transaction(operations, when, held).addBoth(self._ended)
 
     def update(

@@ -35,7 +35,7 @@ from kvtwist.core.state.records import EXISTS, KEEP_TTL
 from kvtwist.core.state.steps import Begin, size_bytes
 from kvtwist.core.text import quoted
 from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
-from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.batches import check_tags
@@ -210,11 +210,6 @@ def endless_lock(key: bytes | str) -> Refused:
         f"this client holds and renews {quoted(key)}: the write would lose it, and could block it "
         "for ever. Use another key, or set_value of an election"
     )
-
-
-def check_held(held: object) -> None:
-    if held is not None and not isinstance(held, HeldLock):
-        raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
 
 
 def _home(operations: Sequence[log.Operation], conditions: Sequence[log.VersionCondition]) -> bytes:

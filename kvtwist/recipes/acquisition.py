@@ -58,6 +58,10 @@ class Acquisition(ABC, Generic[_Held]):
         """End the block without an exception. Except for a job, that is `give_back`."""
         return self.give_back()
 
+    def abandon(self, error: BaseException) -> Deferred[None]:
+        """End the block with an exception. Except for a job, that is `give_back`."""
+        return self.give_back()
+
     async def __aenter__(self) -> _Held:
         return await self.take()
 
@@ -67,7 +71,7 @@ class Acquisition(ABC, Generic[_Held]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        leaving = self.finish() if error is None else self.give_back()
+        leaving = self.finish() if error is None else self.abandon(error)
         if isinstance(error, GeneratorExit):  # nobody runs the coroutine any more
             leaving.addErrback(lambda _: None)
             return
@@ -76,6 +80,10 @@ class Acquisition(ABC, Generic[_Held]):
         except LockLost:
             if error is None:  # otherwise the program's own error is more important
                 raise
+
+    def _loss(self) -> LockLost:
+        """For a block that was cancelled because it was lost."""
+        return LockLost("the lease has ended during the block")
 
     def _taken(self, held: _Held) -> _Held:
         self._held = held

@@ -70,3 +70,8 @@ class HeldLock:
         :raises LockLost: when the client no longer has the lock.
         """
         await self._renewal.give_back()
+
+
+def check_held(held: object) -> None:
+    if held is not None and not isinstance(held, HeldLock):
+        raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
-from kvtwist.api.operations import Duration
+from twisted.internet.defer import Deferred
+
+from kvtwist.api.operations import Condition, Duration, Operation
+from kvtwist.core.text import quoted
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.elections import Election
-from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.queues.finder import Finder
-from kvtwist.recipes.queues.queue import ATTEMPTS_MAX, Queue, checked_queue
+from kvtwist.recipes.queues.enqueue import Commit, Kind, checked_commit
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff
+from kvtwist.recipes.queues.queue import Queue, checked_queue
+from kvtwist.recipes.queues.source import KnownQueues, Source
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
 
@@ -22,7 +28,7 @@ class Recipes:
     """The base of `kvtwist.client.Client`."""
 
     def __init__(self) -> None:
-        self._finders: dict[bytes, Finder] = {}
+        self._queues = KnownQueues()
 
     def _context(self, has_prefix: bool = True) -> Context:
         raise NotImplementedError
@@ -120,7 +126,13 @@ class Recipes:
         """
         return Permit(self._context(), name, limit, ttl_seconds, wait_seconds, on_lost)
 
-    def queue(self, name: bytes | str, *, attempts_max: int | None = ATTEMPTS_MAX) -> Queue:
+    def queue(
+        self,
+        name: bytes | str,
+        *,
+        attempts_max: int | None = ATTEMPTS_MAX,
+        backoff: Backoff | None = None,
+    ) -> Queue:
         """A durable queue, whose jobs have their effects in the store exactly once::
 
             jobs = client.queue("mail")
@@ -128,6 +140,23 @@ class Recipes:
             async with jobs.take() as job:
                 await job.done(Increment("mails-sent"))
 
-        :param attempts_max: then a worker makes the job a dead letter. ``None``: never.
+        :param attempts_max: after so many failures a job is a dead letter. ``None``: never.
+        :param backoff: the pause after the first failure, the second, and so on. The last repeats.
         """
-        return Queue(self._context(), self._finders, name, *checked_queue(name, attempts_max))
+        layout, policy = checked_queue(name, attempts_max, backoff)
+        context, what = self._context(), f"the queue {quoted(name)}"
+        known = self._queues.get(context.prefix + layout.places)
+        return Queue(Source(context, self._context(False), self._queues, known, layout, policy, what))
+
+    def _commit_jobs(
+        self,
+        kind: Kind,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        held: HeldLock | None,
+    ) -> Deferred[tuple[Any, ...]]:
+        """A batch or a transaction with an `Enqueue`."""
+        conditions, root = checked_commit(kind, operations, when), self._context(False)
+        check_held(held)
+        commit = Commit(self._context(), root, self._queues, operations, conditions, held)
+        return Deferred.fromCoroutine(commit.send(kind))

@@ -4,225 +4,257 @@
    at a random multiple of `LANE_JOBS` behind the head. Without rivals the order is FIFO.
 2. **A scan goes on from the first job that was free.** Finished jobs leave tombstones before that.
    Only now and then does one begin at the head, to find jobs that have come back.
-3. **Idle workers watch.** All notice a job at once, so those that keep losing pause at random.
+3. **Idle clients take turns**: the node tells one of them of a change. To ask for the next turn is
+   to say that no job is free, so a client does that only when none of its claims is on its way.
 
 **Invariant:** a free job is at or after ``_start``, or is being claimed by this client, or has a
-change after ``_cursor``, or is behind a delayed job that is due at ``_due_seconds``.
+change after ``_cursor``, or is at or after the place of ``_reminder``, or another client knows it.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Coroutine
-from contextlib import aclosing, suppress
+from collections.abc import Iterable
+from contextlib import suppress
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.api.records import Change
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
-from kvtwist.recipes.context import Context, Stream
-from kvtwist.recipes.queues.layout import CLAIM, JOB, Layout, due_seconds
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues.clock import ClusterClock
+from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds
+from kvtwist.recipes.queues.survey import NEVER, Survey
 from kvtwist.semaphore import Semaphore
 
 LANE_JOBS: Final = 24
 LANES_MAX: Final = 32
 RUN_JOBS: Final = 48
-PAGE_KEYS: Final = 1000
-FRESH_SECONDS: Final = 0.1
-"""A run that nobody has taken from for so long is out of date."""
+FRESH_SECONDS: Final = 10.0
+"""A run is out of date after so long."""
 HEAD_SECONDS: Final = 1.0
 HEAD_SECONDS_MAX: Final = 10.0
 HEAD_FACTOR: Final = 200
 """Between two scans from the head pass so many times their duration, within those bounds."""
-SKEW_SECONDS: Final = 1.0
-"""A scan ends at the first delayed job that is due so much later."""
+AUDIT_SECONDS: Final = 60.0
+"""Once or twice so long after it has relied on other clients, an idle one scans from the head."""
+LOOK_BACK_SECONDS: Final = 1.0
+"""Without rivals a scan begins so much earlier: a put in a transaction shows after its answer."""
+PATIENT_SECONDS: Final = 0.5
+"""Whoever has waited for so long would have heard of such a put. Others scan before they give up."""
+TURN_SECONDS: Final = 30.0
 PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.25
 MISSES_MAX: Final = 8
+UNANSWERED_MAX: Final = 1024
+
+
+class Where(NamedTuple):
+    context: Context
+    layout: Layout
+    clock: ClusterClock
 
 
 class Finder:
-    """The state of one queue in one client. It has no timer or request while nobody takes a job."""
+    """The state of one queue in one client. It has no timer or request while nobody takes a job.
+
+    :ivar unanswered: the names of claims whose outcome is unknown. Their jobs have not run.
+    """
 
     def __init__(self) -> None:
-        self._run: deque[bytes] = deque()
+        self.unanswered: deque[str] = deque(maxlen=UNANSWERED_MAX)
+        self._run: deque[Entry] = deque()
         self._claiming: set[bytes] = set()
+        self._passed: deque[bytes] = deque(maxlen=UNANSWERED_MAX)
         self._start: bytes | None = None
-        self._cursor: bytes | None = None
-        self._used_seconds = self._head_seconds = -inf
-        self._due_seconds = inf
+        self._cursor = b""
+        self._reminder = NEVER
+        self._run_seconds = self._head_seconds = self._heard_seconds = -inf
+        self._audit_seconds = inf
         self._lanes = 1.0
         self._misses = 0
         self._turns = Semaphore(1)
-        self._watch: Stream[Change] | None = None
-        self._stamp_us = 0
+        self._waiting: Deferred[Any] | None = None
+        self._is_idle = False
 
-    def stamp_us(self, context: Context) -> int:
-        """The wall clock, but always rising: one client's jobs keep their order."""
-        self._stamp_us = max(self._stamp_us + 1, int(context.wall_seconds() * 1e6))
-        return self._stamp_us
-
-    async def find(self, context: Context, layout: Layout, end_seconds: float) -> bytes | None:
-        """The place of a job; ``None`` if none is free at *end_seconds*. `tried` must follow."""
-        while context.seconds() < end_seconds:
-            with suppress(TimedOut):
-                if place := self._next(context) or await _until(
-                    context, end_seconds, self._in_turn(context, layout)
-                ):
-                    return place
-        return (
-            self._next(context)
-            or await self._search(context, layout)
-            or await self._search(context, layout, from_head=True)
-        )
+    async def find(self, where: Where, end_seconds: float, is_patient: bool) -> Entry | None:
+        """A job; ``None`` if none is free at *end_seconds*. `tried` must follow."""
+        context = where.context
+        if entry := self._next(context):
+            return entry
+        if context.seconds() < end_seconds and await self._has_turn(context, end_seconds):
+            try:
+                entry = await self._wait(where, end_seconds)
+            finally:
+                self._turns.release()
+        if entry := entry or self._next(context):
+            return entry
+        if not (is_patient and self._is_idle):
+            return await self._search(where) or await self._search(where, from_head=True)
+        if self._heard_seconds < end_seconds:  # an outage must not look like an empty queue
+            await context.read(where.layout.places)
+        return None
 
     def tried(self, place: bytes, is_claimed: bool | None) -> None:
-        """:param is_claimed: ``None`` after an error: the job may still be free."""
+        """:param is_claimed: ``None`` if the job may still be free."""
         self._claiming.discard(place)
         if is_claimed:
             self._misses //= 2
-        elif is_claimed is None:
-            self.announce(place)
-        else:
-            self._run.clear()
+            self._wake()
+            return
+        self._run.clear()
+        if is_claimed is not None:
             self._lanes = min(LANES_MAX, 2 * self._lanes + 1)
             self._misses = min(MISSES_MAX, self._misses + 1)
-            self.announce(place)  # it may have come back while scans left it out
+        self._announce(place)  # it may have come back while scans left it out
 
-    def announce(self, place: bytes) -> None:
+    def _announce(self, place: bytes) -> None:
         """There may be free jobs from *place* on."""
         self._start = place if self._start is None else min(self._start, place)
-        watch, self._watch = self._watch, None
-        if watch is not None:
-            Deferred.fromCoroutine(watch.aclose())
+        self._is_idle = False
+        self._wake()
 
-    def _next(self, context: Context) -> bytes | None:
-        now = context.seconds()
-        if self._run and now - self._used_seconds > FRESH_SECONDS:
-            self._lanes = max(1.0, self._lanes * FRESH_SECONDS / (now - self._used_seconds))
+    def _wake(self) -> None:
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            waiting.cancel()
+
+    def _next(self, context: Context) -> Entry | None:
+        if context.seconds() >= min(self._run_seconds, self._head_seconds):
             self._run.clear()
         if not self._run:
             return None
-        self._used_seconds, place = now, self._run.popleft()
-        self._claiming.add(place)
-        return place
+        self._claiming.add(self._run[0].place)
+        return self._run.popleft()
 
-    async def _in_turn(self, context: Context, layout: Layout) -> bytes:
+    async def _has_turn(self, context: Context, end_seconds: float) -> bool:
         """Only one of the waiting workers sends requests."""
-        place: bytes = await self._turns.run(self._wait, context, layout)
-        return place
+        try:
+            await _until(context, end_seconds, self._turns.acquire())
+        except TimedOut:
+            return False
+        return True
 
-    async def _wait(self, context: Context, layout: Layout) -> bytes:
+    async def _wait(self, where: Where, end_seconds: float) -> Entry | None:
+        context = where.context
         if not self._run and self._start is not None and self._misses > 1:
-            await context.connections.pause(self._pause_seconds(context))
-        place = self._next(context) or await self._search(context, layout)
-        while place is None:
+            seconds = backoff(self._misses, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
+            await context.pause_up_to(min(seconds, end_seconds - context.seconds()))
+        while not (entry := self._next(context) or await self._search(where)):
+            if context.seconds() >= end_seconds and self._is_idle:
+                break
             if self._start is None:
-                await self._follow(context, layout)
-            place = await self._search(context, layout)
-            if place is None:
-                self._misses = min(MISSES_MAX, self._misses + 1)
-        return place
+                await self._follow(where, end_seconds)
+            if context.seconds() >= end_seconds:
+                break
+        return entry
 
-    def _pause_seconds(self, context: Context) -> float:
-        if not self._misses:
-            return 0.0
-        return context.random() * backoff(self._misses, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
-
-    async def _search(
-        self, context: Context, layout: Layout, from_head: bool = False
-    ) -> bytes | None:
+    async def _search(self, where: Where, from_head: bool = False) -> Entry | None:
         """Scan for another run, and take its first job."""
-        began = context.seconds()
-        from_head = from_head or began >= min(self._head_seconds, self._due_seconds)
+        context, began = where.context, where.context.seconds()
+        if began >= self._reminder.seconds:
+            place, self._reminder = self._reminder.place, NEVER
+            self._announce(place)
+        from_head = from_head or began >= min(self._head_seconds, self._audit_seconds)
         start, self._start = b"" if from_head else self._start, None
         if start is None:
             return None
-        skipped = 0 if from_head else LANE_JOBS * int(context.random() * self._lanes)
-        if from_head:
-            self._due_seconds = inf
+        skipped = LANE_JOBS * int(context.random() * self._lanes)
+        survey = Survey(*where, self._claiming, self.unanswered, self._passed)
+        wanted = skipped + RUN_JOBS + int(self._lanes) + len(self._claiming)
         try:
-            free, cursor = await self._scan(context, layout, start, skipped + RUN_JOBS)
+            free = await survey.free_jobs(start if self._lanes > 1 else _before(start), wanted)
         except Exception:
-            self.announce(start)
+            self._announce(start)
             raise
-        now = self._used_seconds = context.seconds()
-        if not start:
-            seconds = min(HEAD_SECONDS_MAX, max(HEAD_SECONDS, HEAD_FACTOR * (now - began)))
-            self._cursor, self._head_seconds = cursor, now + seconds
+        self._note(survey, began if not start else None)
         if not free:
             return None
         if skipped >= len(free):
             skipped = int(context.random() * len(free))
+        first = free[0].place
+        if from_head and free[0].attempts:  # it has come back, and would wait for a low lane
+            free, skipped = [free[0], *free[max(1, skipped) :]], 0
         self._run, self._lanes = deque(free[skipped:]), max(1.0, 0.75 * self._lanes)
-        place = self._next(context)
-        self.announce(free[0])
-        return place
+        self._run_seconds = context.seconds() + FRESH_SECONDS
+        self._claiming.add(self._run[0].place)
+        entry = self._run.popleft()
+        self._announce(first)
+        return entry
 
-    async def _scan(
-        self, context: Context, layout: Layout, start: bytes, limit: int
-    ) -> tuple[list[bytes], bytes | None]:
-        """The free jobs of the first page that has any, and the cursor from before that."""
-        key, claimed, cursor = layout.places + start, b"", None
-        limit += 2 * int(self._lanes) + len(self._claiming)
-        while True:
-            scan = context.store.scan(layout.places, start=key, limit=limit)
-            items = [each async for each in scan]
-            cursor = cursor or scan.cursor
-            free: list[bytes] = []
-            for item in items:
-                place, kind = layout.parse(item.key)
-                if kind == JOB and place != claimed and place not in self._claiming:
-                    free.append(place)
-                elif kind == CLAIM:
-                    claimed, ahead_seconds = place, due_seconds(place) - context.wall_seconds()
-                    if not item.value and ahead_seconds > SKEW_SECONDS:
-                        seconds = context.seconds() + ahead_seconds
-                        self._due_seconds = min(self._due_seconds, seconds)
-                        return free, cursor
-            if free or len(items) < limit:
-                return free, cursor
-            key, limit = items[-1].key + b"\0", PAGE_KEYS
+    def _note(self, survey: Survey, head_began: float | None) -> None:
+        now = survey.context.seconds()
+        if head_began is not None:
+            seconds = min(HEAD_SECONDS_MAX, max(HEAD_SECONDS, HEAD_FACTOR * (now - head_began)))
+            self._cursor, self._head_seconds = survey.cursor, now + seconds
+            self._audit_seconds = inf
+        before, self._reminder = self._reminder, self._reminder.joined(survey.reminder)
+        if self._reminder.seconds < before.seconds:
+            self._wake()
 
-    async def _follow(self, context: Context, layout: Layout) -> None:
-        """Wait until a job may be free. Those that others take during the pause do not count."""
-        free: set[bytes] = set()
-        watch = self._watch = context.store.watch(layout.places, after=self._cursor)
-
-        async def collect(count: int) -> None:
-            async for change in watch:
-                place, kind = layout.parse(change.key)
-                if kind == (JOB if change.kind == "put" else CLAIM):
-                    free.add(place)  # unless the same batch goes on to claim or delete it
-                else:
-                    free.discard(place)
-                if len(free) >= count:
-                    return
-
+    async def _follow(self, where: Where, end_seconds: float) -> None:
+        """Wait until a job may be free, or for a while."""
+        context, layout, _ = where
+        until_seconds = min(end_seconds, self._reminder.seconds, self._audit_seconds)
+        waiting: Deferred[Any]
+        if self._claiming:
+            waiting = _until(context, until_seconds, Deferred())
+        else:
+            waiting = Deferred.fromCoroutine(self._take_turn(context, layout, until_seconds))
+        self._waiting = waiting
         try:
-            async with aclosing(watch):
-                while not free and self._watch is watch:
-                    await _until(context, self._due_seconds, collect(1))
-                    with suppress(TimedOut):
-                        end_seconds = context.seconds() + self._pause_seconds(context)
-                        await _until(context, end_seconds, collect(PAGE_KEYS))
-        except (TimedOut, Compacted):
-            self._head_seconds = -inf
-            return
+            with suppress(TimedOut):
+                await waiting
+        except CancelledError:
+            if self._waiting is waiting:  # not by `_wake`
+                raise
         finally:
-            self._watch = None
-        if free:
-            self._cursor = watch.cursor
-            self._head_seconds = max(self._head_seconds, context.seconds() + HEAD_SECONDS)
-            self.announce(min(free))
+            self._waiting = None
+
+    async def _take_turn(self, context: Context, layout: Layout, until_seconds: float) -> None:
+        seconds = min(TURN_SECONDS, max(0.0, until_seconds - context.seconds()))
+        self._is_idle = True
+        try:
+            turn = await context.take_turn(layout.places, self._cursor, seconds)
+        except CancelledError:
+            raise
+        except Exception as error:  # delays have stood still, and the history may be gone
+            self._head_seconds, self._is_idle = -inf, False
+            if isinstance(error, Compacted):
+                return
+            raise
+        now = self._heard_seconds = context.seconds()
+        self._cursor, self._head_seconds = turn.cursor, max(self._head_seconds, now + HEAD_SECONDS)
+        if turn.has_skipped:
+            audit_seconds = now + AUDIT_SECONDS * (1 + context.random())
+            self._audit_seconds = min(self._audit_seconds, audit_seconds)
+        if places := _perhaps_free(layout, turn.changes):
+            self._waiting = None
+            self._announce(min(places))
 
 
-def _until(context: Context, end_seconds: float, work: Coroutine[Any, Any, Any]) -> Deferred[Any]:
-    working = Deferred.fromCoroutine(work)
-    if end_seconds == inf or working.called:
-        return working
-    return working.addTimeout(max(0.0, end_seconds - context.seconds()), context.reactor)
+def _perhaps_free(layout: Layout, changes: Iterable[Change]) -> list[bytes]:
+    """The places that have changed, unless their job has left or has a worker."""
+    gone: dict[bytes, bool] = {}
+    claimed: dict[bytes, bool] = {}
+    for change in changes:
+        place, kind = layout.parse(change.key)
+        if kind == JOB:
+            gone[place] = change.kind != "put"
+        elif kind == CLAIM:
+            claimed[place] = change.value != b""
+    return [each for each in {*gone, *claimed} if not gone.get(each) and not claimed.get(each)]
+
+
+def _before(place: bytes) -> bytes:
+    return place and b"%016x" % max(0, int((due_seconds(place) - LOOK_BACK_SECONDS) * 1e6))
+
+
+def _until(context: Context, end_seconds: float, work: Deferred[Any]) -> Deferred[Any]:
+    if end_seconds == inf or work.called:
+        return work
+    return work.addTimeout(max(0.0, end_seconds - context.seconds()), context.reactor)

@@ -1,156 +1,266 @@
-"""A job that a worker has claimed, and the three ways in which it leaves: done, back, or dead.
+"""A job that a worker has claimed, and the ways in which it leaves: done, back, or dead.
 
-Each is one write on condition of the claim. A job is claimed only while it exists, and `Job.done`
-deletes it. So of all attempts, only one commits its operations.
+Each is one write on condition that nobody has claimed the job since. A job is claimed only while it
+exists, and `Job.done` deletes it. So of all attempts, only one commits its operations, and each of
+these writes can be repeated until the cluster answers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from dataclasses import replace
+from itertools import count
+from math import inf
+from typing import Any, Final, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import TimeoutError as TimedOut
+from twisted.python.failure import Failure
 
-from kvtwist.api.operations import (
-    TTL_SECONDS_MAX,
-    Condition,
-    Delete,
-    Duration,
-    Operation,
-    checked_list,
-    checked_seconds,
-)
+from kvtwist.api.operations import Condition, Delete, Duration, Get, Operation, Put
 from kvtwist.api.records import TransactionResult
 from kvtwist.core.backoff import backoff
-from kvtwist.errors import NotDone, OutcomeUnknown
-from kvtwist.recipes.context import Context
+from kvtwist.errors import ConditionsFailed, DiskFull, KvtwistError, LockLost, OutcomeUnknown
+from kvtwist.recipes.acquisition import shielded
+from kvtwist.recipes.context import OUTAGES, RETRY_SECONDS, RETRY_SECONDS_MAX
 from kvtwist.recipes.held import HeldLock
-from kvtwist.recipes.queues.finder import Finder
-from kvtwist.recipes.queues.layout import Layout, id_of, place_of
+from kvtwist.recipes.queues.claims import Claim
+from kvtwist.recipes.queues.company import Seat, company_of
+from kvtwist.recipes.queues.enqueue import Commit, checked_commit
+from kvtwist.recipes.queues.layout import JOB, NOTE, id_of, shown
+from kvtwist.recipes.queues.notes import ERROR_CHARACTERS_MAX, LOST, Note, error_text, read_note
+from kvtwist.recipes.queues.policy import checked_delay
+from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.renewal import GIVEN_BACK
 
-PAUSE_SECONDS: Final = 1.0
-PAUSE_SECONDS_MAX: Final = 60.0
-"""A job that fails twice is delayed, twice as long each time."""
+STORE_TROUBLE: Final = (*OUTAGES, DiskFull)
+TROUBLE_PAUSE_SECONDS: Final = 5.0
+"""A job that has raised one of those comes back after this time."""
+WRITE_SECONDS: Final = 60.0
+"""The least timeout of a write that ends a job. Within one call the client learns its outcome."""
 
-
-class Source(NamedTuple):
-    """A queue, as its jobs need it."""
-
-    context: Context
-    layout: Layout
-    finder: Finder
-    attempts_max: float
-    what: str
-
-    def new_place(self, job_id: bytes, delay_seconds: float) -> bytes:
-        return place_of(self.finder.stamp_us(self.context) + int(delay_seconds * 1e6), job_id)
-
-    def bury(self, place: bytes) -> list[Operation]:
-        """Make a job a dead letter."""
-        grave = self.new_place(id_of(place), 0)
-        return [*self.layout.leave(place), *self.layout.dead.enter(grave, 0, 0)]
-
-    def commit(
-        self,
-        own: Sequence[Operation],
-        operations: Sequence[Operation],
-        when: Iterable[Condition],
-        held: HeldLock | None,
-    ) -> Deferred[tuple[Any, ...]]:
-        """Returns the results of the caller's *operations*."""
-        store, conditions = self.context.store, checked_list("when", when)
-        send = store.transaction if operations or conditions else store.batch
-        sent = send(*operations, *own, when=conditions, held=held)
-        return sent.addCallback(lambda results: results[: len(operations)])
+_Writes: TypeAlias = Callable[[], Coroutine[Any, Any, Sequence[Put | Delete]]]
 
 
 class ClaimedJob(HeldLock):
-    """What the jobs of all clients have. As ``held=`` it fences a write with the claim.
+    """What the jobs of all clients have. As ``held=`` it fences a write: that fails once another
+    worker has claimed the job.
 
     :ivar id: as returned by ``put``, and the same in all attempts.
     :ivar attempt: 1 the first time.
     """
 
-    def __init__(self, claim: HeldLock, job_id: str, value: bytes, attempt: int) -> None:
+    def __init__(self, claim: Claim | HeldLock, job_id: str, value: bytes, attempt: int) -> None:
         super().__init__(claim)
         self.id = job_id
         self.value = value
         self.attempt = attempt
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id!r}, attempt {self.attempt}, {len(self.value):,} bytes>"
 
 
 class Job(ClaimedJob):
     """A job of a queue, which no other worker has for now."""
 
     def __init__(
-        self, claim: HeldLock, source: Source, place: bytes, value: bytes, attempt: int
+        self, claim: Claim, source: Source, place: bytes, value: bytes, note: Note, seat: Seat
     ) -> None:
-        super().__init__(claim, id_of(place).decode(), value, attempt)
+        super().__init__(claim, shown(id_of(place)), value, note.attempt)
+        self._claim = claim
         self._source = source
         self._place = place
+        self._note = note
+        self._seat = seat
+        self._layout = source.layout  # where it is now
         self._was_called = self._has_left = False
+        self._writes = 0
+        self._error = "it was given back"
+        self._on_lost: Callable[[], None] = lambda: None
 
     def done(
         self, *operations: Operation, when: Iterable[Condition] = ()
     ) -> Deferred[tuple[TransactionResult, ...]]:
-        """Remove the job, in one transaction with *operations*. Returns their results.
+        """Remove the job, in one transaction with *operations*. Returns their results. It waits for
+        the end of an outage.
 
-        :raises LockLost: when the claim is lost. This call has changed nothing then.
+        :raises LockLost: when another worker has claimed the job. This call has changed nothing.
+        :raises OutcomeUnknown: when the job has left, but perhaps not by this call.
         """
+
+        async def remove() -> Sequence[Delete]:
+            return self._layout.remove(self._place)
+
         self._check_open()
-        layout = self._source.layout
-        own = [*layout.leave(self._place), Delete(layout.data(self._place))]
-        return self._leave(self._source.commit(own, operations, when, self), "it is done")
+        conditions = checked_commit("transaction", operations, when)
+        return Deferred.fromCoroutine(self._leave(remove, "it is done", operations, conditions))
 
     def retry(self, delay_seconds: Duration = 0) -> Deferred[None]:
-        """Put the job at the end of the queue. After its last one it becomes a dead letter."""
+        """Count a failure, and put the job at the end of the queue. After its last attempt it
+        becomes a dead letter."""
         self._check_open()
-        source, place, seconds = self._source, self._place, checked_delay(delay_seconds)
-        later = source.new_place(id_of(place), seconds)
-        own = [*source.layout.leave(place), *source.layout.enter(later, self.attempt, seconds)]
-        if self.attempt >= source.attempts_max:
-            own = source.bury(place)
-        return self._leave(source.commit(own, (), (), self), GIVEN_BACK).addCallback(lambda _: None)
+        note, _ = self._failed("its worker has called retry")
+        return Deferred.fromCoroutine(self._put_back(note, checked_delay(delay_seconds)))
+
+    def release(self, delay_seconds: Duration = 0) -> Deferred[None]:
+        """Put the job at the end of the queue, as if this attempt had not begun."""
+        self._check_open()
+        seconds = checked_delay(delay_seconds)
+        return Deferred.fromCoroutine(self._put_back(self._note.released(), seconds))
 
     async def give_back(self) -> None:
-        """`retry`, unless the job has left. If that fails, it comes back when its claim expires."""
-        seconds = backoff(max(0, self.attempt - 2), PAUSE_SECONDS, PAUSE_SECONDS_MAX)
-        try:
-            if not self._has_left:
-                with suppress(NotDone, OutcomeUnknown):
-                    await self.retry(seconds if self.attempt > 1 else 0)
-        finally:
-            self._renewal.stop()
+        """`retry` after the queue's backoff, unless the job has left."""
+        await self._ending(lambda: self._put_back(*self._failed(self._error)))
 
     def _give_back(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self.give_back())
 
-    async def _finish(self) -> None:
+    def _finish(self) -> Deferred[None]:
+        """The block has ended without an exception."""
         if self._was_called:  # if that has failed, a plain `done` would drop the job's effects
-            await self.give_back()
-            return
-        try:
-            await self.done()
-        finally:
-            self._renewal.stop()
+            return self._give_back()
+        return shielded(self.done().addBoth(self._ended).addCallback(lambda _: None))
+
+    def _abandon(self, error: BaseException) -> Deferred[None]:
+        """The block has ended with *error*. A stop does not wait for the end of an outage."""
+        context, note = self._source.context, self._note.released()
+        if isinstance(error, CancelledError) or not isinstance(error, Exception):
+            ending = self._ending(lambda: self._put_back(note, 0))
+            ending.addTimeout(context.timeout_seconds, context.reactor)
+            return ending.addErrback(_ignored, TimedOut)
+        return self._ending(lambda: self._put_back(*self._after(error)))
+
+    def _after(self, error: BaseException) -> tuple[Note, float]:
+        """The note after this error, and the pause."""
+        is_lost = isinstance(error, LockLost) and self._claim.is_cut_off
+        if is_lost or isinstance(error, STORE_TROUBLE):
+            note = self._note.released().with_error(error_text(error), self._source.seconds())
+            return note, TROUBLE_PAUSE_SECONDS
+        return self._failed(error_text(error))
+
+    def _failed(self, error: str) -> tuple[Note, float]:
+        note = self._note.failed().with_error(error, self._source.seconds())
+        return note, self._source.policy.pause_seconds(note)
+
+    def _fate(self, error: BaseException) -> str:
+        note, seconds = self._after(error)
+        if self._has_left or isinstance(error, LockLost) and self._claim.is_overtaken:
+            return "was no longer this worker's"
+        is_spent = self._source.policy.is_spent(note)
+        return "becomes a dead letter" if is_spent else f"comes back in {seconds:g} s"
+
+    def _ending(self, leave: Callable[[], Coroutine[Any, Any, None]]) -> Deferred[None]:
+        """The last try, which goes on when it is cancelled. If it fails, the claim expires."""
+        company_of(self._source.context).leave(self._seat)
+        if self._has_left:
+            return succeed(None)
+        leaving = Deferred.fromCoroutine(leave()).addBoth(self._ended)
+        return shielded(leaving.addErrback(_ignored, KvtwistError))
+
+    def _ended(self, result: Any, reason: str = GIVEN_BACK) -> Any:
+        company_of(self._source.context).leave(self._seat)
+        self._claim.end(reason)
+        return result
 
     def _check_open(self) -> None:
         if self._has_left:
-            raise RuntimeError(f"the job {self.id} is done or given back already")
+            raise RuntimeError(f"the job {self.id!r} is done or given back already")
         self._was_called = True
 
-    def _leave(self, writing: Deferred[tuple[Any, ...]], reason: str) -> Deferred[tuple[Any, ...]]:
-        def left(results: tuple[Any, ...]) -> tuple[Any, ...]:
+    def _listen(self, on_lost: Callable[[], None]) -> None:
+        """A loss does not concern a job that is leaving, unless that fails."""
+        self._on_lost = on_lost
+        self._claim.when_lost().addCallback(lambda _: self._tell_loss())
+
+    def _tell_loss(self) -> None:
+        if self._claim.why_over and not self._writes and not self._has_left:
+            on_lost, self._on_lost = self._on_lost, lambda: None
+            on_lost()
+
+    async def _mark(self) -> None:
+        self._note = self._note._replace(is_alone=self._seat.is_alone)
+        put = Put(self._layout.key(self._place, NOTE), self._note.encoded())
+        with suppress(KvtwistError):
+            await self._source.context.store.batch(put, when=[self._claim.fence])
+
+    async def _put_back(self, note: Note, seconds: float) -> None:
+        source, place = self._source, self._place
+
+        async def move() -> Sequence[Put | Delete]:
+            if source.policy.is_spent(note):
+                return self._layout.bury(place, note)
+            await source.read_clock(seconds)
+            later = source.new_place(id_of(place), seconds)
+            return [*self._layout.leave(place), *source.layout.enter(later, note, seconds)]
+
+        await self._leave(move, GIVEN_BACK)
+
+    async def _leave(
+        self,
+        writes: _Writes,
+        reason: str,
+        operations: Sequence[Operation] = (),
+        when: Sequence[Condition] = (),
+    ) -> tuple[Any, ...]:
+        self._writes += 1
+        try:
+            results = await self._commit(writes, operations, when)
             self._has_left = True
+            self._ended(None, reason)
             return results
+        except KvtwistError as error:
+            self._error = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX]
+            raise
+        finally:
+            self._writes -= 1
+            self._tell_loss()
 
-        return Deferred.fromCoroutine(self._renewal.end_with(writing, reason)).addCallback(left)
+    async def _commit(
+        self, writes: _Writes, operations: Sequence[Operation], when: Sequence[Condition]
+    ) -> tuple[Any, ...]:
+        source, claim, is_unknown = self._source, self._claim, False
+        seconds = max(WRITE_SECONDS, source.context.timeout_seconds)
+        store = source.context.store.with_timeout(seconds)
+        context = replace(source.context, store=store, timeout_seconds=seconds)
+        for attempt in count():
+            try:
+                own, fenced = await writes(), [claim.fence, *when]
+                commit = Commit(context, source.root, source.queues, operations, fenced, own=own)
+                return await commit.send("transaction" if operations or when else "batch")
+            except ConditionsFailed as error:
+                if error.failures[0].key != claim.fence.key:
+                    raise
+                if await context.persist(self._follow_into_grave, inf):
+                    continue
+                loss = claim.overtaken(error)
+                if is_unknown and not error.version:
+                    raise OutcomeUnknown(
+                        f"the job {self.id!r} has left {source.what}, perhaps by this call, whose "
+                        "answer was lost"
+                    ) from None
+                raise loss from None
+            except STORE_TROUBLE as error:
+                is_unknown = is_unknown or isinstance(error, OutcomeUnknown)
+                if not context.connections.may_recover(inf):
+                    raise
+            await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
+        raise AssertionError("unreachable: counting never ends")
+
+    async def _follow_into_grave(self) -> bool:
+        """Whether a rival has buried the job because it took this attempt for a crash."""
+        dead = self._layout.dead
+        if self._layout == dead:
+            return False
+        key, store = dead.key(self._place, JOB), self._source.context.store
+        job, record = await store.batch(Get(key), Get(dead.key(self._place, NOTE)))
+        note = read_note(record.value if record else b"")
+        if job is None or job.value != b"0" or (note.worker, note.error) != (self._note.worker, LOST):
+            return False
+        self._claim.end(self._claim.tell() or GIVEN_BACK)
+        self._layout, self._claim.fence = dead, Condition(key, job.version)
+        return True
 
 
-def checked_delay(delay_seconds: Duration) -> float:
-    """A negative one is what is left of a time that has passed."""
-    seconds = checked_seconds("delay_seconds", delay_seconds)
-    if seconds > TTL_SECONDS_MAX:
-        raise ValueError(f"delay_seconds is at most {TTL_SECONDS_MAX:,}, not {seconds}")
-    return max(0.0, seconds)
+def _ignored(failure: Failure, kind: type[Exception]) -> None:
+    failure.trap(kind)

@@ -2,27 +2,71 @@
 
 =========================  ================================================================
 ``data:ID``                the value. It is apart, so that scans and watches do not carry it
-``open:DUE-ID:job``        the number of attempts
+``open:DUE-ID:job``        the number of attempts. Each claim writes it, so its version fences
 ``open:DUE-ID:claim``      has a TTL, and names the worker. An empty one is a delay
+``open:DUE-ID:note``       `kvtwist.recipes.queues.notes`
 ``dead:DUE-ID:...``        the same for a dead letter
+``due:ID``                 during a delay, the job's place
 =========================  ================================================================
 
-``DUE-ID`` is the job's *place*. ``DUE`` is on the writer's wall clock, and only orders the jobs: a
-delay ends by the cluster's clock. A job is *free* while it has no claim. No place is used twice.
+``DUE-ID`` is the job's *place*, and no place is used twice. ``DUE`` is in microseconds. If it ends
+in ``fff`` the place is *timed*: its job waits for that time on the cluster's clock, whatever
+becomes of the other keys. Any other ``DUE`` only orders the jobs.
+
+Release 0.3.0 knows neither notes nor timed places. So a delay is also an empty claim, whose TTL is
+never too short. One in 4,096 of its own places looks timed, but has no note.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
+from itertools import groupby
 from typing import Final, NamedTuple
 
-from kvtwist.api.operations import Delete, Operation, Put
+from kvtwist.api.operations import TTL_SECONDS_MAX, Delete, Put
+from kvtwist.api.records import Item
+from kvtwist.core.state.operations import number_of
+from kvtwist.recipes.queues.notes import Note
 
 JOB: Final = b"job"
 CLAIM: Final = b"claim"
-"""Sorts before `JOB`, so a scan knows at each job whether it is free."""
+NOTE: Final = b"note"
+TIMED: Final = 0xFFF
+ID_BYTES_MAX: Final = 200
+NOTE_SECONDS: Final = 86_400.0
+"""The note of a job that has never run outlives its delay by this: 0.3.0 would leave it behind."""
 
-_KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim)")
+_KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim|note)")
+_GENERATED: Final = re.compile(r"0[0-9a-f]{29}")
+_CHOSEN: Final = b"ff"
+
+
+class Entry(NamedTuple):
+    """The keys of one place."""
+
+    place: bytes
+    job: Item | None = None
+    claim: Item | None = None
+    note: Item | None = None
+
+    @property
+    def attempts(self) -> int:
+        return max(0, number_of(self.job.value) or 0) if self.job else 0
+
+    @property
+    def is_claimed(self) -> bool:
+        return self.claim is not None and self.claim.value != b""
+
+    def waits(self, now_seconds: float | None) -> bool:
+        """Whether its delay goes on.
+
+        :param now_seconds: the cluster's time or an earlier one; ``None`` if nodes cannot tell it.
+        """
+        has_delay = self.claim is not None and not self.claim.value
+        if now_seconds is None or not is_timed(self.place):
+            return has_delay
+        return due_seconds(self.place) > now_seconds or (has_delay and self.note is None)
 
 
 class Layout(NamedTuple):
@@ -30,6 +74,11 @@ class Layout(NamedTuple):
 
     prefix: bytes
     part: bytes = b"open:"
+
+    @property
+    def name(self) -> bytes:
+        """With the prefix of the client, if `prefix` has it."""
+        return self.prefix.partition(b":kvtwist-queue{")[0]
 
     @property
     def places(self) -> bytes:
@@ -40,31 +89,82 @@ class Layout(NamedTuple):
         return Layout(self.prefix, b"dead:")
 
     def key(self, place: bytes, kind: bytes) -> bytes:
-        return b"%s%s:%s" % (self.places, place, kind)
+        return b"%s%s%s:%s" % (self.prefix, self.part, place, kind)
 
-    def data(self, place: bytes) -> bytes:
-        return b"%sdata:%s" % (self.prefix, id_of(place))
+    def data(self, stored_id: bytes) -> bytes:
+        return b"%sdata:%s" % (self.prefix, stored_id)
+
+    def hint(self, stored_id: bytes) -> bytes:
+        """May be out of date."""
+        return b"%sdue:%s" % (self.prefix, stored_id)
 
     def parse(self, key: bytes) -> tuple[bytes, bytes]:
         """The place and the kind; both empty if the key is not the queue's."""
-        found = _KEY.fullmatch(key, len(self.places))
+        found = _KEY.fullmatch(key, len(self.prefix) + len(self.part))
         return (found[1], found[2]) if found else (b"", b"")
 
-    def enter(self, place: bytes, attempts: int, delay_seconds: float) -> list[Operation]:
-        job = Put(self.key(place, JOB), b"%d" % attempts)
-        return [job, Put(self.key(place, CLAIM), b"", delay_seconds)] if delay_seconds else [job]
+    def entries(self, items: Iterable[Item]) -> Iterator[Entry]:
+        """:param items: in order."""
+        parsed = ((*self.parse(each.key), each) for each in items)
+        for place, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
+            found = {kind: item for _, kind, item in group}
+            yield Entry(place, found.get(JOB), found.get(CLAIM), found.get(NOTE))
 
-    def leave(self, place: bytes) -> list[Operation]:
-        return [Delete(self.key(place, CLAIM)), Delete(self.key(place, JOB))]
+    def enter(self, place: bytes, note: Note | None, delay_seconds: float = 0) -> list[Put]:
+        """:param note: a delay needs one."""
+        puts = [Put(self.key(place, JOB), b"%d" % (note.attempt if note else 0))]
+        if note is not None:
+            is_new = delay_seconds and not note.worker
+            ttl_seconds = min(delay_seconds + NOTE_SECONDS, TTL_SECONDS_MAX) if is_new else None
+            puts.append(Put(self.key(place, NOTE), note.encoded(), ttl_seconds))
+        if delay_seconds:
+            puts.append(Put(self.key(place, CLAIM), b"", delay_seconds))
+            puts.append(Put(self.hint(id_of(place)), place, delay_seconds))
+        return puts
+
+    def leave(self, place: bytes) -> list[Delete]:
+        keys = [self.key(place, kind) for kind in (CLAIM, JOB, NOTE)]
+        return [*map(Delete, [*keys, self.hint(id_of(place))] if is_timed(place) else keys)]
+
+    def remove(self, place: bytes) -> list[Delete]:
+        return [*self.leave(place), Delete(self.data(id_of(place)))]
+
+    def bury(self, place: bytes, note: Note) -> list[Put | Delete]:
+        return [*self.leave(place), *self.dead.enter(place, note.buried())]
 
 
-def place_of(due_us: int, job_id: bytes) -> bytes:
-    return b"%016x-%s" % (due_us, job_id)
+def place_of(due_us: int, stored_id: bytes) -> bytes:
+    return b"%016x-%s" % (due_us, stored_id)
 
 
 def id_of(place: bytes) -> bytes:
+    """The id as it is stored."""
     return place[17:]
 
 
 def due_seconds(place: bytes) -> float:
     return int(place[:16], 16) / 1e6
+
+
+def is_timed(place: bytes) -> bool:
+    return place[13:16] == b"fff"
+
+
+def stored(job_id: str) -> bytes:
+    """An id in hexadecimal digits, as 0.3.0 needs it.
+
+    :raises TypeError, ValueError: when it is no id.
+    """
+    if not isinstance(job_id, str):
+        raise TypeError(f"the id of a job is a str, not {type(job_id).__name__}")
+    given = job_id.encode()
+    if not 1 <= len(given) <= ID_BYTES_MAX:
+        raise ValueError(f"the id of a job has 1 to {ID_BYTES_MAX} bytes, not {len(given):,}")
+    return given if _GENERATED.fullmatch(job_id) else _CHOSEN + given.hex().encode()
+
+
+def shown(stored_id: bytes) -> str:
+    """The reverse of `stored`."""
+    if stored_id.startswith(_CHOSEN) and not len(stored_id) % 2:
+        return bytes.fromhex(stored_id[len(_CHOSEN) :].decode()).decode(errors="replace")
+    return stored_id.decode()

@@ -1,95 +1,103 @@
-"""Puts jobs into a queue, and claims them."""
+"""What programs call."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from math import inf
-from secrets import randbits
-from typing import Any, Final
+from functools import partial
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import (
-    Condition,
-    Delete,
-    Duration,
-    Get,
-    Increment,
-    Operation,
-    Put,
-    checked_bytes,
-)
+from kvtwist.api.operations import Condition, Duration, Enqueue, Operation, checked_bytes
 from kvtwist.core.text import quoted
-from kvtwist.errors import ConditionsFailed, KvtwistError, TooLarge, Unavailable
-from kvtwist.recipes.acquisition import Acquisition, checked_callback, shielded, unique_name
-from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
-from kvtwist.recipes.context import Context
-from kvtwist.recipes.held import HeldLock
-from kvtwist.recipes.locks import hold
-from kvtwist.recipes.queues.finder import Finder
-from kvtwist.recipes.queues.jobs import Job, Source, checked_delay
-from kvtwist.recipes.queues.layout import CLAIM, JOB, Layout, id_of
-from kvtwist.recipes.renewal import is_in_time
-
-ATTEMPTS_MAX: Final = 5
-CLAIM_TTL_SECONDS: Final = 30.0
-FINDERS_MAX: Final = 1024
-"""A client remembers its position in so many queues."""
-
-
-def checked_queue(name: bytes | str, attempts_max: int | None) -> tuple[Layout, float]:
-    most = inf if attempts_max is None else checked_count("attempts_max", attempts_max, 10**9)
-    return Layout(helper_prefix("queue", name)), most
+from kvtwist.recipes.acquisition import Acquisition, checked_callback
+from kvtwist.recipes.arguments import checked_lease, checked_wait, helper_prefix
+from kvtwist.recipes.held import HeldLock, check_held
+from kvtwist.recipes.queues.enqueue import Commit, checked_commit
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.layout import JOB, Layout, stored
+from kvtwist.recipes.queues.policy import Backoff, Policy, checked_delay, checked_policy
+from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
+from kvtwist.recipes.queues.worker import (
+    GRACE_SECONDS,
+    Worker,
+    checked_options,
+    twisted_report,
+    twisted_start,
+)
 
 
-class Queue:
-    """`kvtwist.client.Client.queue`.
+def checked_queue(
+    name: bytes | str, attempts_max: int | None, backoff: Backoff | None
+) -> tuple[Layout, Policy]:
+    return Layout(helper_prefix("queue", name)), checked_policy(attempts_max, backoff)
 
-    :param finders: of the client, by whole prefix.
+
+class NamedQueue:
+    """What the queues of all clients have. It needs no event loop.
+
+    :param whole: has the client's prefix.
     """
 
-    def __init__(
-        self,
-        context: Context,
-        finders: dict[bytes, Finder],
-        name: bytes | str,
-        layout: Layout,
-        attempts_max: float,
-    ) -> None:
-        self._finders = finders
-        self._name = name
-        key = context.prefix + layout.places
-        finder = finders[key] = finders.pop(key) if key in finders else Finder()
-        if len(finders) > FINDERS_MAX:
-            del finders[next(iter(finders))]
-        self._source = Source(context, layout, finder, attempts_max, f"the queue {quoted(name)}")
+    def __init__(self, whole: Layout) -> None:
+        self._whole = whole
+
+    def __repr__(self) -> str:
+        dead = ", dead letters" if self._whole == self._whole.dead else ""
+        return f"<Queue {quoted(self._whole.name)}{dead}>"
+
+    def enqueue(
+        self, value: bytes | str, *, id: str | None = None, delay_seconds: Duration = 0
+    ) -> Enqueue:
+        """`put` as an operation, for ``done``, ``transaction`` and ``batch``. Its result is the
+        job's id, or ``None`` if a job has that id already. The other operations commit even then.
+        """
+        stored_id, seconds = b"" if id is None else stored(id), checked_delay(delay_seconds)
+        return Enqueue(self._whole, checked_bytes("value", value), stored_id, seconds)
+
+
+class Queue(NamedQueue):
+    """`kvtwist.client.Client.queue`."""
+
+    def __init__(self, source: Source) -> None:
+        super().__init__(source.whole)
+        self._source = source
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts, as a queue whose attempts have no limit."""
         source = self._source
-        return Queue(source.context, self._finders, self._name, source.layout.dead, inf)
+        known = source.queues.get(source.whole.dead.places)
+        policy = Policy(pauses_seconds=source.policy.pauses_seconds)
+        return Queue(source._replace(known=known, layout=source.layout.dead, policy=policy))
 
     def put(
         self,
         value: bytes | str,
         *operations: Operation,
+        id: str | None = None,
         delay_seconds: Duration = 0,
         when: Iterable[Condition] = (),
         held: HeldLock | None = None,
     ) -> Deferred[str]:
         """Add a job, in one transaction with *operations*. Returns its id.
 
+        :param id: while a job has it, also a dead letter, this call changes nothing.
         :param delay_seconds: no worker gets it earlier.
         """
-        source, seconds = self._source, checked_delay(delay_seconds)
-        context, layout = source.context, source.layout
-        job_id = b"%014x%016x" % (source.finder.stamp_us(context), randbits(64))
-        place = source.new_place(job_id, seconds)
-        data = Put(layout.data(place), checked_bytes("value", value))
-        putting = source.commit([data, *layout.enter(place, 0, seconds)], operations, when, held)
-        return putting.addCallback(lambda _: job_id.decode())
+        if operations and not isinstance(operations[0], Operation):
+            raise TypeError(
+                "call put(value, Put(...), ..., id=..., delay_seconds=...), and not with a "
+                f"{type(operations[0]).__name__} after the value"
+            )
+        source, job = self._source, self.enqueue(value, id=id, delay_seconds=delay_seconds)
+        conditions = checked_commit("transaction", operations, when)
+        check_held(held)
+        commit = Commit(
+            source.context, source.root, source.queues, (*operations, job), conditions, held, job
+        )
+        sending = commit.send("transaction" if operations or conditions else "batch")
+        return Deferred.fromCoroutine(sending).addCallback(lambda results: id or results[-1])
 
     def take(
         self,
@@ -98,18 +106,37 @@ class Queue:
         wait_seconds: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Acquisition[Job]:
-        """Wait for a job, and keep it until the block ends. Then it is done; after an exception,
-        it is given back.
+        """Wait for a job, and keep it until the block ends. Then it is done. After an exception it
+        has failed; after a stop or a cancellation it is released.
 
         :param ttl_seconds: after a crash of this program, the job comes back after this time.
-        :param wait_seconds: then the block raises `TimeoutError`. ``None`` means for ever.
+        :param wait_seconds: then the block raises `QueueEmpty`. ``None`` means for ever.
         """
-        return _Taking(
+        return Taking(
             self._source,
             checked_lease(ttl_seconds, "claim"),
             checked_wait(wait_seconds),
             checked_callback(on_lost),
         )
+
+    def work(
+        self,
+        handle: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        ttl_seconds: Duration = CLAIM_TTL_SECONDS,
+        timeout_seconds: Duration | None = None,
+        grace_seconds: Duration = GRACE_SECONDS,
+    ) -> Deferred[None]:
+        """Call ``handle(job)`` for each job, until the result is cancelled. *handle* may be async,
+        and ends a job as the block of `take` does. Failures and outages are logged.
+
+        :param concurrency: so many jobs run at a time.
+        :param timeout_seconds: then a job has failed, and its handler is cancelled.
+        :param grace_seconds: after a stop, running jobs have so long. Then they are released.
+        """
+        options = checked_options(handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds)
+        return Worker(self._source, options, partial(twisted_start, handle), twisted_report).run()
 
     def count(self) -> Deferred[int]:
         """The number of jobs, with delayed and claimed ones. It scans them."""
@@ -120,77 +147,3 @@ class Queue:
         async for item in self._source.context.store.scan(layout.places):
             total += layout.parse(item.key)[1] == JOB
         return total
-
-
-class _Taking(Acquisition[Job]):
-    def __init__(
-        self, source: Source, ttl_seconds: float, wait_seconds: float, on_lost: Callable[[], None]
-    ) -> None:
-        super().__init__("take()")
-        self._source = source
-        self._ttl_seconds = ttl_seconds
-        self._wait_seconds = wait_seconds
-        self._on_lost = on_lost
-
-    def finish(self) -> Deferred[None]:
-        return succeed(None) if self._held is None else Deferred.fromCoroutine(self._held._finish())
-
-    async def _take(self) -> Job:
-        context = self._source.context
-        end_seconds = context.seconds() + self._wait_seconds
-        return await context.persist(lambda: self._compete(end_seconds), end_seconds)
-
-    async def _give_back(self, held: Job) -> None:
-        await held.give_back()
-
-    async def _compete(self, end_seconds: float) -> Job:
-        context, layout, finder, _, what = self._source
-        while place := await finder.find(context, layout, end_seconds):
-            try:
-                job = await self._claim(place)
-            except ConditionsFailed:
-                finder.tried(place, False)
-                continue
-            except Exception:
-                finder.tried(place, None)
-                raise
-            finder.tried(place, True)
-            if job is not None:
-                return job
-        raise TimeoutError(f"{what} has no free job")
-
-    async def _claim(self, place: bytes) -> Job | None:
-        """Returns ``None`` if the job cannot be run, and has left the queue.
-
-        :raises ConditionsFailed: when another worker was faster.
-        """
-        source, ttl_seconds = self._source, self._ttl_seconds
-        context, layout, began = source.context, source.layout, source.context.seconds()
-        claim, job, data = layout.key(place, CLAIM), layout.key(place, JOB), layout.data(place)
-
-        def send(*more: Operation) -> Deferred[tuple[Any, ...]]:
-            writes = Increment(job), Put(claim, unique_name(), ttl_seconds)
-            when = Condition(claim, 0), Condition(job, None)
-            return shielded(context.store.batch(*writes, *more, when=when), lambda r: undo(r[1]))
-
-        def undo(version: int) -> Deferred[Any]:
-            when = [Condition(claim, version)]
-            return context.store.batch(Increment(job, -1), Delete(claim), when=when)
-
-        try:
-            counted, version, record = await send(Get(data))
-        except TooLarge:  # for a batch to read
-            record = await context.read(data)
-            counted, version = await send()
-        if record is None or counted.number > source.attempts_max:
-            # Somebody has deleted its value, or the last worker has died.
-            own = layout.leave(place) if record is None else source.bury(place)
-            await context.store.batch(*own, when=[Condition(claim, version)])
-            return None
-        if not is_in_time(context, began, ttl_seconds):
-            with suppress(KvtwistError):
-                await undo(version)
-            raise Unavailable(f"claiming a job of {source.what} took as long as its ttl_seconds")
-        what = f"the job {id_of(place).decode()} of {source.what}"
-        held = hold(context, what, claim, version, ttl_seconds, began, self._on_lost)
-        return Job(held, source, place, record.value, counted.number)

@@ -1,0 +1,56 @@
+"""``work`` for asyncio: each job is a task."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import Context
+from inspect import isawaitable
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.recipes.queues.worker import Running, Worker
+
+
+def start(call: Callable[[], object], variables: Context) -> Running:
+    result: Deferred[None] = Deferred()
+
+    async def run() -> Failure | None:
+        try:
+            if isawaitable(returned := call()):
+                await returned
+        except (Exception, SystemExit):
+            return Failure()
+        return None
+
+    def ended(task: asyncio.Task[Failure | None]) -> None:
+        try:
+            failure = task.result()
+        except BaseException:
+            failure = Failure()
+        result.callback(failure)  # of a failure, its errback
+
+    task = asyncio.get_running_loop().create_task(run(), context=variables.copy())
+    task.add_done_callback(ended)
+    return Running(result, task.cancel)
+
+
+async def work_until_stopped(worker: Worker, stop: asyncio.Event | None) -> None:
+    """A first cancellation is a stop, and a second one ends the grace time."""
+    working = worker.run().asFuture(asyncio.get_running_loop())
+    stopping = asyncio.ensure_future((stop or asyncio.Event()).wait())
+    stopping.add_done_callback(lambda task: task.cancelled() or worker.stop())
+    cancellation = None
+    try:
+        while not working.done():
+            try:
+                await asyncio.wait([working])
+            except asyncio.CancelledError as error:
+                cancellation = error
+                worker.stop()
+    finally:
+        stopping.cancel()
+    working.result()
+    if cancellation is not None:
+        raise cancellation

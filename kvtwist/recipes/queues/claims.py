@@ -1,0 +1,122 @@
+"""The key that keeps other workers away from a running job.
+
+The version of the ``job`` key fences the job, and each claim changes that. So the claim only saves
+work, and its worker may write it again for as long as nobody else has claimed the job:
+
+* **After a stall** it does that before it tells the program of a loss.
+* **After an outage** it does that although it has told the program. Otherwise the job would look
+  as if it had crashed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.python.failure import Failure
+
+from kvtwist.api.operations import Condition, Fence, Put
+from kvtwist.errors import ConditionsFailed, KvtwistError, LockLost
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.renewal import RENEWAL_PART, STALL_PART, Renewal
+
+LATE_PART: Final = 0.01
+"""A loss that is noticed so much of the lease too late can wait for one more request."""
+
+_Result = TypeVar("_Result")
+
+
+class Claim(Renewal):
+    """:param claim: has written the key, as *version*.
+    :ivar fence: holds until another worker claims the job.
+    :ivar is_cut_off: the lease has run out although the client was running.
+    :ivar on_gone: called once when that is known, or when somebody has deleted the key.
+    """
+
+    def __init__(
+        self, context: Context, what: str, claim: Put, version: int, fence: Condition, began: float
+    ) -> None:
+        assert isinstance(claim.key, bytes) and isinstance(claim.ttl_seconds, int | float)
+        super().__init__(context, what, claim.key, version, claim.ttl_seconds, began)
+        self.fence = fence
+        self.on_gone: Callable[[], object] = lambda: None
+        self.is_cut_off = self.is_overtaken = False
+        self._claim = claim
+        self._has_ended = False
+        self._keeping: Deferred[None] | None = None
+
+    def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
+        assert isinstance(self.fence.key, bytes)
+        key = self.context.prefix + self.fence.key
+
+        def failed(failure: Failure) -> Failure:
+            error = failure.value
+            if isinstance(error, ConditionsFailed) and error.failures[0].key == key:
+                return Failure(self.overtaken(error))
+            return failure
+
+        if self._has_ended:
+            return fail(self._loss(self.why_over))
+        return send(Fence(key, self.fence.version)).addErrback(failed)
+
+    def overtaken(self, error: ConditionsFailed) -> LockLost:
+        """Note that the fence has failed."""
+        reason = "another worker has claimed it" if error.version else "it has left the queue"
+        before, self.is_overtaken = self.tell(), True
+        super()._lose(reason)
+        self._go()
+        return self._loss(f"{before}. Since then {reason}" if before else reason)
+
+    def end(self, reason: str) -> None:
+        self._has_ended, self.on_gone = True, lambda: None
+        self.stop(reason)
+        if self._keeping is not None:
+            self._keeping.cancel()
+
+    def _lose(self, reason: str) -> None:
+        if self.why_over or self._keeping is not None:
+            return
+        if self.seconds_left:
+            super()._lose(reason)
+            self._go()
+            return
+        late_seconds = self.context.seconds() - self._end_seconds
+        is_stalled = late_seconds > LATE_PART * self._ttl_seconds
+        self._keeping = started = Deferred()
+        started.addCallback(lambda _: Deferred.fromCoroutine(self._keep(reason, is_stalled)))
+        started.addErrback(lambda failure: failure.trap(CancelledError, KvtwistError))
+        started.callback(None)
+
+    async def _keep(self, reason: str, is_stalled: bool) -> None:
+        context, seconds = self.context, RENEWAL_PART * self._ttl_seconds
+        if is_stalled and not self._told:
+            began, store = context.seconds(), context.store.with_timeout(seconds)
+            with suppress(KvtwistError):
+                (version,) = await store.batch(self._claim, when=[self.fence])
+                if not self._told and not self.why_over:
+                    self.version, self._keeping = version, None
+                    self._stop_timer()
+                    self._extend(began)
+                    self._renew_at(began + seconds)
+                    return
+        super()._lose(reason)
+        try:
+            while not self._has_ended and not context.connections.is_stopped:
+                await context.persist(self._write, inf)
+                await context.connections.pause(seconds)
+        except ConditionsFailed:
+            self._go()
+
+    def _why_late(self) -> str:
+        self.is_cut_off = self._longest_stall()[1] < STALL_PART * self._ttl_seconds
+        return super()._why_late()
+
+    def _write(self) -> Deferred[Any]:
+        return self.context.store.batch(self._claim, when=[self.fence])
+
+    def _go(self) -> None:
+        on_gone, self.on_gone = self.on_gone, lambda: None
+        on_gone()

@@ -1,0 +1,93 @@
+"""The cluster's wall clock, as one client knows it. Its own may be wrong by any amount.
+
+A delay is added to the latest time that it can be, and a job is due by the earliest. So a job is
+early only by as much as the clocks of most of the queue's nodes have jumped.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.errors import Unavailable
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues.layout import TIMED
+
+AGE_SECONDS: Final = 60.0
+DELAY_AGE_SECONDS: Final = 1.0
+"""A reading is used for so long; for a new delay, so long."""
+DRIFT: Final = 0.1
+"""By so much may the client's clock run too fast or too slowly, as for a lease."""
+ERROR_SECONDS: Final = 0.25
+"""A client whose wall clock is that close keeps to it, which orders the jobs of one machine."""
+
+
+class ClusterClock:
+    """Call `read` before the other methods."""
+
+    def __init__(self) -> None:
+        self._bounds: tuple[float, float] | None = None
+        self._read_seconds = -inf
+        self._offset_seconds = 0.0
+        self._stamp_us = 0
+        self._waiting: list[Deferred[None]] = []
+
+    async def read(self, context: Context, key: bytes, age_seconds: float = AGE_SECONDS) -> None:
+        """Ask the nodes of *key*, unless the last reading is young enough. Callers return in order.
+
+        :raises Unavailable: after the client's timeout.
+        """
+
+        def late(*_: object) -> None:
+            raise Unavailable(f"no node has told its time within {context.timeout_seconds:g} s")
+
+        if context.seconds() - self._read_seconds <= age_seconds:
+            return
+        waiting: Deferred[None] = Deferred()
+        self._waiting.append(waiting)
+        if len(self._waiting) == 1:
+            Deferred.fromCoroutine(self._read(context, key)).addBoth(self._tell)
+        else:
+            waiting.addTimeout(context.timeout_seconds, context.reactor, late)
+        await waiting
+
+    def bounds(self, context: Context) -> tuple[float, float] | None:
+        """The earliest and the latest time that it can be; ``None`` with nodes of 0.3.0."""
+        if self._bounds is None:
+            return None
+        (low, high), age_seconds = self._bounds, context.seconds() - self._read_seconds
+        return low + (1 - DRIFT) * age_seconds, high + (1 + DRIFT) * age_seconds
+
+    def seconds(self, context: Context) -> float:
+        """The probable time."""
+        return context.wall_seconds() + self._offset_seconds
+
+    def stamp_us(self, context: Context) -> int:
+        """`seconds`, but always rising, so one client's jobs keep their order. It is not timed."""
+        self._stamp_us = max(self._stamp_us + 1, int(self.seconds(context) * 1e6))
+        self._stamp_us += self._stamp_us & TIMED == TIMED
+        return self._stamp_us
+
+    def due_us(self, context: Context, delay_seconds: float) -> int:
+        bounds = self.bounds(context)
+        if delay_seconds and bounds is not None:
+            return int((bounds[1] + delay_seconds) * 1e6) + 1 | TIMED
+        due_us = self.stamp_us(context) + int(delay_seconds * 1e6)
+        return due_us + (due_us & TIMED == TIMED)
+
+    async def _read(self, context: Context, key: bytes) -> None:
+        self._bounds = await context.read_clock(key)
+        self._read_seconds, own = context.seconds(), context.wall_seconds()
+        low, high = self._bounds or (own, own)
+        is_close = low - ERROR_SECONDS <= own <= high + ERROR_SECONDS
+        self._offset_seconds = 0.0 if is_close else (low + high) / 2 - own
+        if self._stamp_us > (high + AGE_SECONDS) * 1e6:  # a clock was wrong
+            self._stamp_us = 0
+
+    def _tell(self, result: Any) -> None:
+        waiting, self._waiting = self._waiting, []
+        for each in waiting:
+            if not each.called:
+                each.callback(result)  # of a failure, its errback

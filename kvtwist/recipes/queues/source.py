@@ -1,0 +1,91 @@
+"""A queue, as one view of a client has it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.python.failure import Failure
+
+from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.errors import KvtwistError, Refused
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
+from kvtwist.recipes.queues.finder import Finder
+from kvtwist.recipes.queues.layout import Layout, place_of
+from kvtwist.recipes.queues.policy import Policy
+
+QUEUES_MAX: Final = 1024
+"""A client remembers so many queues."""
+INDEX_TTL_SECONDS: Final = 30 * 86_400.0
+INDEX_SECONDS: Final = 600.0
+"""A client that uses a queue writes its key in the index so often."""
+
+
+@dataclass(slots=True)
+class Known:
+    """What a client remembers of one queue."""
+
+    clock: ClusterClock = field(default_factory=ClusterClock)
+    finder: Finder = field(default_factory=Finder)
+    indexed_seconds: float = -inf
+
+
+class KnownQueues:
+    """Those of one client, by the whole prefix of their places."""
+
+    def __init__(self) -> None:
+        self._known: dict[bytes, Known] = {}
+
+    def get(self, places: bytes) -> Known:
+        known = self._known[places] = self._known.pop(places, None) or Known()
+        if len(self._known) > QUEUES_MAX:
+            del self._known[next(iter(self._known))]
+        return known
+
+
+class Source(NamedTuple):
+    """:ivar layout: has the keys as *context* names them.
+    :ivar root: the same client without a prefix.
+    :ivar what: names the queue in errors.
+    """
+
+    context: Context
+    root: Context
+    queues: KnownQueues
+    known: Known
+    layout: Layout
+    policy: Policy = Policy()
+    what: str = ""
+
+    @property
+    def whole(self) -> Layout:
+        return self.layout._replace(prefix=self.context.prefix + self.layout.prefix)
+
+    def seconds(self) -> float:
+        """The cluster's probable time, to the millisecond."""
+        return round(self.known.clock.seconds(self.context), 3)
+
+    async def read_clock(self, delay_seconds: float = 0) -> None:
+        """Must come before `new_place`."""
+        age_seconds = DELAY_AGE_SECONDS if delay_seconds else AGE_SECONDS
+        await self.known.clock.read(self.context, self.layout.prefix, age_seconds)
+
+    def new_place(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:
+        return place_of(self.known.clock.due_us(self.context, delay_seconds), stored_id)
+
+    def index(self) -> Deferred[object]:
+        """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
+        known, now = self.known, self.context.seconds()
+        if now - known.indexed_seconds < INDEX_SECONDS:
+            return succeed(None)
+
+        def failed(failure: Failure) -> None:
+            failure.trap(KvtwistError, CancelledError)
+            if not failure.check(Refused):  # as by nodes of 0.3.0, which give no rights for it
+                known.indexed_seconds = -inf
+
+        known.indexed_seconds, key = now, INDEX_PREFIX + self.whole.prefix
+        return self.root.store.put(key, b"", ttl_seconds=INDEX_TTL_SECONDS).addErrback(failed)
