@@ -40,7 +40,7 @@ async def work_until_stopped(worker: Worker, stop: asyncio.Event | None) -> None
     """A first cancellation is a stop, and a second one ends the grace time."""
     working = worker.run().asFuture(asyncio.get_running_loop())
     stopping = asyncio.ensure_future((stop or asyncio.Event()).wait())
-    stopping.add_done_callback(lambda task: task.cancelled() or worker.stop())
+    stopping.add_done_callback(lambda task: None if task.cancelled() else worker.stop())
     cancellation = None
     try:
         while not working.done():

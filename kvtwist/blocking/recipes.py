@@ -16,10 +16,10 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 
 from kvtwist import client as core
+from kvtwist.api.operations import Duration, checked_function
 from kvtwist.blocking import calls
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.work import Threads, work_until_stopped
-from kvtwist.api.operations import Duration, checked_function
 from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
 from kvtwist.client.loops.thread import LoopThread
 from kvtwist.errors import LockLost, Unavailable
@@ -28,7 +28,13 @@ from kvtwist.recipes.queues.jobs import ClaimedJob
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.worker import GRACE_SECONDS, Running, Worker, checked_options, logging_report
+from kvtwist.recipes.queues.worker import (
+    GRACE_SECONDS,
+    Running,
+    Worker,
+    checked_options,
+    logging_report,
+)
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")

@@ -65,7 +65,7 @@ def work_until_stopped(make: Callable[[Threads], Worker], stop: threading.Event 
 
     def begin() -> Deferred[Worker]:
         worker = make(threads)
-        worker.run().addBoth(lambda result: (results.append(result), has_ended.set()))
+        worker.run().addBoth(results.append).addCallback(lambda _: has_ended.set())
         return succeed(worker)
 
     with _noted(signals):

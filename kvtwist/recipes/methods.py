@@ -146,7 +146,9 @@ class Recipes:
         layout, policy = checked_queue(name, attempts_max, backoff)
         context, what = self._context(), f"the queue {quoted(name)}"
         known = self._queues.get(context.prefix + layout.places)
-        return Queue(Source(context, self._context(False), self._queues, known, layout, policy, what))
+        return Queue(
+            Source(context, self._context(False), self._queues, known, layout, policy, what)
+        )
 
     def _commit_jobs(
         self,

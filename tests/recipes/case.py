@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client
+from kvtwist.core.rights import INDEX_PREFIX
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase
 
@@ -63,7 +64,9 @@ class RecipeCase(DurableCase):
         client._reactor.thaw()
 
     async def contents(self, prefix=""):
-        return {each.key.decode(): each.value.decode() async for each in self.client.scan(prefix)}
+        """Without the index of queues."""
+        items = [e async for e in self.client.scan(prefix) if not e.key.startswith(INDEX_PREFIX)]
+        return {each.key.decode(): each.value.decode() for each in items}
 
     def calls(self, name):
         """A list that gets the arguments of each call of this method, by any client."""

@@ -23,7 +23,7 @@ from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvtwist.api.operations import Operation
+    from kvtwist.api.operations import KeyOperation
     from kvtwist.api.records import BatchResult
     from kvtwist.client import Client, Condition
 
@@ -92,7 +92,7 @@ def transaction(invocation: Invocation, line_bytes_max: int) -> None:
 
 def _read(
     invocation: Invocation, line_bytes_max: int, kind: str
-) -> tuple[list[Operation], list[Condition]]:
+) -> tuple[list[KeyOperation], list[Condition]]:
     try:
         stream = binary_stdin()
         if stream.isatty():  # after a bad line, a shell would run the others one by one
@@ -107,12 +107,12 @@ def _read(
 
 def parse(
     source: Source, warn: Callable[[str], object], kind: str = "batch"
-) -> tuple[list[Operation], list[Condition]]:
+) -> tuple[list[KeyOperation], list[Condition]]:
     """The operations and conditions in *source*.
 
     :raises ConfigurationError: when a line is neither. The message names the line.
     """
-    operations: list[Operation] = []
+    operations: list[KeyOperation] = []
     conditions: list[Condition] = []
     for number, (name, *words) in commands_in(source, warn):
         try:
@@ -143,7 +143,7 @@ def _condition(words: list[str]) -> Condition:
     return Condition(os.fsencode(key), None if version.lower() == "any" else _number(version, 0))
 
 
-def _operation(name: str, words: list[str]) -> Operation:
+def _operation(name: str, words: list[str]) -> KeyOperation:
     from kvtwist.client import Delete, Get, Increment, Put, Touch
 
     if name not in _FORMS:
@@ -205,7 +205,7 @@ def _number(text: str, least: int) -> int:
 
 
 async def carry_out(
-    client: Client, printer: Printer, operations: list[Operation], conditions: list[Condition]
+    client: Client, printer: Printer, operations: list[KeyOperation], conditions: list[Condition]
 ) -> int:
     """Print the results of all gets and increments; as JSON, those of all operations."""
     results = await client.batch(*operations, when=conditions)
@@ -220,7 +220,7 @@ async def carry_out(
 
 
 async def transact(
-    client: Client, printer: Printer, operations: list[Operation], conditions: list[Condition]
+    client: Client, printer: Printer, operations: list[KeyOperation], conditions: list[Condition]
 ) -> int:
     """As `carry_out`, without new versions."""
     from kvtwist.client import Increment, Put, Record
@@ -257,7 +257,7 @@ def _print(printer: Printer, key: bytes, result: BatchResult) -> None:
         printer.error(f"{text_of(key)}: not found")
 
 
-def _fields(operation: Operation, result: BatchResult) -> dict[str, Any]:
+def _fields(operation: KeyOperation, result: BatchResult) -> dict[str, Any]:
     from kvtwist.client import Counted, Delete, Record
 
     if isinstance(result, Record):

@@ -85,7 +85,7 @@ class Claim(Renewal):
             return
         late_seconds = self.context.seconds() - self._end_seconds
         is_stalled = late_seconds > LATE_PART * self._ttl_seconds
-        self._keeping = started = Deferred()
+        self._keeping = started = Deferred[None]()
         started.addCallback(lambda _: Deferred.fromCoroutine(self._keep(reason, is_stalled)))
         started.addErrback(lambda failure: failure.trap(CancelledError, KvtwistError))
         started.callback(None)
@@ -96,7 +96,7 @@ class Claim(Renewal):
             began, store = context.seconds(), context.store.with_timeout(seconds)
             with suppress(KvtwistError):
                 (version,) = await store.batch(self._claim, when=[self.fence])
-                if not self._told and not self.why_over:
+                if not (self.why_over or self._told):
                     self.version, self._keeping = version, None
                     self._stop_timer()
                     self._extend(began)

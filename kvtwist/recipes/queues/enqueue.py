@@ -76,7 +76,7 @@ class Commit:
         end_seconds = context.seconds() + context.timeout_seconds
         wanted = [each for each in self.operations if isinstance(each, Enqueue)]
         jobs = [await self._new_job(each, end_seconds) for each in wanted]
-        indexing = [each.source.index() for each in jobs]
+        indexing = [each.source.register() for each in jobs]
         while True:
             try:
                 results = await self._send(kind, jobs, end_seconds)
@@ -94,9 +94,13 @@ class Commit:
         source = Source(root, root, self.queues, self.queues.get(layout.places), layout)
         await source.read_clock(wanted.delay_seconds)
         stamp_us = source.known.clock.stamp_us(root)
-        return _NewJob(source, wanted, wanted._stored_id or b"%014x%016x" % (stamp_us, randbits(64)))
+        return _NewJob(
+            source, wanted, wanted._stored_id or b"%014x%016x" % (stamp_us, randbits(64))
+        )
 
-    async def _send(self, kind: Kind, jobs: Sequence[_NewJob], end_seconds: float) -> tuple[Any, ...]:
+    async def _send(
+        self, kind: Kind, jobs: Sequence[_NewJob], end_seconds: float
+    ) -> tuple[Any, ...]:
         context = self.context
         plain = [each for each in self.operations if not isinstance(each, Enqueue)]
         # A job that is done frees its id for its own successor.

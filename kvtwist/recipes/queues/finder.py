@@ -45,7 +45,7 @@ AUDIT_SECONDS: Final = 60.0
 LOOK_BACK_SECONDS: Final = 1.0
 """Without rivals a scan begins so much earlier: a put in a transaction shows after its answer."""
 PATIENT_SECONDS: Final = 0.5
-"""Whoever has waited for so long would have heard of such a put. Others scan before they give up."""
+"""Whoever has waited for so long has heard of such a put. Others scan before they give up."""
 TURN_SECONDS: Final = 30.0
 PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.25

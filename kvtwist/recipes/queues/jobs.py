@@ -111,6 +111,7 @@ class Job(ClaimedJob):
 
     async def give_back(self) -> None:
         """`retry` after the queue's backoff, unless the job has left."""
+        self._was_called = True
         await self._ending(lambda: self._put_back(*self._failed(self._error)))
 
     def _give_back(self) -> Deferred[None]:
@@ -145,7 +146,7 @@ class Job(ClaimedJob):
 
     def _fate(self, error: BaseException) -> str:
         note, seconds = self._after(error)
-        if self._has_left or isinstance(error, LockLost) and self._claim.is_overtaken:
+        if self._has_left or (isinstance(error, LockLost) and self._claim.is_overtaken):
             return "was no longer this worker's"
         is_spent = self._source.policy.is_spent(note)
         return "becomes a dead letter" if is_spent else f"comes back in {seconds:g} s"
@@ -255,7 +256,11 @@ class Job(ClaimedJob):
         key, store = dead.key(self._place, JOB), self._source.context.store
         job, record = await store.batch(Get(key), Get(dead.key(self._place, NOTE)))
         note = read_note(record.value if record else b"")
-        if job is None or job.value != b"0" or (note.worker, note.error) != (self._note.worker, LOST):
+        if (
+            job is None
+            or job.value != b"0"
+            or (note.worker, note.error) != (self._note.worker, LOST)
+        ):
             return False
         self._claim.end(self._claim.tell() or GIVEN_BACK)
         self._layout, self._claim.fence = dead, Condition(key, job.version)

@@ -40,7 +40,7 @@ class KnownQueues:
         self._known: dict[bytes, Known] = {}
 
     def get(self, places: bytes) -> Known:
-        known = self._known[places] = self._known.pop(places, None) or Known()
+        known = self._known[places] = self._known.pop(places) if places in self._known else Known()
         if len(self._known) > QUEUES_MAX:
             del self._known[next(iter(self._known))]
         return known
@@ -76,7 +76,7 @@ class Source(NamedTuple):
     def new_place(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:
         return place_of(self.known.clock.due_us(self.context, delay_seconds), stored_id)
 
-    def index(self) -> Deferred[object]:
+    def register(self) -> Deferred[object]:
         """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
         known, now = self.known, self.context.seconds()
         if now - known.indexed_seconds < INDEX_SECONDS:

@@ -73,7 +73,7 @@ async def next_job(source: Source, ttl_seconds: float, end_seconds: float, is_pa
     context, finder, company = source.context, source.known.finder, company_of(source.context)
     where = Where(context, source.layout, source.known.clock)
     while await company.wait_until_open(context, end_seconds):
-        source.index()
+        source.register()
         until_seconds = min(end_seconds, context.seconds() + INDEX_SECONDS)
         entry = await finder.find(where, until_seconds, is_patient)
         if entry is None:

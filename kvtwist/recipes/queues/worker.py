@@ -211,7 +211,7 @@ class _Call:
         self._timer: Any = None
         if limit_seconds < inf:
             self._timer = reactor.callLater(limit_seconds, self._late, limit_seconds)
-        job._claim.on_gone = lambda: job._writes or self._interrupt(job._claim.why_over)
+        job._claim.on_gone = self._gone
         running.result.addBoth(self._return)
 
     def end(self) -> BaseException | None:
@@ -235,6 +235,10 @@ class _Call:
             self._timer = self._reactor.callLater(RECHECK_SECONDS, self._late, limit_seconds)
         else:
             self._decide(TimeoutError(f"the job took longer than {limit_seconds:g} s"))
+
+    def _gone(self) -> None:
+        if not self._job._writes:
+            self._interrupt(self._job._claim.why_over)
 
     def _interrupt(self, reason: str) -> None:
         self._decide(CancelledError(reason))
