@@ -8,7 +8,6 @@ these writes can be repeated until the cluster answers.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import count
 from math import inf
@@ -182,8 +181,10 @@ class Job(ClaimedJob):
     async def _mark(self) -> None:
         self._note = self._note._replace(is_alone=self._seat.is_alone)
         put = Put(self._layout.key(self._place, NOTE), self._note.encoded())
-        with suppress(KvtwistError):
-            await self._source.context.store.batch(put, when=[self._claim.fence])
+        writing = self._source.context.store.batch(put, when=[self._claim.fence])
+        writing.addErrback(_ignored, KvtwistError)
+        if not self._writes:  # its transaction may be in doubt, and must not hold up a neighbour
+            await writing
 
     async def _put_back(self, note: Note, seconds: float) -> None:
         source, place = self._source, self._place

@@ -34,7 +34,7 @@ LOOK_SECONDS = 0.25
 CALM_SECONDS = 1.0
 CALM_ROUNDS = 4
 SECONDS_MAX = 90.0
-LAYOUT, _ = checked_queue(QUEUE, None)
+LAYOUT, _ = checked_queue(QUEUE, None, None)
 
 Mend = Callable[[], object]
 
