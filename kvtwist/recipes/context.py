@@ -30,7 +30,7 @@ class Peeked(NamedTuple):
     :ivar items: the committed records, also of locked keys. One that has expired under a lock has
         1 ms left, until the lock ends.
     :ivar locked: the keys in the page's range that a transaction may yet write, whether or not they
-        exist. If it aborts, no change reports that.
+        exist, and the absent ones that it has a condition on. No change need report the unlock.
     :ivar next_start: ``None`` at the end of the prefix.
     """
 

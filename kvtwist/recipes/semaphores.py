@@ -1,7 +1,12 @@
-"""A semaphore has one key for each of its permits, so there can never be more.
+"""A semaphore has one key for each of its permits, so there can never be more. All else is advice.
 
-A client that finds none free, or finds others waiting, queues for the lock ``gate``. Only its
-holder watches the permits. So a semaphore is as fair as a lock, and safe even if the gate is lost.
+A caller that finds none free writes a *ticket*, a key whose version is its place in the line. It
+takes a permit when more are free than tickets are before it, so several take theirs at once. Only
+the first waiters watch the semaphore. Each of the others waits for one ticket before its own.
+
+Clients of release 0.3.0 queue for the lock ``gate`` if there is a ticket, and its holder takes the
+next free permit. So the gate counts as a ticket. Lest they win every race, the first waiter queues
+for the gate, too, while one of them has it.
 
 The key of a permit has the limit. A client looks again after it has added one: of two that name
 different limits at the same moment, at least one sees the other.
@@ -13,31 +18,44 @@ from collections.abc import Callable
 from contextlib import aclosing, suppress
 from typing import Any, Final, NamedTuple
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, gatherResults
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.api.operations import Duration
-from kvtwist.api.records import Change, Item
+from kvtwist.api.records import Item
+from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, LockTaken, Refused, Unavailable
-from kvtwist.recipes.acquisition import Acquisition, add_key, checked_callback, unique_name
+from kvtwist.recipes.acquisition import (
+    Acquisition,
+    add_key,
+    checked_callback,
+    shielded,
+    unique_name,
+)
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
-from kvtwist.recipes.context import Context, Stream
+from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.locks import Lock, hold
 from kvtwist.recipes.renewal import is_in_time
+from kvtwist.recipes.semaphore_standing import GATE, PERMIT, WAITER, Standing, ticket_key
 
 LIMIT_MAX: Final = 10_000
-GATE_TTL_SECONDS_MAX: Final = 3.0
+TICKET_TTL_SECONDS_MAX: Final = 3.0
 """A dead waiter delays the others so long."""
+WATCHERS_MAX: Final = 32
+"""So many waiters watch, or as many as there are permits. Each change costs a request of each."""
 EXPIRY_SECONDS: Final = 0.05
-"""A waiter looks so long after a permit would expire. A gateway's watch would report that later."""
+"""A waiter looks so long after a key would expire. A gateway's watch would report that later."""
+_KEPT_ALIVE_SECONDS: Final = 0.001
 
 
-class _State(NamedTuple):
-    permits: dict[bytes, Item]
-    has_waiters: bool
-    cursor: bytes | None
+class _Look(NamedTuple):
+    """:ivar stale_seconds: when a key may have expired, or a transaction may have ended."""
+
+    standing: Standing
+    cursor: bytes
+    stale_seconds: float
 
 
 class Permit(Acquisition[HeldLock]):
@@ -60,66 +78,99 @@ class Permit(Acquisition[HeldLock]):
         self._ttl_seconds = checked_lease(ttl_seconds, "permit")
         self._wait_seconds = checked_wait(wait_seconds)
         self._on_lost = checked_callback(on_lost)
-        self._permits = self._prefix + b"permit:"
         self._name = unique_name()
+        self._ticket: HeldLock | None = None
+        self._gate: Lock | None = None
+        self._taking_gate: Deferred[Any] | None = None
 
     async def _take(self) -> HeldLock:
         end_seconds = self._context.seconds() + self._wait_seconds
-        return await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
+        try:
+            held = await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
+        except LockTaken:
+            await self._leave_line()  # the program may exit next
+            raise
+        except Exception:
+            self._leave_line()
+            raise
+        self._leave_line()
+        return held
 
     async def _give_back(self, held: HeldLock) -> None:
         await held.give_back()
 
+    @property
+    def _ticket_seconds(self) -> float:
+        return min(self._ttl_seconds, TICKET_TTL_SECONDS_MAX)
+
     async def _compete(self, end_seconds: float) -> HeldLock:
-        while not (state := await self._look()).has_waiters and len(state.permits) < self._limit:
-            if held := await self._try(state):
-                return held
-        left_seconds = end_seconds - self._context.seconds()
-        if left_seconds > 0:
-            ttl_seconds = min(self._ttl_seconds, GATE_TTL_SECONDS_MAX)
-            gate = Lock(self._context, self._prefix + b"gate", ttl_seconds, left_seconds, None)
-            try:
-                await gate.take()
-                held = await self._wait(end_seconds)
-            except LockTaken:
-                held = None
-            except Exception:
-                _quietly(gate.give_back())
-                raise
-            leaving = _quietly(gate.give_back())
-            if held is not None:
-                return held
-            await leaving  # the program may exit next
-        raise LockTaken(f"{self._what} has no free permit: its limit is {self._limit}")
-
-    async def _wait(self, end_seconds: float) -> HeldLock | None:
-        context = self._context
         while True:
-            state = await self._look()
-            if len(state.permits) < self._limit:
-                if held := await self._try(state):
-                    return held
-                continue
-            left_seconds = end_seconds - context.seconds()
-            if left_seconds <= 0:
-                return None
-            ttl = min(each.ttl_seconds or self._ttl_seconds for each in state.permits.values())
-            watch = context.store.watch(self._permits, after=state.cursor)
-            waiting = Deferred.fromCoroutine(_one_change(watch))
-            with suppress(TimedOut, Compacted):
-                await waiting.addTimeout(min(left_seconds, ttl + EXPIRY_SECONDS), context.reactor)
+            look = await self._look()
+            standing = look.standing
+            if not standing.may_take:
+                if self._context.seconds() >= end_seconds:
+                    raise LockTaken(f"{self._what} has no free permit: its limit is {self._limit}")
+                if standing.has_ticket and self._ticket is not None and self._ticket.seconds_left:
+                    await self._wait(look, end_seconds)
+                else:
+                    await self._join_line()
+            if standing.may_take and (held := await self._try(standing)):
+                return held
 
-    async def _try(self, state: _State) -> HeldLock | None:
-        """Take a random permit of those that were free."""
+    async def _join_line(self) -> None:
+        context, key = self._context, ticket_key(self._prefix, self._name)
+        store, ttl_seconds, began = context.store, self._ticket_seconds, context.seconds()
+        self._leave_line()
+        version = await shielded(
+            store.put(key, self._name, ttl_seconds=ttl_seconds),
+            lambda version: store.delete(key, version=version),
+        )
+        what = f"the place in the line of {self._what}"
+        self._ticket = hold(context, what, key, version, ttl_seconds, began, lambda: None)
+
+    def _leave_line(self) -> Deferred[Any]:
+        if self._taking_gate is not None:
+            self._taking_gate.cancel()
+        leaving = [each.give_back() for each in (self._ticket, self._gate) if each is not None]
+        self._ticket = self._gate = self._taking_gate = None
+        return gatherResults([_quietly(ensureDeferred(each)) for each in leaving])
+
+    async def _wait(self, look: _Look, end_seconds: float) -> None:
+        """Until the caller may take a permit, or should look again."""
+        context, ahead = self._context, [*look.standing.ahead.values()]
+        watchers = min(self._limit, WATCHERS_MAX)
+        if len(ahead) >= watchers:
+            with suppress(TimeoutError):
+                await context.wait(ahead[-watchers].key, ahead[-watchers].version, end_seconds)
+            return
+        seconds = max(0.0, min(end_seconds, look.stale_seconds) - context.seconds())
+        with suppress(TimedOut, Compacted):
+            await Deferred.fromCoroutine(self._follow(look)).addTimeout(seconds, context.reactor)
+
+    async def _follow(self, look: _Look) -> None:
+        standing = look.standing
+        async with aclosing(self._context.store.watch(self._prefix, after=look.cursor)) as changes:
+            while not standing.may_take:
+                if standing.has_old_rival and not standing.ahead:
+                    self._queue_for_gate()
+                standing.note(await anext(changes))
+
+    def _queue_for_gate(self) -> None:
+        if self._gate is None:
+            key, value = self._prefix + GATE, WAITER + self._name
+            self._gate = Lock(self._context, key, self._ticket_seconds, None, value)
+            self._taking_gate = self._gate.take().addErrback(
+                lambda failure: failure.trap(KvtwistError, CancelledError)
+            )
+
+    async def _try(self, standing: Standing) -> HeldLock | None:
         context, ttl_seconds = self._context, self._ttl_seconds
-        keys = (b"%s%d:%d" % (self._permits, self._limit, each) for each in range(self._limit))
-        free = [each for each in keys if each not in state.permits]
-        key, began = free[int(context.random() * len(free))], context.seconds()
+        key, began = standing.choice(context.random()), context.seconds()
         version = await add_key(context.store, key, self._name, ttl_seconds)
         if version is None:
             return None
         try:
-            await self._look(key)
+            await self._read(self._prefix + PERMIT, key)
             if not is_in_time(context, began, ttl_seconds):
                 raise Unavailable(f"taking a permit of {self._what} took as long as its TTL")
         except Exception:
@@ -128,29 +179,40 @@ class Permit(Acquisition[HeldLock]):
         what = f"the permit of {self._what}"
         return hold(context, what, key, version, ttl_seconds, began, self._on_lost)
 
-    async def _look(self, taken: bytes = b"") -> _State:
-        """:raises Refused: when a permit has another limit."""
-        store = self._context.store
-        scan, permits, has_waiters = store.scan(self._prefix), {}, False
-        for item in [each async for each in scan]:
-            limit = item.key.removeprefix(self._permits).partition(b":")[0]
-            if not item.key.startswith(self._permits):
-                has_waiters = True
-            elif limit != b"%d" % self._limit:
-                raise Refused(
-                    f"{self._what} is held with a limit of {limit.decode(errors='replace')}, not "
-                    f"{self._limit}: all its users must name the same"
-                )
-            elif item.value == self._name and item.key != taken:  # its answer was lost
-                await _quietly(store.delete(item.key, version=item.version))
-            else:
-                permits[item.key] = item
-        return _State(permits, has_waiters, scan.cursor)
+    async def _look(self) -> _Look:
+        items, locked, cursor = await self._read(self._prefix)
+        ttls = [ttl for each in items if (ttl := each.ttl_seconds or 0) > _KEPT_ALIVE_SECONDS]
+        seconds = min(ttls, default=self._ticket_seconds) + EXPIRY_SECONDS
+        standing = Standing(self._prefix, self._limit, self._name, items, locked)
+        return _Look(standing, cursor, self._context.seconds() + seconds)
 
+    async def _read(
+        self, prefix: bytes, taken: bytes = b""
+    ) -> tuple[list[Item], set[bytes], bytes]:
+        """The items, the locked keys, and a cursor.
 
-async def _one_change(watch: Stream[Change]) -> None:
-    async with aclosing(watch):
-        await anext(watch)
+        :raises Refused: when a permit has another limit.
+        """
+        context, permits = self._context, self._prefix + PERMIT
+        pages = [await context.peek(prefix, prefix, RECORDS_MAX)]
+        while (start := pages[-1].next_start) is not None:
+            pages.append(await context.peek(prefix, start, RECORDS_MAX))
+        items = []
+        for item in (each for page in pages for each in page.items):
+            if item.key.startswith(permits):
+                self._check_limit(item.key.removeprefix(permits).partition(b":")[0])
+                if item.value == self._name and item.key != taken:  # its answer was lost
+                    await _quietly(context.store.delete(item.key, version=item.version))
+                    continue
+            items.append(item)
+        return items, {key for page in pages for key in page.locked}, pages[0].cursor
+
+    def _check_limit(self, limit: bytes) -> None:
+        if limit != b"%d" % self._limit:
+            raise Refused(
+                f"{self._what} is held with a limit of {limit.decode(errors='replace')}, not "
+                f"{self._limit}: all its users must name the same"
+            )
 
 
 def _quietly(work: Deferred[Any]) -> Deferred[Any]:

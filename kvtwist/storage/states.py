@@ -258,7 +258,9 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     page = scan_page(records, wanted, header.log_time_ms, header.revision, is_kept_alive)
     locked = [key for key in transactions.locks if start <= key and (end is None or key < end)]
     if wanted.passes_locks:
-        return page.with_locked(filter(transactions.is_exclusive, locked), wanted)
+        present = {key for key, _ in page.records}
+        listed = (key for key in locked if transactions.is_exclusive(key) or key not in present)
+        return page.with_locked(listed, wanted)
     if not locked:
         return page
     return page.ending_before(max(locked) if wanted.reverse else min(locked), wanted)

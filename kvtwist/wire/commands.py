@@ -953,8 +953,8 @@ class ScanMany(amp.Command):
       equal up to its end, a page has only the first, without its value.
     * ``count_ms`` (optional): count the keys for so long, 1 s at most, and send none.
     * ``passes_locks`` (optional): do not wait for transactions. The page has the committed records,
-      and ``locked`` the keys in its range that one may yet write. Only for one partition, and
-      without the three options above.
+      and ``locked`` the keys in its range that one may yet write, or has locked while they are
+      absent. Only for one partition, and without the three options above.
 
     ``keys``, ``values``, ``versions`` and ``ttls`` have one page after the other. Each page has an
     item in ``next_keys`` and in ``errors`` (as for `GetMany`), and four ``numbers``: its length,

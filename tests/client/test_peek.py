@@ -84,6 +84,12 @@ class LockTests(RecipeCase):
         page = await peek(b"{q}", b"{q}b", 1)
         self.assertEqual((page.locked, page.next_start), ({b"{q}b"}, b"{q}d"))
 
+    @simulated
+    async def test_a_fenced_key_is_listed_if_it_is_absent(self):
+        when = [Condition("{q}a", version=0)]
+        await leave_in_doubt(self, "q", lambda far: self.kv.transaction(far, when=when))
+        self.assertEqual((await self.kv._context().peek(b"{q}", b"", 1)).locked, {b"{q}a"})
+
     def test_only_one_plain_page_passes_locks(self):
         for odd in ({"numbers": [0, 1]}, {"reverse": True}, {"separator": b"/"}, {"count_ms": 5}):
             arguments = {"numbers": [0], "passes_locks": True} | odd

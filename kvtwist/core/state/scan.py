@@ -99,7 +99,8 @@ class ScanPage(NamedTuple):
         page. A page can be empty and not the last.
     :ivar revision: of the partition at the moment that the page shows.
     :ivar log_time_ms: of that moment.
-    :ivar locked: the keys in the page's range that a transaction may yet write.
+    :ivar locked: the keys in the page's range that a transaction may yet write, and the absent ones
+        that it has locked: nobody can add them.
     """
 
     records: list[tuple[bytes, RecordTuple]]
