@@ -1,27 +1,18 @@
-"""Queues."""
+"""Putting, finding and taking jobs."""
 
 import contextlib
 
 from twisted.internet.defer import gatherResults
 
 from kvtwist.client import Condition, Increment, Put
-from kvtwist.errors import ConditionsFailed, LockLost
-from tests.recipes.case import RecipeCase, simulated, together
+from kvtwist.errors import ConditionsFailed, LockLost, QueueEmpty, Unavailable
+from kvtwist.recipes.queues import taking
+from kvtwist.recipes.queues.finder import Finder
+from tests.recipes.case import simulated, together
+from tests.recipes.queues.case import QueueCase
 
 
-class QueueTests(RecipeCase):
-    def setUp(self):
-        super().setUp()
-        self.jobs = self.kv.queue("q", attempts_max=2)
-
-    async def drain(self, jobs, wait_seconds=0):
-        values = []
-        with contextlib.suppress(TimeoutError):
-            while True:
-                async with jobs.take(wait_seconds=wait_seconds) as job:
-                    values.append(job.value)
-        return values
-
+class QueueTests(QueueCase):
     @simulated
     async def test_order_and_sizes(self):
         values = [b"", bytes(100_000), *(b"%d" % each for each in range(60))]
@@ -126,7 +117,7 @@ class QueueTests(RecipeCase):
         clients = [self.new_client() for _ in range(8)]
         taking = [each.queue("q").take().take() for each in clients * 32]
         await self.sleep(1)
-        scans = self.calls("scan")
+        scans = self.scans()
         await self.sleep(40)
         self.assertEqual(scans, [])
         for count in (1, 2, 3, 250):
@@ -138,5 +129,77 @@ class QueueTests(RecipeCase):
     async def test_delayed_jobs_are_not_scanned(self):
         await gatherResults([self.jobs.put("", delay_seconds=99) for _ in range(100)])
         await self.jobs.put("now")
-        scans = self.calls("scan")
+        scans = self.scans()
         self.assertEqual((await self.drain(self.jobs), len(scans)), ([b"now"], 3))
+
+    @simulated
+    async def test_a_timeout_costs_no_scan(self):
+        with self.assertRaises(QueueEmpty):
+            await self.jobs.take(wait_seconds=1).take()
+        scans = self.scans()
+        await together(self.drain(self.jobs, 1) for _ in range(8))
+        for _ in range(5):
+            await self.drain(self.jobs, 1)
+        self.assertEqual(scans, [])
+
+    @simulated
+    async def test_an_outage_is_no_empty_queue(self):
+        await self.drain(self.jobs, 1)
+        with self.cut_off(self.kv):
+            takes = [self.jobs.take(wait_seconds=1).take() for _ in range(3)]
+            for each in takes:
+                with self.assertRaises(Unavailable):
+                    await each
+
+    @simulated
+    async def test_a_job_wakes_few_idle_workers(self):
+        turns, costs = self.spied(Finder, "_take_turn"), []
+        for name, count in (("few", 4), ("many", 100)):
+            queues = [self.new_client().queue(name) for _ in range(count)]
+            working = [each.work(lambda _: self.sleep(0.05)) for each in queues]
+            await self.sleep(1)
+            scans, before = self.scans(), len(turns)
+            for _ in range(20):
+                await self.kv.queue(name).put("")
+                await self.sleep(0.5)
+            costs.append(len(scans) + len(turns) - before)
+            self.assertEqual(await self.kv.queue(name).count(), 0)
+            await self.stop(*working)
+        self.assertLess(costs[1], 1.5 * costs[0])
+
+    @simulated
+    async def test_slow_jobs_keep_their_runs(self):
+        await gatherResults([self.jobs.put("") for _ in range(600)])
+        claims, seen = self.spied(taking, "_claim"), []
+        queues = [self.new_client().queue("q") for _ in range(8)]
+        working = [each.work(lambda _: seen.append(1) or self.sleep(0.3)) for each in queues]
+        await self.sleep(15)
+        await self.stop(*working)
+        self.assertLess(len(claims), 1.5 * len(seen))
+
+    @simulated
+    async def test_errors_and_names(self):
+        with self.assertRaisesRegex(TypeError, "put.*delay_seconds"):
+            self.jobs.put("a", 5)
+        for wrong in ("", "x" * 201, b"x", 7):
+            self.assertRaises((TypeError, ValueError), self.jobs.put, "a", id=wrong)
+        for wrong in ([], "1", [1, None], lambda _: 1, float("nan")):
+            self.assertRaises((TypeError, ValueError), self.kv.queue, "q", backoff=wrong)
+        await self.jobs.put("abc", id="order-7")
+        async with self.jobs.take() as job:
+            self.assertEqual(repr(job), "<Job 'order-7', attempt 1, 3 bytes>")
+        self.assertIn("app:q", repr(self.kv.with_prefix("app:").queue("q")))
+
+    @simulated
+    async def test_foreign_keys_stop_nothing(self):
+        await self.jobs.put("a")
+        (key,) = (each for each in await self.contents() if each.endswith(":job"))
+        junk = {key[:-3] + "note": '{"attempt":"x","counted":[]', key + "s": "", key: "many"}
+        await self.kv.put_many(junk)
+        self.assertEqual(await self.drain(self.jobs), [b"a"])
+
+    @simulated
+    async def test_notes_that_old_workers_leave_are_removed(self):
+        await self.jobs.put("a", delay_seconds=1)
+        await self.kv.delete_many(k for k in await self.contents() if not k.endswith(":note"))
+        self.assertEqual((await self.drain(self.jobs), await self.contents()), ([], {}))

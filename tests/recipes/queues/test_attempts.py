@@ -1,0 +1,223 @@
+"""Only a job's own failures and crashes bury it."""
+
+import contextlib
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvtwist.client import Increment
+from kvtwist.errors import DiskFull, LockLost, Unavailable
+from kvtwist.recipes.queues.notes import LOST
+from tests.recipes.case import simulated, start
+from tests.recipes.queues.case import QueueCase
+
+
+class OnceCase(QueueCase):
+    def setUp(self):
+        super().setUp()
+        self.jobs = self.kv.queue("q", attempts_max=1)
+
+    async def assert_done(self, **contents):
+        self.assertEqual(await self.contents(), contents)
+
+
+class StopTests(OnceCase):
+    @simulated
+    async def test_stops_and_outages_do_not_count(self):
+        await self.jobs.put("a")
+        errors = SystemExit(), KeyboardInterrupt(), CancelledError(), Unavailable(), DiskFull()
+        for error in errors:
+            with contextlib.suppress(type(error)):
+                async with self.jobs.take() as job:
+                    self.assertEqual(job.attempt, 1)
+                    raise error
+        async with self.jobs.take() as job:
+            await job.release(3)
+        self.assertEqual(await self.drain(self.jobs, 2), [])
+        self.assertEqual(await self.drain(self.jobs, 2), [b"a"])
+        await self.assert_done()
+
+    @simulated
+    async def test_a_stop_does_not_wait_for_an_outage(self):
+        await self.jobs.put("a")
+        taking = self.jobs.take()
+        await taking.take()
+        await self.sleep(0)
+        with self.cut_off(self.kv):
+            began = self.now
+            await taking.abandon(KeyboardInterrupt())
+            self.assertEqual(round(self.now - began), 5)
+        async with self.other.queue("q", attempts_max=1).take(wait_seconds=15) as job:
+            self.assertEqual(job.attempt, 1)
+
+    @simulated
+    async def test_a_dead_letter_has_its_story(self):
+        await self.jobs.put("a")
+        with contextlib.suppress(ConnectionError):
+            async with self.jobs.take():
+                began = self.now
+                await self.sleep(2)
+                raise ConnectionError("no mail\x1b \ud800" + "x" * 5000)
+        (note,) = await self.notes()
+        self.assertRegex(note.error, r"^ConnectionError: no mail\x1b .*x\.\.\. \(at .*\.py:\d+\)$")
+        self.assertEqual((note.buried_after, len(note.worker.split())), (1, 3))
+        self.assertEqual([round(e - began) for e in (note.started_at, note.failed_at)], [0, 2])
+
+    @simulated
+    async def test_backoff(self):
+        jobs, times = self.kv.queue("q", backoff=[3, 7]), []
+        await jobs.put("a")
+        for _ in range(4):
+            with contextlib.suppress(ValueError):
+                async with jobs.take():
+                    times.append(self.now)
+                    raise ValueError
+        self.assertEqual([int(each - times[0]) for each in times], [0, 3, 10, 17])
+
+
+class OutageTests(OnceCase):
+    @simulated
+    async def test_done_outlasts_an_outage(self):
+        for seconds in (12, 100):
+            await self.jobs.put("a")
+            async with self.jobs.take(ttl_seconds=5, on_lost=self.fail) as job:
+                self.cluster.crash(1)
+                self.client._reactor.callLater(seconds, self.cluster.start_node, 1)
+                await job.done(Increment("n"))
+        await self.assert_done(n="2")
+
+    @simulated
+    async def test_a_long_job_keeps_its_claim_through_an_outage(self):
+        await self.jobs.put("a")
+        lost = []
+        async with self.jobs.take(ttl_seconds=10, on_lost=lambda: lost.append(1)) as job:
+            self.cluster.crash(1)
+            await self.sleep(20)
+            self.cluster.start_node(1)
+            self.assertEqual((await self.drain(self.other.queue("q"), 40), lost), ([], [1]))
+            await self.kv.put("fenced", "", held=job)
+        await self.assert_done(fenced="")
+
+    @simulated
+    async def test_a_stall_loses_nothing_without_a_rival(self):
+        await self.jobs.put("a")
+        async with self.jobs.take(ttl_seconds=2, on_lost=self.fail) as job:
+            await self.sleep(0)
+            with self.frozen(self.kv):
+                await self.sleep(5)
+            await self.sleep(5)
+            job.check()
+            self.assertEqual(await self.drain(self.other.queue("q")), [])
+        await self.assert_done()
+
+    @simulated
+    async def test_a_stall_is_named(self):
+        await self.jobs.put("a")
+        job = await self.jobs.take(ttl_seconds=2).take()
+        await self.sleep(0)
+        with self.frozen(self.kv):
+            self.assertEqual(await self.drain(self.other.queue("q"), 4), [b"a"])
+        with self.assertRaisesRegex(LockLost, "did not run for at least .* left the queue"):
+            await job.done()
+
+    @simulated
+    async def test_a_worker_that_was_cut_off_finishes_its_buried_job(self):
+        for end in (lambda job: job.done(Increment("n")), lambda job: job.release()):
+            await self.jobs.put("a")
+            job = await self.jobs.take(ttl_seconds=2).take()
+            await self.sleep(0)
+            with self.cut_off(self.kv):
+                await self.drain(self.other.queue("q", attempts_max=1), 4)
+                self.assertEqual(await self.other.queue("q").dead_letters.count(), 1)
+            await end(job)
+        self.assertEqual(await self.drain(self.jobs), [b"a"])
+        await self.assert_done(n="1")
+
+    @simulated
+    async def test_a_claim_without_an_answer_is_no_attempt(self):
+        for ttl_seconds in (3, 60):
+            await self.jobs.put("a")
+            taking = self.jobs.take(ttl_seconds=ttl_seconds, wait_seconds=20)
+            batches, waiting = self.calls("batch"), taking.take()
+            while not batches:
+                await self.sleep(0.0001)
+            with self.cut_off(self.kv, one_way=True):
+                await self.sleep(7)
+                self.assertEqual([each.attempt for each in await self.notes()], [1])
+            self.assertEqual((await waiting).attempt, 1)
+            await taking.finish()
+        await self.assert_done()
+
+
+class CrashTests(QueueCase):
+    async def crashes(self, run, restarts=30):
+        """Restart a process until the queue is empty. Returns how often it died."""
+        for number in range(restarts):
+            client, died = self.new_client(), Deferred()
+
+            async def handle(job, client=client, died=died):
+                await self.sleep(0.5 if job.value == b"poison" else 2)
+                if job.value == b"poison":
+                    self.kill(client)
+                    died.callback(None)
+                if died.called:
+                    await Deferred()
+                await job.done(Increment("n"))
+
+            run(client.queue("q", attempts_max=self.attempts_max), handle)
+            while not died.called:
+                await self.sleep(1)
+                if not await self.jobs.count():
+                    return number
+        raise AssertionError("it crashes for ever")
+
+    async def check(self, run):
+        for self.attempts_max, crashes in ((1, 3), (5, 7)):
+            for value in ("a", "b", "c", "poison", "d", "e", "f", "g"):
+                await self.jobs.put(value)
+            self.assertEqual(await self.crashes(run), crashes)
+            self.assertEqual([each.error for each in await self.notes()], [LOST])
+            self.assertEqual(await self.drain(self.jobs.dead_letters), [b"poison"])
+            self.assertEqual(await self.contents(), {"n": "7"})
+            await self.kv.delete("n")
+            for client in [*self.hosts][2:]:
+                if client._reactor.is_alive:
+                    self.kill(client)
+
+    @simulated
+    async def test_a_poison_job_under_work(self):
+        await self.check(lambda jobs, handle: jobs.work(handle, concurrency=8, ttl_seconds=2))
+
+    @simulated
+    async def test_a_poison_job_in_loops(self):
+        async def loop(jobs, handle):
+            while True:
+                async with jobs.take(ttl_seconds=2) as job:
+                    await handle(job)
+
+        await self.check(lambda jobs, handle: [start(loop(jobs, handle)) for _ in range(8)])
+
+    @simulated
+    async def test_a_neighbour_that_begins_later(self):
+        client = self.new_client()
+        for name in ("q", "other"):
+            await self.kv.queue(name).put("a")
+            await client.queue(name).take(ttl_seconds=1).take()
+        await self.sleep(0)
+        self.kill(client)
+        self.assertEqual(await self.drain(self.kv.queue("q", attempts_max=1), 3), [b"a"])
+
+    @simulated
+    async def test_a_suspect_does_not_wait_for_ever(self):
+        """Not for the job in whose block it is taken, and no job in its own block for it."""
+        jobs, inner = self.kv.queue("q"), self.kv.queue("inner")
+        await jobs.put("suspect")
+        for _ in range(2):
+            client = self.new_client()
+            await client.queue("q").take(ttl_seconds=1).take()
+            await self.sleep(0)
+            self.kill(client)
+        for _ in range(2):
+            await inner.put("")
+        async with inner.take(), jobs.take() as job, inner.take():
+            self.assertEqual(job.attempt, 3)
+        self.assertEqual(await self.contents(), {})

@@ -1,0 +1,94 @@
+"""A job is due at a time, by the cluster's clocks."""
+
+from itertools import combinations
+
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues.layout import TIMED, Layout, place_of
+from kvtwist.service import parts
+from kvtwist.wire import commands
+from tests.recipes.case import simulated, together
+from tests.recipes.queues.case import QueueCase
+
+LAYOUT = Layout(b"q:kvtwist-queue{q}:")
+
+
+class DueTests(QueueCase):
+    def setUp(self):
+        super().setUp()
+        self.errors, real = {}, Context.wall_seconds
+        self.patch(Context, "wall_seconds", lambda c: real(c) + self.errors.get(c.reactor, 0))
+
+    def queue_at(self, error_seconds):
+        client = self.new_client()
+        self.errors[client._reactor] = error_seconds
+        return client.queue("q")
+
+    async def taken_after(self, jobs, began):
+        async with jobs.take():
+            return self.now - began
+
+    @simulated
+    async def test_wrong_clocks(self):
+        for producer, worker in ((0, 3600), (0, -3), (3600, 0), (-3, 0), (-3, 3600)):
+            began = self.now
+            await self.queue_at(producer).put("", delay_seconds=10)
+            seconds = await self.taken_after(self.queue_at(worker), began)
+            self.assertTrue(10 <= seconds < 10.2, (producer, worker, seconds))
+
+    @simulated
+    async def test_a_producer_that_is_ahead_is_not_hidden(self):
+        await self.jobs.put("later", delay_seconds=100)
+        await self.queue_at(3600).put("now")
+        self.assertEqual(await self.drain(self.jobs), [b"now"])
+
+    @simulated
+    async def test_downtime_does_not_postpone(self):
+        began = self.now
+        for seconds in (20, 60):
+            await self.jobs.put("", delay_seconds=seconds)
+        taking = together(self.taken_after(self.other.queue("q"), began) for _ in range(2))
+        await self.sleep(1)
+        self.cluster.crash(1)
+        await self.sleep(40)
+        self.cluster.start_node(1)
+        overdue, later = sorted(await taking)
+        self.assertTrue(41 < overdue < 47 and 60 <= later < 60.2, (overdue, later))
+
+    @simulated
+    async def test_no_key_can_be_lost_so_that_it_is_early(self):
+        await self.jobs.put("", delay_seconds=500)
+        keys = await self.contents()
+        for count in range(1, len(keys)):
+            for some in combinations(keys, count):
+                await self.kv.delete_many(keys)
+                await self.kv.put_many({key: keys[key] for key in some})
+                self.assertEqual(await self.drain(self.jobs), [], some)
+
+    @simulated
+    async def test_a_copy_without_ttls_runs(self):
+        began = self.now
+        await self.jobs.put("", delay_seconds=5)
+        await self.kv.put_many(await self.contents())
+        self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
+
+    @simulated
+    async def test_the_delay_of_an_old_producer_is_its_ttl(self):
+        """Its clock is behind, and its place happens to look timed."""
+        began, place = self.now, place_of(TIMED, b"01")
+        await self.kv.put(LAYOUT.key(place, b"claim"), "", ttl_seconds=5)
+        await self.kv.put_many({LAYOUT.key(place, b"job"): "0", LAYOUT.data(b"01"): ""})
+        self.assertEqual(int(await self.taken_after(self.jobs, began)), 5)
+
+    @simulated
+    async def test_nodes_without_a_clock(self):
+        real = parts._responders
+        without = lambda *args: {c: r for c, r in real(*args).items() if c is not commands.ReadClock}  # noqa: E731
+        await self.jobs.put("timed", delay_seconds=10)
+        self.patch(parts, "_responders", without)
+        self.cluster.crash(1)
+        self.cluster.start_node(1)
+        began, jobs = self.now, self.queue_at(3600)
+        await jobs.put("untimed", delay_seconds=10)
+        self.assertIs(jobs._source.known.clock.bounds(jobs._source.context), None)
+        for _ in range(2):
+            self.assertTrue(9.9 < await self.taken_after(jobs, began) < 14)
