@@ -33,10 +33,13 @@ from kvtwist.client import (
     HeldLock,
     Increment,
     Item,
+    JobInfo,
+    JobState,
     Lease,
     Mirror,
     Operation,
     Put,
+    QueueStats,
     Record,
     Registration,
     Touch,
@@ -69,12 +72,15 @@ __all__ = [
     "Increment",
     "Item",
     "Job",
+    "JobInfo",
+    "JobState",
     "Leader",
     "Lease",
     "Mirror",
     "Operation",
     "Put",
     "Queue",
+    "QueueStats",
     "Record",
     "Registration",
     "Scan",
@@ -166,6 +172,7 @@ class Client(LoopClient):
     delete_many = awaited(Core.delete_many)
     delete_prefix = awaited(Core.delete_prefix)
     count = awaited(Core.count)
+    queues = awaited(Core.queues)
     wait = awaited(Core.wait)
     mirror = awaited(Core.mirror)
     scan = wrapped(Core.scan, Scan)

@@ -204,6 +204,12 @@ class Queue(NamedQueue):
 
     put = awaited(core.Queue.put)
     count = awaited(core.Queue.count)
+    stats = awaited(core.Queue.stats)
+    list = awaited(core.Queue.list)
+    show = awaited(core.Queue.show)
+    retry = awaited(core.Queue.retry)
+    retry_all = awaited(core.Queue.retry_all)
+    cancel = awaited(core.Queue.cancel)
 
     def take(
         self,

@@ -35,10 +35,13 @@ from kvtwist.client import (
     HeldLock,
     Increment,
     Item,
+    JobInfo,
+    JobState,
     Lease,
     Mirror,
     Operation,
     Put,
+    QueueStats,
     Record,
     Registration,
     Touch,
@@ -71,12 +74,15 @@ __all__ = [
     "Increment",
     "Item",
     "Job",
+    "JobInfo",
+    "JobState",
     "Leader",
     "Lease",
     "Mirror",
     "Operation",
     "Put",
     "Queue",
+    "QueueStats",
     "Record",
     "Registration",
     "Scan",
@@ -174,6 +180,7 @@ class Client(LoopClient):
     delete_many = blocked(Core.delete_many)
     delete_prefix = blocked(Core.delete_prefix)
     count = blocked(Core.count)
+    queues = blocked(Core.queues)
     wait = blocked(Core.wait)
     mirror = blocked(Core.mirror)
     scan = wrapped(Core.scan, Scan)

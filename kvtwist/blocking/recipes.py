@@ -169,6 +169,12 @@ class Queue(NamedQueue):
     put = blocked(core.Queue.put)
     take = wrapped(core.Queue.take, entered_as(Job))
     count = blocked(core.Queue.count)
+    stats = blocked(core.Queue.stats)
+    list = blocked(core.Queue.list)
+    show = blocked(core.Queue.show)
+    retry = blocked(core.Queue.retry)
+    retry_all = blocked(core.Queue.retry_all)
+    cancel = blocked(core.Queue.cancel)
 
     def work(
         self,

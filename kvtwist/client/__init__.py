@@ -28,6 +28,7 @@ from kvtwist.recipes.elections import Election, Leader
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.queue import Queue
 from kvtwist.recipes.registrations import Registration
@@ -54,6 +55,8 @@ __all__ = [
     "Increment",
     "Item",
     "Job",
+    "JobInfo",
+    "JobState",
     "Leader",
     "Lease",
     "Lock",
@@ -64,6 +67,7 @@ __all__ = [
     "PartitionMap",
     "Put",
     "Queue",
+    "QueueStats",
     "RangeCopy",
     "Record",
     "Registration",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
@@ -75,8 +75,11 @@ class Store(Protocol):
     def batch(self) -> Callable[..., Deferred[tuple[Any, ...]]]: ...
     @property
     def transaction(self) -> Callable[..., Deferred[tuple[Any, ...]]]: ...
+    def get_many(
+        self, keys: Iterable[bytes], *, consistency: Consistency
+    ) -> Deferred[dict[bytes, Record | None]]: ...
     def scan(
-        self, prefix: bytes, *, start: bytes | None = None, limit: int | None = None
+        self, prefix: bytes, *, end: bytes | None = None, keys_only: bool = False
     ) -> Stream[Item]: ...
     def watch(self, prefix: bytes, *, after: bytes | None) -> Stream[Change]: ...
     def wait(

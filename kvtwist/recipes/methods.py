@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import Condition, Duration, Operation
+from kvtwist.api.operations import Condition, Duration, Operation, checked_bytes
 from kvtwist.core.text import quoted
+from kvtwist.gather import all_of
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.context import Context
@@ -17,11 +18,16 @@ from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues.enqueue import Commit, Kind, checked_commit
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff
+from kvtwist.recipes.queues.inspection import QueueStats, prefixes, stats
+from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff, Policy
 from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import KnownQueues, Source
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
+from kvtwist.semaphore import Semaphore
+
+QUEUES_AT_ONCE: Final = 16
 
 
 class Recipes:
@@ -143,12 +149,28 @@ class Recipes:
         :param attempts_max: after so many failures a job is a dead letter. ``None``: never.
         :param backoff: the pause after the first failure, the second, and so on. The last repeats.
         """
-        layout, policy = checked_queue(name, attempts_max, backoff)
+        return Queue(self._queue_source(name, *checked_queue(name, attempts_max, backoff)))
+
+    def queues(
+        self, prefix: bytes | str = b"", *, scan_all: bool = False
+    ) -> Deferred[list[QueueStats]]:
+        """The `Queue.stats` of the queues whose names begin with *prefix*.
+
+        :param scan_all: also find those that no client of this release has used for 30 days. That
+            reads all keys with the prefix.
+        """
+        return Deferred.fromCoroutine(self._queue_stats(checked_bytes("prefix", prefix), scan_all))
+
+    async def _queue_stats(self, prefix: bytes, scan_all: bool) -> list[QueueStats]:
+        found = await prefixes(self._context(), self._context(False), prefix, scan_all)
+        layouts, turns = map(Layout, found), Semaphore(QUEUES_AT_ONCE)
+        sources = (self._queue_source(each.name, each, Policy()) for each in layouts)
+        return [*await all_of(turns.run(stats, each) for each in sources)]
+
+    def _queue_source(self, name: bytes | str, layout: Layout, policy: Policy) -> Source:
         context, what = self._context(), f"the queue {quoted(name)}"
         known = self._queues.get(context.prefix + layout.places)
-        return Queue(
-            Source(context, self._context(False), self._queues, known, layout, policy, what)
-        )
+        return Source(context, self._context(False), self._queues, known, layout, policy, what)
 
     def _commit_jobs(
         self,

@@ -7,6 +7,7 @@
 `finder`, `taking`              find a free job, and claim it
 `claims`, `company`, `jobs`     a running job: its key, its neighbours, and how it ends
 `worker`                        the loop of ``work``
+`inspection`, `repair`          looks at jobs; retries and cancels them
 `queue`                         what programs call
 ==============================  ==========================================================
 """

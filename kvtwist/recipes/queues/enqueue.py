@@ -92,7 +92,7 @@ class Commit:
         root, layout = self.root, Layout(*wanted._layout)
         root = replace(root, timeout_seconds=max(0.0, end_seconds - root.seconds()))
         source = Source(root, root, self.queues, self.queues.get(layout.places), layout)
-        await source.read_clock(wanted.delay_seconds)
+        await source.read_clock(wanted.delay_seconds > 0)
         stamp_us = source.known.clock.stamp_us(root)
         return _NewJob(
             source, wanted, wanted._stored_id or b"%014x%016x" % (stamp_us, randbits(64))

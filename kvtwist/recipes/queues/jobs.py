@@ -192,7 +192,7 @@ class Job(ClaimedJob):
         async def move() -> Sequence[Put | Delete]:
             if source.policy.is_spent(note):
                 return self._layout.bury(place, note)
-            await source.read_clock(seconds)
+            await source.read_clock(seconds > 0)
             later = source.new_place(id_of(place), seconds)
             return [*self._layout.leave(place), *source.layout.enter(later, note, seconds)]
 

@@ -20,14 +20,14 @@ never too short. One in 4,096 of its own places looks timed, but has no note.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import groupby
 from typing import Final, NamedTuple
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, Delete, Put
 from kvtwist.api.records import Item
 from kvtwist.core.state.operations import number_of
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.notes import Note, read_note
 
 JOB: Final = b"job"
 CLAIM: Final = b"claim"
@@ -39,6 +39,7 @@ NOTE_SECONDS: Final = 86_400.0
 
 _KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim|note)")
 _GENERATED: Final = re.compile(r"0[0-9a-f]{29}")
+_MARK: Final = b":kvtwist-queue{"
 _CHOSEN: Final = b"ff"
 
 
@@ -57,6 +58,13 @@ class Entry(NamedTuple):
     @property
     def is_claimed(self) -> bool:
         return self.claim is not None and self.claim.value != b""
+
+    def read_note(self) -> Note:
+        """A job that is put without a delay has none."""
+        if self.note is not None:
+            return read_note(self.note.value)
+        is_new = not self.attempts and (self.claim is None or self.is_claimed)
+        return Note(put_at=round(due_seconds(self.place), 3) if is_new else 0.0)
 
     def waits(self, now_seconds: float | None) -> bool:
         """Whether its delay goes on.
@@ -78,7 +86,7 @@ class Layout(NamedTuple):
     @property
     def name(self) -> bytes:
         """With the prefix of the client, if `prefix` has it."""
-        return self.prefix.partition(b":kvtwist-queue{")[0]
+        return self.prefix.partition(_MARK)[0]
 
     @property
     def places(self) -> bytes:
@@ -103,12 +111,14 @@ class Layout(NamedTuple):
         found = _KEY.fullmatch(key, len(self.prefix) + len(self.part))
         return (found[1], found[2]) if found else (b"", b"")
 
-    def entries(self, items: Iterable[Item]) -> Iterator[Entry]:
-        """:param items: in order."""
-        parsed = ((*self.parse(each.key), each) for each in items)
+    def whole_entries(self, items: Iterable[Item], is_end: bool) -> tuple[list[Entry], list[Item]]:
+        """Of a page. Unless it is the last, the keys of its last place are left for the next."""
+        parsed, entries = ((*self.parse(each.key), each) for each in items), []
+        found: dict[bytes, Item] = {}
         for place, group in groupby((each for each in parsed if each[0]), lambda each: each[0]):
             found = {kind: item for _, kind, item in group}
-            yield Entry(place, found.get(JOB), found.get(CLAIM), found.get(NOTE))
+            entries.append(Entry(place, found.get(JOB), found.get(CLAIM), found.get(NOTE)))
+        return (entries, []) if is_end else (entries[:-1], [*found.values()])
 
     def enter(self, place: bytes, note: Note | None, delay_seconds: float = 0) -> list[Put]:
         """:param note: a delay needs one."""
@@ -131,6 +141,16 @@ class Layout(NamedTuple):
 
     def bury(self, place: bytes, note: Note) -> list[Put | Delete]:
         return [*self.leave(place), *self.dead.enter(place, note.buried())]
+
+
+def prefix_of(key: bytes) -> bytes:
+    """Of the queue that has this key; empty if none has. The name in the braces ends the text
+    before them, which may begin with the prefix of a client."""
+    before, mark, rest = key.partition(_MARK)
+    for found in re.finditer(rb"\}:", rest):
+        if before.endswith(rest[: found.start()]):
+            return before + mark + rest[: found.end()]
+    return b""
 
 
 def place_of(due_us: int, stored_id: bytes) -> bytes:

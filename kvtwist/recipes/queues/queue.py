@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import Condition, Duration, Enqueue, Operation, checked_bytes
 from kvtwist.core.text import quoted
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
-from kvtwist.recipes.arguments import checked_lease, checked_wait, helper_prefix
+from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
 from kvtwist.recipes.held import HeldLock, check_held
+from kvtwist.recipes.queues import inspection, repair
 from kvtwist.recipes.queues.enqueue import Commit, checked_commit
+from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.layout import JOB, Layout, stored
+from kvtwist.recipes.queues.layout import Layout, stored
 from kvtwist.recipes.queues.policy import Backoff, Policy, checked_delay, checked_policy
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
@@ -140,10 +143,33 @@ class Queue(NamedQueue):
 
     def count(self) -> Deferred[int]:
         """The number of jobs, with delayed and claimed ones. It scans them."""
-        return Deferred.fromCoroutine(self._count())
+        return Deferred.fromCoroutine(
+            inspection.count_jobs(self._source.context, self._source.layout)
+        )
 
-    async def _count(self) -> int:
-        layout, total = self._source.layout, 0
-        async for item in self._source.context.store.scan(layout.places):
-            total += layout.parse(item.key)[1] == JOB
-        return total
+    def stats(self) -> Deferred[QueueStats]:
+        """The number of jobs in each state. It scans them."""
+        return Deferred.fromCoroutine(inspection.stats(self._source))
+
+    def list(
+        self, state: JobState | None = None, *, limit: int | None = 100
+    ) -> Deferred[Sequence[JobInfo]]:
+        """The first jobs in the order of their due times, and then the dead letters."""
+        most = inf if limit is None else checked_count("limit", limit, 10**9)
+        return Deferred.fromCoroutine(inspection.listed(self._source, checked_state(state), most))
+
+    def show(self, id: str) -> Deferred[JobInfo | None]:
+        """The job with this id, also a dead letter."""
+        return Deferred.fromCoroutine(inspection.described(self._source, stored(id)))
+
+    def retry(self, id: str) -> Deferred[bool]:
+        """Let a dead letter begin again, or end a delay. Returns whether the job was either."""
+        return Deferred.fromCoroutine(repair.retry(self._source, stored(id)))
+
+    def retry_all(self) -> Deferred[int]:
+        """Let all dead letters begin again. Returns their number."""
+        return Deferred.fromCoroutine(repair.retry_all(self._source))
+
+    def cancel(self, id: str) -> Deferred[bool]:
+        """Remove a job, and return whether there was one. If it runs, its ``done`` fails."""
+        return Deferred.fromCoroutine(repair.cancel(self._source, stored(id)))

@@ -68,9 +68,9 @@ class Source(NamedTuple):
         """The cluster's probable time, to the millisecond."""
         return round(self.known.clock.seconds(self.context), 3)
 
-    async def read_clock(self, delay_seconds: float = 0) -> None:
-        """Must come before `new_place`."""
-        age_seconds = DELAY_AGE_SECONDS if delay_seconds else AGE_SECONDS
+    async def read_clock(self, is_exact: bool = False) -> None:
+        """Must come before `new_place`. For a delay it must be exact."""
+        age_seconds = DELAY_AGE_SECONDS if is_exact else AGE_SECONDS
         await self.known.clock.read(self.context, self.layout.prefix, age_seconds)
 
     def new_place(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:

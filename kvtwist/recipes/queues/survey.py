@@ -64,10 +64,7 @@ class Survey:
         while True:
             page = await self.context.peek(layout.places, key, limit)
             self.cursor = self.cursor or page.cursor
-            entries, carried = [*layout.entries(carried + page.items)], []
-            if page.next_start is not None and entries:  # its other keys may follow
-                last = entries.pop()
-                carried = [each for each in (last.claim, last.job, last.note) if each]
+            entries, carried = layout.whole_entries(carried + page.items, page.next_start is None)
             arriving = self._arriving(page)
             await self._read_clock(entries)
             free, is_over = self._judge(entries, page, arriving)

@@ -24,7 +24,7 @@ from kvtwist.recipes.queues.company import Seat, company_of
 from kvtwist.recipes.queues.finder import PATIENT_SECONDS, Where
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, id_of, shown
-from kvtwist.recipes.queues.notes import Note, read_note
+from kvtwist.recipes.queues.notes import Note
 from kvtwist.recipes.queues.policy import SUSPECT_LOST
 from kvtwist.recipes.queues.source import INDEX_SECONDS, Source
 from kvtwist.recipes.renewal import is_in_time
@@ -116,7 +116,7 @@ async def _try(source: Source, entry: Entry, ttl_seconds: float, end_seconds: fl
 
 
 def _settled(source: Source, entry: Entry) -> Note:
-    note = read_note(entry.note.value if entry.note else b"")
+    note = entry.read_note()
     is_running = note.is_running and note.attempt == entry.attempts
     if is_running and note.worker in source.known.finder.unanswered:
         return note.released()

@@ -82,7 +82,10 @@ class DueTests(QueueCase):
     @simulated
     async def test_nodes_without_a_clock(self):
         real = parts._responders
-        without = lambda *args: {c: r for c, r in real(*args).items() if c is not commands.ReadClock}  # noqa: E731
+
+        def without(*args):
+            return {c: r for c, r in real(*args).items() if c is not commands.ReadClock}
+
         await self.jobs.put("timed", delay_seconds=10)
         self.patch(parts, "_responders", without)
         self.cluster.crash(1)

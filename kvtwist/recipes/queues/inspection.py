@@ -1,0 +1,198 @@
+"""Looks at the jobs of a queue without changing a key. None of it is a snapshot."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from typing import Final, Literal, NamedTuple, TypeAlias, get_args
+
+from kvtwist.api.records import Item
+from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.errors import Unavailable
+from kvtwist.gather import all_of
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues.layout import JOB, Entry, Layout, due_seconds, id_of, prefix_of, shown
+from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.survey import LOCK_SECONDS, PAGE_KEYS
+
+JobState: TypeAlias = Literal["waiting", "delayed", "running", "dead"]
+STATES: Final[tuple[JobState, ...]] = get_args(JobState)
+PASSES: Final = 3
+"""A search can miss a job that moves meanwhile. So it is repeated."""
+
+
+class QueueStats(NamedTuple):
+    """The number of jobs in each state.
+
+    :ivar oldest_seconds: how long the first waiting job has been due; 0 without one.
+    """
+
+    name: bytes
+    waiting: int
+    delayed: int
+    running: int
+    dead: int
+    oldest_seconds: float
+
+
+class JobInfo(NamedTuple):
+    """Times are in Unix seconds. What is unknown, or has not happened, is ``None``.
+
+    :ivar attempts: with a running one, and without those that were released.
+    :ivar worker: of the last attempt: host, process id, and a random part.
+    """
+
+    id: str
+    state: JobState
+    value: bytes
+    attempts: int
+    error: str | None
+    worker: str | None
+    put_at: float | None
+    due_at: float
+    started_at: float | None
+    failed_at: float | None
+
+
+class Found(NamedTuple):
+    layout: Layout
+    entry: Entry
+
+
+async def entries(context: Context, layout: Layout, place: bytes = b"") -> AsyncGenerator[Entry]:
+    """All jobs, or the one at *place*. A transaction in doubt counts as not yet done."""
+    prefix, carried = layout.places + place, list[Item]()
+    start: bytes | None = prefix
+    while start is not None:
+        page = await context.peek(prefix, start, PAGE_KEYS)
+        if locked := [key for key in page.locked if layout.parse(key)[1] == JOB]:
+            store = context.store.with_timeout(LOCK_SECONDS)
+            with suppress(Unavailable):
+                await all_of(store.get(key, consistency="linearizable") for key in locked)
+            page = await context.peek(prefix, start, PAGE_KEYS)
+        found, carried = layout.whole_entries(carried + page.items, page.next_start is None)
+        start = page.next_start
+        for each in found:
+            if each.job is not None:
+                yield each
+
+
+async def count_jobs(context: Context, layout: Layout) -> int:
+    return sum([1 async for _ in entries(context, layout)])
+
+
+async def stats(source: Source) -> QueueStats:
+    counts, oldest_seconds = Counter[JobState](), 0.0
+    async for found in _all(source, None):
+        counts[state := state_of(source, found)] += 1
+        if state == "waiting" and counts[state] == 1:
+            oldest_seconds = max(0.0, source.seconds() - due_seconds(found.entry.place))
+    waiting, delayed, running, dead = (counts[each] for each in STATES)
+    return QueueStats(source.layout.name, waiting, delayed, running, dead, round(oldest_seconds, 3))
+
+
+async def listed(source: Source, state: JobState | None, limit: float) -> list[JobInfo]:
+    chosen: list[Found] = []
+    async with aclosing(_all(source, state)) as jobs:
+        async for found in jobs:
+            if state in (None, state_of(source, found)):
+                chosen.append(found)
+            if len(chosen) >= limit:
+                break
+    return await _described(source, chosen)
+
+
+async def described(source: Source, stored_id: bytes) -> JobInfo | None:
+    found = await located(source, stored_id)
+    return next(iter(await _described(source, [found] if found else [])), None)
+
+
+async def located(source: Source, stored_id: bytes) -> Found | None:
+    """A delayed job is found at once. For another, it reads the queue up to that job."""
+    context, layout = source.context, source.layout
+    await source.read_clock(True)
+    for _ in range(PASSES):
+        if not await version_of_value(source, stored_id):
+            break
+        hint = await context.read(layout.hint(stored_id))
+        hinted = [(layout, hint.value[:1000])] if hint and hint.value else []
+        for part, place in (*hinted, *((each, b"") for each in reversed(_parts(layout)))):
+            async with aclosing(entries(context, part, place)) as jobs:
+                async for entry in jobs:
+                    if id_of(entry.place) == stored_id:
+                        return Found(part, entry)
+    return None
+
+
+async def version_of_value(source: Source, stored_id: bytes) -> int:
+    key = source.layout.data(stored_id)
+    scan = source.context.store.scan(key, end=key + b"\0", keys_only=True)
+    return sum([each.version async for each in scan])
+
+
+async def prefixes(
+    context: Context, root: Context, prefix: bytes, is_thorough: bool
+) -> list[bytes]:
+    """Of the queues in the index; if *is_thorough*, also of those among all keys."""
+    whole, found = context.prefix + prefix, set[bytes]()
+    for hidden in (INDEX_PREFIX, b"") if is_thorough else (INDEX_PREFIX,):
+        async for item in root.store.scan(hidden + whole, keys_only=True):
+            if hidden or not item.key.startswith(INDEX_PREFIX):
+                found.add(prefix_of(item.key.removeprefix(hidden + context.prefix)))
+    return sorted(found - {b""})
+
+
+def state_of(source: Source, found: Found) -> JobState:
+    if found.layout == found.layout.dead:
+        return "dead"
+    bounds = source.known.clock.bounds(source.context)
+    if found.entry.is_claimed:
+        return "running"
+    return "delayed" if found.entry.waits(bounds and bounds[0]) else "waiting"
+
+
+def checked_state(state: JobState | None) -> JobState | None:
+    if state not in (None, *STATES):
+        raise ValueError(f"state is one of {', '.join(STATES)}, or None, not {state!r}")
+    return state
+
+
+def _parts(layout: Layout) -> list[Layout]:
+    return [*dict.fromkeys((layout, layout.dead))]
+
+
+async def _all(source: Source, state: JobState | None) -> AsyncGenerator[Found]:
+    await source.read_clock(True)
+    for part in _parts(source.layout):
+        if state is None or (state == "dead") == (part == part.dead):
+            async with aclosing(entries(source.context, part)) as jobs:
+                async for entry in jobs:
+                    yield Found(part, entry)
+
+
+async def _described(source: Source, jobs: list[Found]) -> list[JobInfo]:
+    keys = [source.layout.data(id_of(each.entry.place)) for each in jobs]
+    records = await source.context.store.get_many(keys, consistency="linearizable")
+    values = ((each, records[key]) for each, key in zip(jobs, keys, strict=True))
+    return [_info(source, each, record.value) for each, record in values if record]
+
+
+def _info(source: Source, found: Found, value: bytes) -> JobInfo:
+    entry, note = found.entry, found.entry.read_note()
+    if entry.claim is not None and entry.is_claimed:
+        note = note._replace(worker=entry.claim.value.decode(errors="replace"))
+    else:
+        note = note.settled(entry.attempts, 0.0)
+    return JobInfo(
+        shown(id_of(entry.place)),
+        state_of(source, found),
+        value,
+        note.buried_after or entry.attempts,
+        note.error or None,
+        note.worker or None,
+        note.put_at or None,
+        round(due_seconds(entry.place), 3),
+        note.started_at or None,
+        note.failed_at or None,
+    )

@@ -1,0 +1,84 @@
+"""Retries and cancels jobs that the caller has not claimed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvtwist.api.operations import Condition, Delete, Put
+from kvtwist.core.state.commands import OPERATIONS_MAX
+from kvtwist.errors import ConditionsFailed
+from kvtwist.recipes.queues.inspection import Found, entries, located, state_of, version_of_value
+from kvtwist.recipes.queues.layout import Layout, id_of
+from kvtwist.recipes.queues.source import Source
+
+AT_ONCE: Final = OPERATIONS_MAX // 6
+"""So many dead letters move in one batch: each has up to four deletes and two puts."""
+
+
+async def retry(source: Source, stored_id: bytes) -> bool:
+    while found := await located(source, stored_id):
+        if state_of(source, found) in ("waiting", "running"):
+            break
+        with suppress(ConditionsFailed):
+            await _move(source, [found])
+            return True
+    return False
+
+
+async def retry_all(source: Source) -> int:
+    """A job that dies again meanwhile stays dead."""
+    dead, total, jobs = source.layout.dead, 0, list[Found]()
+    await source.read_clock()
+    moved = set[bytes]()
+    async for entry in entries(source.context, dead):
+        if id_of(entry.place) not in moved and not entry.is_claimed:
+            moved.add(id_of(entry.place))
+            jobs.append(Found(dead, entry))
+        if len(jobs) == AT_ONCE:
+            total, jobs = total + await _move_unchanged(source, jobs), []
+    return total + await _move_unchanged(source, jobs)
+
+
+async def cancel(source: Source, stored_id: bytes) -> bool:
+    store = source.context.store
+    while version := await version_of_value(source, stored_id):
+        found, data = await located(source, stored_id), source.layout.data(stored_id)
+        if found is None and source.layout == source.layout.dead:
+            break
+        # A value without a job is left of a copy that was interrupted, and would keep its id.
+        deletes = found.layout.remove(found.entry.place) if found else [Delete(data)]
+        when = [Condition(data, version)]
+        if found is not None and found.entry.job is not None:
+            when.append(Condition(found.entry.job.key, None))
+        with suppress(ConditionsFailed):
+            await store.batch(*deletes, when=when)
+            return True
+    return False
+
+
+async def _move_unchanged(source: Source, jobs: Sequence[Found]) -> int:
+    while jobs:
+        try:
+            await _move(source, jobs)
+            break
+        except ConditionsFailed as error:
+            changed = {each.key for each in error.failures}
+            jobs = [each for each in jobs if each.entry.job and each.entry.job.key not in changed]
+    return len(jobs)
+
+
+async def _move(source: Source, jobs: Sequence[Found]) -> None:
+    """To the end of the queue. A dead letter has all its attempts again."""
+    writes, when, queue = list[Put | Delete](), list[Condition](), Layout(source.layout.prefix)
+    for layout, entry in jobs:
+        assert entry.job is not None
+        note = entry.read_note().settled(entry.attempts, 0.0)
+        note = note.afresh() if layout == layout.dead else note
+        writes += [
+            *layout.leave(entry.place),
+            *queue.enter(source.new_place(id_of(entry.place)), note),
+        ]
+        when.append(Condition(entry.job.key, entry.job.version))
+    await source.context.store.batch(*writes, when=when)
