@@ -162,6 +162,13 @@ class GatewayTests(Turns, TurnCase):
     def make_cluster(self):
         return Gateways(1)
 
+    def test_an_outage_of_the_engine(self):
+        waiting = self.turn(600)
+        self.run_for(1)
+        self.cluster.engine.is_down = True
+        self.run_for(4 * self.context.timeout_seconds)
+        self.failureResultOf(waiting, Unavailable)
+
 
 class RaftTests(Turns, TurnCase):
     def make_cluster(self):
