@@ -506,6 +506,10 @@ class Router:
         """Another node has answered with the leader of the partition of *key*."""
         self._leaders.learn(partition_of(key, len(self._is_owned)), error.leader)
 
+    def call_at(self, seconds: float, call: Callable[[], None]) -> Any:
+        """Returns the timer. *seconds* is on the clock of all deadlines."""
+        return self._reactor.callLater(max(0.0, seconds - self.seconds()), call)
+
     async def next_turn(self) -> None:
         await deferLater(self._reactor, 0, lambda: None)
 

@@ -6,6 +6,7 @@ was done. `kvtwist.node.transactions.recovery` does all that follows.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults
@@ -13,17 +14,22 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from kvtwist.core.state.answers import Answer, Voted, WriteAnswer
 from kvtwist.core.state.plan import join
 from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare, Step
+from kvtwist.core.text import quoted
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest
+from kvtwist.node.transactions.gate import Ticket
 from kvtwist.node.transactions.leaderships import Leadership
-from kvtwist.node.transactions.participant import Participants, queue_ticks
+from kvtwist.node.transactions.participant import QUEUE_PART, Participants, queue_ticks
 from kvtwist.node.transactions.recovery import STEP_SECONDS, Recovery
 
 QUORUM_SECONDS: Final = 0.1
 """A home that has not heard from its quorum for so long asks it while the others vote. Without one,
 its `Commit` would stay in doubt, and their keys locked, for the whole outage."""
+RESERVE_FACTOR: Final = 2
+"""A transaction passes the gate after a wait only with so many times the usual time left. Otherwise
+its deadline could come during its commit, and its outcome would be unknown."""
 
 
 class Tools(NamedTuple):
@@ -55,7 +61,8 @@ class Attempt:
         self._may_lock: dict[int, None] = {}
         self._waiting: Deferred[KvtwistError | None] | None = None
         self._is_proposed = self._is_aborted = False
-        self.began = self._router.seconds()
+        self._ticket: Ticket | None = None
+        self.began = self._admitted_at = self._router.seconds()
         self._deadline = min(request.deadline, self.began + STEP_SECONDS)
 
     def wound(self) -> None:
@@ -67,6 +74,7 @@ class Attempt:
         request.on_abandon = self.wound
         try:
             await self._wait_at_home()  # a key that is stuck there must not cost the others theirs
+            await self._pass_gate()
             led.check_current()
             await self._collect_votes()
             answer = await self._decide()
@@ -90,12 +98,46 @@ class Attempt:
     def _end(self) -> None:
         self._request.on_abandon = None
         del self._led.running[self._index], self._led.busy[self._index]
+        if self._ticket is not None:
+            took_seconds = self._router.seconds() - self._admitted_at
+            self._led.gate.leave(self._ticket, took_seconds if self._is_proposed else None)
 
     def _go_on(self, error: KvtwistError | None) -> None:
-        """End the wait for the votes, or for the keys at home."""
+        """End the wait for the gate, the votes, or the keys at home."""
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
             waiting.callback(error)
+
+    async def _pass_gate(self) -> None:
+        request, gate, router = self._request, self._led.gate, self._router
+        if any(map(self._participants.messenger.is_doubtful, self._others)):
+            return  # it would keep the places of healthy keys while it waits for that partition
+        uses = [use for number in self._others for use in request.parts[number].uses().items()]
+        keys = [key for key, may_change in uses if may_change]
+        ticket = self._ticket = Ticket(keys, request.age, partial(self._go_on, None))
+        if gate.enter(ticket):
+            return
+        busy = request.last_error = KeyLocked(
+            f"too many transactions wait for {quoted(ticket.missing[-1])}, and nothing was done: "
+            "send fewer at once, or give their hot keys one hash tag",
+            home=self._home,
+        )
+
+        def left_seconds() -> float:
+            return self._deadline - router.seconds() - RESERVE_FACTOR * gate.usual_seconds(ticket)
+
+        turn = self._waiting = Deferred()
+        end_seconds = router.seconds() + QUEUE_PART * left_seconds()
+        timer = router.call_at(end_seconds, partial(self._go_on, busy))
+        try:
+            error = await turn
+        finally:
+            if timer.active():
+                timer.cancel()
+        if error is not None or left_seconds() < 0:
+            raise error or busy
+        await self._wait_at_home()
+        self._admitted_at = router.seconds()
 
     # -- votes ----------------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from kvtwist.core.state.answers import TransactionId
 from kvtwist.core.state.transactions import attempt_index
 from kvtwist.errors import NotLeader
 from kvtwist.node.replication.replica import Replica
+from kvtwist.node.transactions.gate import Gate
 
 
 class Running(Protocol):
@@ -52,6 +53,7 @@ class Leadership:
         self.next_question: dict[int, float] = {}
         self._unknown: dict[int, int] = {}  # with a log index at or after that of the decision
         self.had_quorum_at = float("-inf")
+        self.gate = Gate()
         self._count = 0
 
     @property

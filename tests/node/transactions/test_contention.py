@@ -8,11 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Get, Increment, Put
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
-from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.lock_queue import LockQueue
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.transactions import participant
 from kvtwist.node.transactions.ages import Ages
+from kvtwist.node.transactions.gate import PLACES, Gate, Ticket
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.testing import SimulatedCluster
 
@@ -124,6 +125,58 @@ class ContentionTests(Case):
             again = self.all_of(self.kv.transaction(*map(Increment, keys)) for keys in pairs)
             self.assertEqual(again, [(count, count)] * 10)
             self.cluster.advance(8)
+
+
+class HotCountersTests(Case):
+    def test_256_clients(self):
+        """More than can commit in time. One of them writes under a short lock."""
+        clients, ended = [self.cluster.client(timeout_seconds=2) for _ in range(256)], Counter()
+        self.all_of(kv.put("a", "0") for kv in clients)
+        lost, seconds = [], self.cluster.reactor.seconds
+        lock = self.kv.lock("zz", ttl_seconds=1.5, on_lost=lambda: lost.append(1))
+        held, end = self.cluster.run(lock.take()), seconds() + 2
+
+        async def order(kv, number, held=None):
+            while seconds() < end:
+                try:
+                    await kv.transaction(Put(f"o{number}", ""), *map(Increment, "ab"), held=held)
+                    ended["done"] += 1
+                except KvtwistError as error:
+                    ended[type(error)] += 1
+
+        self.entries.clear()
+        work = [order(kv, number) for number, kv in enumerate(clients)]
+        self.all_of(map(Deferred.fromCoroutine, [*work, order(self.kv, "", held)]))
+        self.assertEqual((lost, {*ended}), ([], {"done", KeyLocked}))
+        self.assertLessEqual(self.entries.total(), 6 * ended["done"])
+        self.assertEqual(int(self.cluster.run(self.kv.get("b")).value), ended["done"])
+
+    def test_different_keys_do_not_wait(self):
+        """As 64 workers that finish their jobs with one counter, which is the home."""
+        passed, enter = [], Gate.enter
+        self.patch(Gate, "enter", lambda *a: passed.append(enter(*a)) or passed[-1])
+        self.all_of(self.kv.transaction(Increment("a"), Put(f"{{b}}{n}", "")) for n in range(64))
+        self.assertEqual(passed, [True] * 64)
+
+
+class GateTests(SynchronousTestCase):
+    def test_opposite_orders_and_ages(self):
+        """Each one leaves within its admission, which must not recurse."""
+        gate, order = Gate(), []
+
+        def ticket(keys, age):
+            made = Ticket(keys, age, lambda: order.append(age) or gate.leave(made, 0.1))
+            return made
+
+        holders = [ticket([b"a", b"b"], 0) for _ in range(PLACES)]
+        self.assertTrue(all(map(gate.enter, holders)))
+        waiters = [ticket([b"a", b"b"][:: (-1) ** age], age) for age in range(2000, 0, -1)]
+        self.assertFalse(any(map(gate.enter, waiters)))
+        gate.leave(waiters[0], None)
+        for each in holders:
+            gate.leave(each, 0.1)
+        self.assertEqual(order, [*range(1, 2000)])
+        self.assertFalse(any(vars(gate).values()))
 
 
 class OutageTests(Case):
