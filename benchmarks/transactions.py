@@ -1,8 +1,8 @@
 """Measures atomic reads, and transactions that contend for keys, on three durable nodes.
 
 Each client has its own connections, the default timeout, and one request in flight. Only the
-writers under a lock share a client, which holds it. To measure the compiled build, run this with
-its Python.
+callers of update-1-client share a client, and the writers under a lock, which it holds. To measure
+the compiled build or another release, run this with its Python.
 """
 
 from __future__ import annotations
@@ -33,7 +33,16 @@ from harness.script import Failed, script, seconds
 from kvtwist.client import Client, Get, Increment, Put
 from kvtwist.errors import KvtwistError
 
-ROWS = ("read", "stock", "two-counters", "held", "multi", "multi-2-proxies")
+ROWS = (
+    "read",
+    "stock",
+    "two-counters",
+    "update",
+    "update-1-client",
+    "held",
+    "multi",
+    "multi-2-proxies",
+)
 CLIENTS = (1, 8, 64, 256)
 CONNECTIONS = (1, 8, 32, 64, 256)
 AT_ONCE = 500
@@ -157,6 +166,8 @@ class Bench:
             "read": (self._read, (1, 64)),
             "stock": (partial(self._orders, 1), CLIENTS),
             "two-counters": (partial(self._orders, 2), CLIENTS),
+            "update": (partial(self._updates, False), CLIENTS),
+            "update-1-client": (partial(self._updates, True), CLIENTS),
             "held": (self._held, CLIENTS),
             "multi": (partial(self._multi, proxies[:1]), CONNECTIONS),
             "multi-2-proxies": (partial(self._multi, proxies), CONNECTIONS),
@@ -217,6 +228,16 @@ class Bench:
         with ExitStack() as stack:
             clients = await self._clients(stack, number)
             await self._measure(name, [partial(order, each) for each in clients])
+
+    async def _updates(self, is_shared: bool, name: str, number: int) -> None:
+        key = self._key("number")
+
+        def update(client: Client) -> Awaitable[object]:
+            return client.update_json(key, lambda value: value + 1, 0)
+
+        with ExitStack() as stack:
+            clients = [self._client] * number if is_shared else await self._clients(stack, number)
+            await self._measure(name, [partial(update, each) for each in clients])
 
     async def _held(self, name: str, number: int, is_once: bool = False) -> None:
         lock = self._client.lock(self._key("lock"))

@@ -72,8 +72,8 @@ from kvtwist.client.successor import Successor
 from kvtwist.client.take_turn import take_turn
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, endless_lock
-from kvtwist.client.turns import Turns
-from kvtwist.client.updates import Update
+from kvtwist.client.update_rounds import UpdateLines
+from kvtwist.client.updates import Update, UpdateMany, UpdateOne
 from kvtwist.client.user_functions import result_of_call
 from kvtwist.client.waits import KeyWaits
 from kvtwist.client.watch import Watch, WatchedCluster
@@ -174,7 +174,7 @@ class Client(Recipes):
         self._locks: dict[bytes, object] = {}
         self._reactor = reactor
         self._random = random
-        self._seconds = seconds = elapsed_clock(reactor)
+        seconds = elapsed_clock(reactor)
         self._timeout_seconds = checked_timeout(timeout_seconds)
         self._consistency = checked_consistency(consistency)
         self._links = Links(
@@ -192,7 +192,7 @@ class Client(Recipes):
         self._transactions = Transactions(
             self._runner, self._calls, reads, self._timeout_seconds, self._locks
         )
-        self._turns = Turns(reactor)
+        self._updates = UpdateLines(self._links.timeouts)
         self._waits = KeyWaits(self._runner, self._calls)
         self._origin: Client | None = None  # of a view: it must not count as dropped
         self._followers: list[Follower] = []
@@ -445,14 +445,17 @@ class Client(Recipes):
         If another client writes the key at the same time, *change* is called again with the new
         record. So it should do nothing but compute the value.
 
+        Concurrent calls of one client share a read and a write. *change* may then get the result of
+        the call before it, as a record with version 0.
+
         If other clients are always faster, the method fails with `VersionMismatch` when its time is
         up.
 
         :param ttl_seconds: the new time to live. ``None``: the key expires as before.
         """
         checked_function("change", change)
-        update = self._update(ttl_seconds, held)
-        return self._started(update.one(checked_bytes("key", key), partial(result_of_call, change)))
+        key, ask = checked_bytes("key", key), partial(result_of_call, change)
+        return self._update(UpdateOne(self._transactions, ttl_seconds, held, key, ask))
 
     def update_many(
         self,
@@ -471,10 +474,13 @@ class Client(Recipes):
         also if it has raised an exception. When the time is up, that is `ConditionsFailed`.
         """
         checked_function("function", function)
-        update, unique = self._update(ttl_seconds, held), _unique_keys("update", keys)
-        as_bytes = {key: checked_bytes("key", key) for key in unique}
-        read = partial(self._get_many, unique, None, update.deadline)
-        return self._started(update.many(self._turns, as_bytes, read, function))
+        given = {key: checked_bytes("key", key) for key in _unique_keys("update", keys)}
+
+        def read(keys: list[bytes], deadline: float) -> Deferred[dict[bytes, Record | None]]:
+            return self._get_many(keys, None, deadline)
+
+        update = UpdateMany(self._transactions, ttl_seconds, held, given, function, read)
+        return self._update(update)
 
     def get_json(
         self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
@@ -528,9 +534,10 @@ class Client(Recipes):
                 raise TypeError("change must return the new value, not None")
             return to_json("the result of change", value)
 
-        update = self._update(ttl_seconds, held)
-        updating: Deferred[Any] = self._started(update.one(checked_bytes("key", key), change_text))
-        return updating.addCallback(lambda record: from_json(key, record.value))
+        update = UpdateOne(
+            self._transactions, ttl_seconds, held, checked_bytes("key", key), change_text
+        )
+        return self._update(update).addCallback(lambda record: from_json(key, record.value))
 
     def get_many(
         self, keys: Iterable[KeyOrText], *, consistency: Consistency | None = None
@@ -864,11 +871,10 @@ class Client(Recipes):
             take_turn=partial(take_turn, store._watched_cluster(), self._pages),
         )
 
-    def _update(self, ttl_seconds: Duration | None, held: HeldLock | None) -> Update:
-        checked_ttl(ttl_seconds)
-        check_held(held)
-        deadline = self._seconds() + self._timeout_seconds
-        return Update(self._transactions, ttl_seconds, held, self._seconds, deadline)
+    def _update(self, update: Update) -> Deferred[Any]:
+        checked_ttl(update.ttl_seconds)
+        check_held(update.held)
+        return self._updates.run(update).addBoth(self._ended)
 
     def _get_many(
         self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None

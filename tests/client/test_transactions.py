@@ -173,19 +173,16 @@ class UpdateManyTests(Case):
         self.failure(CancelledError, updating)
 
     def test_queue_of_one_client(self):
-        """Its calls do not conflict. Those that get no turn in time have changed nothing."""
+        """Its calls do not conflict, and more of them than turns end in time."""
         calls, kv = [], self.client.with_timeout(0.5)
 
         def counted(records):
             calls.append(records)
             return transfer(records)
 
-        updating = [kv.update_many(["alice", "bob"], counted) for _ in range(100)]
-        outcomes = self.result(DeferredList(updating, consumeErrors=True))
-        errors = [each.type for is_done, each in outcomes if not is_done]
-        self.assertEqual({*errors}, {Unavailable})
-        self.assertEqual([len(calls), int(self.get("bob"))], [100 - len(errors)] * 2)
-        self.assertEqual(kv._turns._locks, {})
+        self.result(gatherResults([kv.update_many(["alice", "bob"], counted) for _ in range(100)]))
+        self.assertEqual([len(calls), int(self.get("bob"))], [100, 100])
+        self.assertEqual(kv._updates._lines, {})
 
     def test_close_with_a_long_queue(self):
         updating = [self.client.update_many(["alice", "bob"], transfer) for _ in range(1000)]

@@ -1,0 +1,223 @@
+"""Concurrent updates of the same keys share a read and a commit, and each gets its own result."""
+
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
+from twisted.python.failure import Failure
+
+from kvtwist import blocking
+from kvtwist.client import update_rounds
+from kvtwist.client.updates import UpdateOne
+from kvtwist.client.user_functions import Elsewhere
+from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable, VersionMismatch
+from kvtwist.node.replication.replica import Replica
+from tests.client.test_forms import NodeCase
+from tests.recipes.case import RecipeCase, simulated, together
+
+
+def add(record):
+    return str(int(record.value) + 1 if record else 1)
+
+
+async def outcomes(calls):
+    ended = await DeferredList(calls, consumeErrors=True)
+    return [each.type if isinstance(each, Failure) else each for _, each in ended]
+
+
+class RoundTests(RecipeCase):
+    def setUp(self):
+        super().setUp()
+        self.result(self.kv.put("n", "0"))
+        self.entries, submit = [], Replica.submit_write
+        self.patch(Replica, "submit_write", lambda *a: self.entries.append(a[1]) or submit(*a))
+
+    def tearDown(self):
+        self.cluster.run(0.1)
+        self.assertEqual(self.kv._updates._lines, {})
+
+    def lead(self):
+        """A call that has a round of its own. The next ones share the second."""
+        return self.kv.update("n", add)
+
+    def count(self, kv=None, **options):
+        return (kv or self.kv).update_json("n", lambda number: number + 1, **options)
+
+    @simulated
+    async def test_256_callers(self):
+        records = await gatherResults([self.kv.update("n", add) for _ in range(256)])
+        self.assertEqual([int(each.value) for each in records], [*range(1, 257)])
+        versions = [each.version for each in records]
+        self.assertEqual((versions, len(self.entries)), (sorted({*versions}), 3))
+        self.assertEqual(await self.kv.get("n"), records[-1])
+        with self.assertRaises(VersionMismatch):
+            await self.kv.compare_and_set("n", "", records[-2].version)
+
+    @simulated
+    async def test_256_callers_of_update_many(self):
+        def both(records):
+            return {key: add(each) for key, each in records.items()}
+
+        calls = [self.kv.update_many(["n", "b"], both) for _ in range(255)]
+        last = await self.kv.update_many([b"b", b"n"], both)
+        self.assertEqual(last, {b"b": b"256", b"n": b"256"})
+        self.assertEqual([int(each["b"]) for each in await gatherResults(calls)], [*range(1, 256)])
+        self.assertLess(len(self.entries), 10)
+
+    @simulated
+    async def test_rivals_in_other_clients(self):
+        numbers = await gatherResults([self.count(kv) for kv in (self.kv, self.other) * 100])
+        self.assertEqual(sorted(numbers), [*range(1, 201)])
+
+    @simulated
+    async def test_ttls_deletions_and_exceptions(self):
+        kv = self.kv
+        _, kept, failed, later, deleted, absent, new = await outcomes(
+            [
+                self.lead(),
+                kv.update("n", add, ttl_seconds=60),
+                kv.update("n", lambda _: 1 / 0),
+                kv.update("n", add),
+                kv.update("n", lambda _: None),
+                kv.update("n", lambda record: record),
+                kv.update("n", add),
+            ]
+        )
+        self.assertEqual((kept.ttl_seconds, later.ttl_seconds, later.value), (60, 60, b"3"))
+        self.assertEqual((failed, deleted, absent), (ZeroDivisionError, None, None))
+        self.assertEqual((await kv.get("n"), new.ttl_seconds, len(self.entries)), (new, None, 2))
+
+    @simulated
+    async def test_an_exception_counts_only_if_its_record_was_committed(self):
+        def overtaken(record):
+            if record.value == b"1":
+                self.kv.put("n", "10")
+            return add(record)
+
+        def refuses_two(number):
+            return 1 / 0 if number == 2 else number + 1
+
+        calls = [self.lead(), self.kv.update("n", overtaken), self.kv.update_json("n", refuses_two)]
+        self.assertEqual((await outcomes(calls))[2], 12)
+
+    @simulated
+    async def test_a_refusal_is_only_for_its_cause(self):
+        calls = [self.count() for _ in range(4)]
+        calls.append(self.kv.update("n", lambda _: bytes(17 << 20)))
+        self.assertEqual(await outcomes([*calls, self.count()]), [1, 2, 3, 4, TooLarge, 5])
+
+    @simulated
+    async def test_large_values_fill_a_round(self):
+        self.patch(update_rounds, "ROUND_BYTES_MAX", 2000)
+        await gatherResults([self.kv.update("n", lambda _: bytes(1000)) for _ in range(7)])
+        self.assertEqual(len(self.entries), 4)
+
+    @simulated
+    async def test_each_has_its_own_fence_and_prefix(self):
+        good, lost = await self.kv.lock("{n}a").take(), await self.kv.lock("{n}b").take()
+        await self.other.delete("{n}b")
+        view = self.kv.with_prefix("n").update_json("", lambda number: number + 1)
+        calls = [view, self.count(held=lost), self.count(), self.count(held=good)]
+        calls.append(self.kv.with_prefix("n").update_json("", lambda number: number + 1))
+        self.assertEqual(await outcomes(calls), [1, LockLost, 2, 3, 4])
+
+    @simulated
+    async def test_a_cancelled_call_is_not_committed(self):
+        """One waits still. The function of the other has run."""
+
+        def cancels(number):
+            computed.cancel()
+            return number + 1
+
+        first, waiting, computed = self.count(), self.count(), self.count()
+        last = self.kv.update_json("n", cancels)
+        waiting.cancel()
+        ended = await outcomes([first, waiting, computed, last])
+        self.assertEqual(ended, [1, CancelledError, CancelledError, 2])
+
+    @simulated
+    async def test_each_has_its_own_deadline(self):
+        """The short one ends on time, and does not cut the request of the long one short."""
+        hasty, commit = self.kv.with_timeout(0.3), UpdateOne.commit
+
+        async def slow(update, read, writes, *rest):
+            await self.sleep(1 if len(writes) > 1 else 0)
+            return await commit(update, read, writes, *rest)
+
+        self.patch(UpdateOne, "commit", slow)
+        began, calls = self.now, [self.count(), self.count(hasty), self.count()]
+        self.assertEqual(await outcomes(calls[:2]), [1, OutcomeUnknown])
+        self.assertLess(self.now - began, 0.4)
+        self.assertEqual(await calls[2], 3)
+
+    @simulated
+    async def test_an_outage(self):
+        with self.cut_off(self.kv):
+            calls = [self.count(self.kv.with_timeout(each)) for each in (2, 0.3, 2, 1)]
+            began = self.now
+            self.assertEqual(await outcomes(calls[1:2]), [Unavailable])
+            self.assertLess(self.now - began, 0.5)
+            self.assertEqual(await outcomes([calls[0], *calls[2:]]), [Unavailable] * 3)
+        await self.sleep(1)
+
+    @simulated
+    async def test_a_function_that_hangs_on_another_thread(self):
+        """The others go on, and it is called again with their result."""
+        hanging, seen = Elsewhere(), []
+
+        def slow(number):
+            seen.append(number)
+            return number + 1 if len(seen) > 1 else hanging
+
+        calls = [self.count(), self.count(), self.kv.update_json("n", slow), self.count()]
+        self.assertEqual(await outcomes([*calls[:2], calls[3]]), [1, 2, 3])
+        hanging.callback((3,))
+        self.assertEqual((await calls[2], seen), (4, [2, 3]))
+
+    @simulated
+    async def test_a_request_that_hangs(self):
+        """As that with a lock in a partition that is down."""
+        read = self.patch(UpdateOne, "read", lambda *_: Deferred())
+        stuck = self.count()
+        read.restore()
+        self.assertEqual(await self.count(), 1)
+        stuck.cancel()
+        self.assertEqual(await outcomes([stuck]), [CancelledError])
+
+
+class ManyClientsTests(RecipeCase):
+    @simulated
+    async def test_no_old_call_starves(self):
+        clients = [self.new_client() for _ in range(256)]
+        await gatherResults([kv.put("n", "0") for kv in clients])
+        end, ended = self.now + 2, []
+
+        async def work(kv):
+            while self.now < end:
+                ended.extend(await outcomes([kv.update("n", add)]))
+
+        await together(map(work, clients))
+        self.assertNotIn(VersionMismatch, ended)
+
+
+class ThreadTests(NodeCase):
+    def setUp(self):
+        super().setUp()
+        self.kv = self.enterContext(blocking.Client(self.node.peers, timeout_seconds=60))
+
+    def test_many_threads(self):
+        with ThreadPoolExecutor(32) as pool:
+            records = [*pool.map(lambda _: self.kv.update("n", add), range(128))]
+        self.assertEqual(sorted(int(each.value) for each in records), [*range(1, 129)])
+
+    def test_nested(self):
+        self.patch(update_rounds, "PATIENCE_PART", 0.001)
+        has_nested = Event()
+
+        def outer(record):
+            if not has_nested.is_set():
+                has_nested.set()
+                self.kv.update("n", add)
+            return add(record)
+
+        self.assertEqual(self.kv.update("n", outer).value, b"2")
