@@ -267,12 +267,13 @@ def main() -> None:
     add("--rows", nargs="+", choices=ROWS, default=ROWS, metavar="ROW", help=", ".join(ROWS))
     add("--clients", nargs="+", type=int, metavar="N", help="these and 1, instead of the sweep")
     add("--seconds", type=seconds, default=2.0, metavar="S", help="for each line (2)")
+    add("--commit", default="", help="run the nodes of that commit")
     options, about = parser.parse_args(), facts()
     if options.clients and min(options.clients) < 1:
         parser.error("--clients must be positive")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with script(), Nodes.running() as nodes:
+    with script(), Nodes.running(commit=options.commit) as nodes:
         has_proxies = any(name.startswith("multi") for name in options.rows)
         proxies = [nodes.proxy()[1] for _ in range(2 * has_proxies)]
         react(lambda reactor: Bench(reactor, nodes, options).run(proxies))

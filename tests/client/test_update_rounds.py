@@ -10,6 +10,7 @@ from kvtwist import blocking
 from kvtwist.client import update_rounds
 from kvtwist.client.updates import UpdateOne
 from kvtwist.client.user_functions import Elsewhere
+from kvtwist.core.state.steps import Commit
 from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable, VersionMismatch
 from kvtwist.node.replication.replica import Replica
 from tests.client.test_forms import NodeCase
@@ -62,7 +63,7 @@ class RoundTests(RecipeCase):
         last = await self.kv.update_many([b"b", b"n"], both)
         self.assertEqual(last, {b"b": b"256", b"n": b"256"})
         self.assertEqual([int(each["b"]) for each in await gatherResults(calls)], [*range(1, 256)])
-        self.assertLess(len(self.entries), 10)
+        self.assertEqual([*map(type, self.entries)].count(Commit), 3)
 
     @simulated
     async def test_rivals_in_other_clients(self):
