@@ -208,6 +208,9 @@ class Client(Recipes):
         self._successor = Successor(self._links, connect_anew)
         close_when_dropped(self, reactor, self._links, self._runner)
 
+    def __repr__(self) -> str:
+        return client_repr(self, self._links.named, self._prefix)
+
     @property
     def is_inherited(self) -> bool:
         """Whether the process was forked after this client had connected. Then it cannot be used
@@ -586,13 +589,15 @@ class Client(Recipes):
         unique_keys = _unique_keys("delete", keys)
         return self._send_bulk(commands.DeleteMany, unique_keys, (self._whole(unique_keys),), {})
 
-    def delete_prefix(self, prefix: bytes | str) -> Deferred[int]:
+    def delete_prefix(self, prefix: bytes | str, *, helper_keys: bool = True) -> Deferred[int]:
         """Remove all keys that begin with *prefix*, which must not be empty. Returns their number.
 
         This is not atomic: a key that is written meanwhile may stay. If the method fails after it
         has removed some keys, the error is `OutcomeUnknown`. Call it again for the rest.
+
+        :param helper_keys: as for `scan`. ``False`` spares the jobs of a queue.
         """
-        items = self.scan(checked_prefix_to_delete(prefix), keys_only=True)
+        items = self.scan(checked_prefix_to_delete(prefix), keys_only=True, helper_keys=helper_keys)
         return self._started(delete_keys(items, self.delete_many))
 
     def count(
@@ -656,6 +661,7 @@ class Client(Recipes):
         *,
         after: bytes | None = None,
         timeout_seconds: Duration | None = None,
+        helper_keys: bool = True,
     ) -> Watch:
         """Follow the changes of all keys that begin with *prefix*::
 
@@ -678,14 +684,19 @@ class Client(Recipes):
         :param after: the ``cursor`` of an earlier watch or scan. The watch goes on from there.
         :param timeout_seconds: if no change comes for so long, it raises `TimeoutError`, and can be
             continued.
+        :param helper_keys: as for `scan`.
         """
         cluster = self._watched_cluster()
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         position = Position() if after is None else read_cursor(after)
-        return Watch(checked_bytes("prefix", prefix), position, cluster, seconds)
+        return Watch(checked_bytes("prefix", prefix), position, cluster, seconds, helper_keys)
 
     def mirror(
-        self, prefix: bytes | str = b"", *, on_change: Callable[[Change], object] | None = None
+        self,
+        prefix: bytes | str = b"",
+        *,
+        on_change: Callable[[Change], object] | None = None,
+        helper_keys: bool = True,
     ) -> Deferred[Mirror]:
         """A local copy of all keys that begin with *prefix*, which follows their changes::
 
@@ -697,11 +708,13 @@ class Client(Recipes):
 
         :param on_change: called after each change of the copy, also for its first keys. It runs on
             the event loop, so it must not block. Blocking clients have a thread for these.
+        :param helper_keys: as for `scan`.
         """
         if on_change is not None:
             checked_function("on_change", on_change)
         follower = Follower(
             checked_bytes("prefix", prefix),
+            helper_keys,
             on_change,
             self,
             self._latest,
@@ -981,6 +994,13 @@ def _tls(cert: str | PathLike[str] | None, insecure: bool) -> Tls | None:
         raise TypeError(f"cert is the path of a file, not {type(cert).__name__}")
     path = cert or os.environ.get(CERT_VARIABLE)
     return Tls(Path(path)) if path else None
+
+
+def client_repr(client: object, peers: Iterable[Address | str], prefix: bytes) -> str:
+    """It does not name the certificate."""
+    package = ".".join(type(client).__module__.split(".")[:2])
+    view = f" prefix={prefix!r}" if prefix else ""
+    return f"<{package}.{type(client).__name__} peers={','.join(map(str, peers))!r}{view}>"
 
 
 def peer_addresses(peers: str | Iterable[str] | None) -> tuple[Address, ...]:

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
-from kvtwist.client.client import TIMEOUT_SECONDS, Client, peer_addresses
+from kvtwist.client.client import TIMEOUT_SECONDS, Client, client_repr, peer_addresses
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.client.prefixes import checked_prefix
 from kvtwist.client.sending.links import abandon
@@ -73,6 +73,9 @@ class LoopClient:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._made: Client | None = None
         self._origin: LoopClient | None = None
+
+    def __repr__(self) -> str:
+        return client_repr(self, self._peers, self._prefix)
 
     def with_timeout(self, timeout_seconds: Duration) -> Self:
         """This client with another timeout: ``kv.with_timeout(0.2).get("key")``.

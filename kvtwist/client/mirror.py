@@ -37,8 +37,8 @@ _log = Logger(namespace="kvtwist.client")
 class Source(Protocol):
     """What a follower needs of a client."""
 
-    def scan(self, prefix: bytes) -> Scan: ...
-    def watch(self, prefix: bytes, *, after: bytes | None) -> Watch: ...
+    def scan(self, prefix: bytes, *, helper_keys: bool) -> Scan: ...
+    def watch(self, prefix: bytes, *, after: bytes | None, helper_keys: bool) -> Watch: ...
 
 
 class Follower:
@@ -52,6 +52,7 @@ class Follower:
     def __init__(
         self,
         prefix: bytes,
+        helper_keys: bool,
         on_change: Callable[[Change], object] | None,
         client: Source,
         successor: Callable[[], Awaitable[Source]],
@@ -64,6 +65,7 @@ class Follower:
         self.links = links
         self._versions: dict[bytes, int] = {}
         self._prefix = prefix
+        self._helper_keys = helper_keys
         self._on_change = on_change
         self._client = client
         self._successor = successor
@@ -110,7 +112,8 @@ class Follower:
 
     async def _scan(self) -> bytes | None:
         """Replace the copy. Returns the cursor."""
-        scan, values, versions = self._client.scan(self._prefix), {}, {}
+        scan = self._client.scan(self._prefix, helper_keys=self._helper_keys)
+        values, versions = {}, {}
         async for item in scan:
             values[item.key], versions[item.key] = item.value, item.version
         old_values, old_versions = self.values, self._versions
@@ -124,7 +127,7 @@ class Follower:
         return scan.cursor
 
     async def _watch(self, cursor: bytes | None) -> None:
-        watch = self._client.watch(self._prefix, after=cursor)
+        watch = self._client.watch(self._prefix, after=cursor, helper_keys=self._helper_keys)
         try:
             async for change in watch:
                 if self.is_closed:

@@ -21,6 +21,7 @@ from kvtwist.client.watch_backlog import Backlog
 from kvtwist.client.watch_polls import KINDS, Polls, WatchedCluster
 from kvtwist.core.state import changes
 from kvtwist.core.text import quoted
+from kvtwist.recipes.arguments import HELPER_KEY
 from kvtwist.wire.commands import Get
 
 __all__ = ["Change", "Watch", "WatchedCluster", "close_with"]
@@ -37,10 +38,16 @@ class Watch(AsyncIterator[Change]):
     """
 
     def __init__(
-        self, prefix: bytes, position: Position, cluster: WatchedCluster, wait_seconds: float
+        self,
+        prefix: bytes,
+        position: Position,
+        cluster: WatchedCluster,
+        wait_seconds: float,
+        helper_keys: bool = True,
     ) -> None:
         self._prefix = prefix
         self._wait_seconds = wait_seconds
+        self._helper_keys = helper_keys
         self._cluster = cluster
         self._backlog = Backlog(position)
         self._polls = Polls(cluster.hidden + prefix, self._backlog, cluster)
@@ -111,12 +118,14 @@ class Watch(AsyncIterator[Change]):
         )
 
     async def _take(self, first: changes.Change) -> Change | None:
-        """The first change of the backlog; ``None`` if the program gets a later one instead.
+        """The first change of the backlog; ``None`` if the program gets a later one, or none.
 
         It stays there until its value has come, because the program may cancel the call.
         """
         (version, kind, key, value), cluster = first, self._cluster
-        if value is None:
+        if not self._helper_keys and HELPER_KEY.search(key):
+            value = None
+        elif value is None:
             reading = cluster.runner.request(Get, {"key": key}, cluster.timeout_seconds)
             (record,) = await reading.addCallback(lambda each: [each])  # no tuple: see `scan.py`
             if record is not None and record.version == version:

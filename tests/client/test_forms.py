@@ -359,6 +359,14 @@ class BlockingTests(Suite, NodeCase):
         with blocking.Client(self.node.peers) as kv:
             self.assertEqual(kv.update("fig", lambda _: str(kv.get("kiwi"))).value, b"None")
 
+    def test_repr(self) -> None:
+        """It has the peers and the prefix, and not the certificate."""
+        for form in (aio, blocking):
+            kv = form.Client("127.0.0.1:1,db:2", cert="secret.pem")
+            begin = f"<{form.__name__}.Client peers='127.0.0.1:1,db:2'"
+            self.assertEqual(repr(kv), f"{begin}>")
+            self.assertEqual(repr(kv.with_prefix("a/")), f"{begin} prefix=b'a/'>")
+
     def test_peers_of_the_environment(self) -> None:
         """``KVTWIST_PEERS`` names the nodes, as for kvcli."""
         with mock.patch.dict("os.environ", KVTWIST_PEERS=self.node.peers), blocking.Client() as kv:

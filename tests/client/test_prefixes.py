@@ -16,6 +16,7 @@ class PrefixTests(RecipeCase):
         self.assertEqual(await kv.wait("a", 0), await kv.get("a"))
         await kv.compare_and_set("a", "2", version)
         await kv.increment("a")
+        self.assertRegex(repr(kv), r"^<kvtwist.client.Client peers='[\d.:]+' prefix=b'.+'>$")
         await kv.update_json("a", lambda number: number + 1)
         await kv.update_many(["a", "b"], lambda found: {"b": found["a"].value})
         await kv.put_many(dict.fromkeys(("c", "d", "e1"), ""))

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 AT_ONCE: Final = 1000
 """So many keys are written together."""
 
-_helper_keys_option = click.option(
+helper_keys_option = click.option(
     "--no-helper-keys",
     is_flag=True,
     help="Leave out the keys that locks, semaphores and queues write for themselves.",
@@ -68,7 +68,7 @@ def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> b
     help="List one level: keys with TEXT after PREFIX come as one folder, which has no value.",
 )
 @_snapshot_option
-@_helper_keys_option
+@helper_keys_option
 @json_too
 async def scan(
     client: Client,
@@ -118,7 +118,7 @@ async def scan(
 @bytes_argument("prefix", default="")
 @_start_option
 @_end_option
-@_helper_keys_option
+@helper_keys_option
 @json_too
 async def count(
     client: Client,
@@ -148,14 +148,20 @@ async def count(
 @data_command()
 @bytes_argument("prefix", default="")
 @_snapshot_option
+@helper_keys_option
 @json_too
-async def export(client: Client, _: Printer, prefix: bytes, snapshot: bool) -> int:
+async def export(
+    client: Client, _: Printer, prefix: bytes, snapshot: bool, no_helper_keys: bool
+) -> int:
     """Write the keys with PREFIX as JSON lines.
 
     `kvcli import` reads them again, also into another cluster. Without --snapshot, keys that are
     written meanwhile may be missing. This is no backup: see `kvcli backup`.
     """
-    return await scan(client, Printer(as_json=True), prefix, False, None, snapshot=snapshot)
+    printer = Printer(as_json=True)
+    return await scan(
+        client, printer, prefix, False, None, no_helper_keys=no_helper_keys, snapshot=snapshot
+    )
 
 
 @data_command()
@@ -164,6 +170,7 @@ async def export(client: Client, _: Printer, prefix: bytes, snapshot: bool) -> i
 @click.option(
     "--for", "seconds", type=TIME_TO_LIVE, metavar="TIME", help="Exit with 0 after this time."
 )
+@helper_keys_option
 @json_too
 async def watch(
     client: Client,
@@ -171,6 +178,7 @@ async def watch(
     key: bytes | None = None,
     prefix: str | None = None,
     seconds: float | None = None,
+    no_helper_keys: bool = False,
 ) -> int:
     """Print each change of KEY, until Ctrl-C.
 
@@ -182,7 +190,8 @@ async def watch(
 
     from kvtwist.cli.run import running_reactor
 
-    changes = client.watch(os.fsencode(prefix or "") if key is None else key)
+    watched = os.fsencode(prefix or "") if key is None else key
+    changes = client.watch(watched, helper_keys=not no_helper_keys)
     async with aclosing(changes):
         printing = defer.Deferred.fromCoroutine(_print_changes(changes, printer, key))
         if seconds is not None:
@@ -214,7 +223,7 @@ async def _print_changes(
         printer.flush()  # a signal ends the process, and would lose the line
 
 
-async def delete_all(client: Client, printer: Printer, prefix: bytes) -> int:
+async def delete_all(client: Client, printer: Printer, prefix: bytes, helper_keys: bool) -> int:
     """Delete all keys that begin with *prefix*, as `Client.delete_prefix` does, with progress.
 
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
@@ -235,7 +244,7 @@ async def delete_all(client: Client, printer: Printer, prefix: bytes) -> int:
         return existed
 
     try:
-        await delete_keys(client.scan(prefix, keys_only=True), delete)
+        await delete_keys(client.scan(prefix, keys_only=True, helper_keys=helper_keys), delete)
     finally:
         progress.clear()
     if printer.as_json:

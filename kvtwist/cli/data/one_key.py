@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
-from kvtwist.cli.data.many_keys import delete_all
+from kvtwist.cli.data.many_keys import delete_all, helper_keys_option
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import bytes_argument, json_too
 from kvtwist.cli.quantities import TIME_TO_LIVE
@@ -132,6 +132,7 @@ def deletion_question(prefix: str | None, **_: object) -> str | None:
 @click.argument("key", required=False, callback=key_unless_prefix)
 @_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
+@helper_keys_option
 @json_too
 async def delete(
     client: Client,
@@ -139,6 +140,7 @@ async def delete(
     key: bytes | None = None,
     version: int | None = None,
     prefix: str | None = None,
+    no_helper_keys: bool = False,
 ) -> int:
     """Delete KEY; exit with 1 if there is none.
 
@@ -148,7 +150,9 @@ async def delete(
     if key is None:
         if version is not None:
             raise ConfigurationError("--version is that of one key: it does not go with --prefix")
-        return await delete_all(client, printer, os.fsencode(prefix or ""))
+        return await delete_all(client, printer, os.fsencode(prefix or ""), not no_helper_keys)
+    if no_helper_keys:
+        raise ConfigurationError("--no-helper-keys is for --prefix: it does not go with KEY")
     deleted = await client.delete(key, version=version)
     if printer.as_json:
         printer.object({**json_of("key", key), "deleted": deleted})

@@ -73,12 +73,25 @@ class OptionTests(ShellCase):
             self.assertEqual(self.typed(line), (0, out, ""), line)
         self.assertIn("--start is a whole key", self.typed("scan a --start 2")[2])
 
+    def test_no_helper_keys(self):
+        self.result_of(self.client.put_many({"b1": "", "b:kvtwist-waiter": ""}))
+        self.assertEqual(self.typed("export b")[1].count("\n"), 2)
+        self.assertEqual(self.typed("export b --no-helper-keys")[1].count("\n"), 1)
+        self.assertEqual(self.typed("delete --prefix b --no-helper-keys")[1], "1 key deleted\n")
+        self.assertEqual(self.typed("delete --prefix b")[1], "1 key deleted\n")
+
     def test_watch_with_a_time_limit(self):
         host = self.cluster.network.host(CLIENT_IP)
         self.patch(internet, "reactor", host)
         for seconds in (1, 2, 3):
             host.callLater(seconds, self.client.put, "a", str(seconds))
         self.assertEqual(self.typed("watch a --for 2.5"), (0, "put\ta\t1\nput\ta\t2\n", ""))
+
+    def test_watch_without_helper_keys(self):
+        host = self.cluster.network.host(CLIENT_IP)
+        self.patch(internet, "reactor", host)
+        host.callLater(1, self.client.put_many, {"a": "1", "a:kvtwist-waiter": ""})
+        self.assertEqual(self.typed("watch --prefix a --for 2 --no-helper-keys")[1], "put\ta\t1\n")
 
     def test_watch_that_never_began(self):
         """Exit code 0 would say that nothing has changed."""
