@@ -17,8 +17,9 @@ from typing import Any, Self, cast
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.aio.blocks import decorating
 from kvtwist.aio.calls import awaited, wrapped
-from kvtwist.aio.recipes import Election, Job, Leader, Loss, Queue, entered
+from kvtwist.aio.recipes import Election, Job, Leader, Lock, Loss, Queue, entered
 from kvtwist.api.operations import checked_bytes
 from kvtwist.client import (
     BatchResult,
@@ -177,8 +178,9 @@ class Client(LoopClient):
     mirror = awaited(Core.mirror)
     scan = wrapped(Core.scan, Scan)
     watch = wrapped(Core.watch, Watch)
-    register = wrapped(Core.register, entered)
+    register = decorating(wrapped(Core.register, entered))
 
+    @decorating
     def lock(
         self,
         key: bytes | str,
@@ -201,8 +203,9 @@ class Client(LoopClient):
         lock = self._core().lock(
             key, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, value=value, on_lost=loss
         )
-        return loss.ends(lock)
+        return loss.ends_as(lock, Lock)
 
+    @decorating
     def lease(
         self,
         *,
@@ -214,6 +217,7 @@ class Client(LoopClient):
         loss = Loss(on_lost, cancel)
         return loss.ends(self._core().lease(ttl_seconds=ttl_seconds, on_lost=loss))
 
+    @decorating
     def semaphore(
         self,
         name: bytes | str,
@@ -229,7 +233,7 @@ class Client(LoopClient):
         permit = self._core().semaphore(
             name, limit, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
         )
-        return loss.ends(permit)
+        return loss.ends_as(permit, Lock)
 
     def election(self, key: bytes | str) -> Election:
         """As `kvtwist.client.Client.election`."""

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from contextvars import copy_context
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from kvtwist import client as core
+from kvtwist.aio.blocks import decorating
 from kvtwist.aio.calls import awaited, wrapped
 from kvtwist.aio.work import start, work_until_stopped
 from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation, TransactionResult
@@ -34,7 +35,7 @@ _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
 
 
-class _Block(AbstractAsyncContextManager[_Wrapped], AsyncContextDecorator):
+class _Block(AbstractAsyncContextManager[_Wrapped]):
     def __init__(
         self, block: AbstractAsyncContextManager[_Wrapped], acquisition: Acquisition[Any]
     ) -> None:
@@ -108,7 +109,15 @@ def entered(acquisition: Acquisition[_Held]) -> AbstractAsyncContextManager[_Hel
     return Loss(None, False).ends(acquisition)
 
 
-class Leader(HeldLock):
+class Lock(HeldLock):
+    """`kvtwist.client.HeldLock` for asyncio."""
+
+    async def give_back(self) -> None:
+        """As `kvtwist.client.HeldLock.give_back`."""
+        await Deferred.fromCoroutine(super().give_back()).asFuture(asyncio.get_running_loop())
+
+
+class Leader(Lock):
     """`kvtwist.client.Leader` for asyncio."""
 
     def __init__(self, leader: core.Leader) -> None:
@@ -173,6 +182,7 @@ class Election:
     leader = awaited(core.Election.leader)
     observe = wrapped(core.Election.observe, _Values)
 
+    @decorating
     def lead(
         self,
         value: bytes | str | None = None,

@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import checked_bytes
 from kvtwist.blocking import calls
+from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
 from kvtwist.client import (
@@ -185,10 +186,10 @@ class Client(LoopClient):
     mirror = blocked(Core.mirror)
     scan = wrapped(Core.scan, Scan)
     watch = wrapped(Core.watch, Watch)
-    lock = wrapped(Core.lock, entered_lock)
-    semaphore = wrapped(Core.semaphore, entered_lock)
-    lease = wrapped(Core.lease, entered)
-    register = wrapped(Core.register, entered)
+    lock = decorating(wrapped(Core.lock, entered_lock))
+    semaphore = decorating(wrapped(Core.semaphore, entered_lock))
+    lease = decorating(wrapped(Core.lease, entered))
+    register = decorating(wrapped(Core.register, entered))
 
     def election(self, key: bytes | str) -> Election:
         """As `kvtwist.client.Client.election`."""

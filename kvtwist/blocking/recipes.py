@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
-from contextlib import AbstractContextManager, ContextDecorator, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import count, repeat
 from typing import Any, TypeVar
@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred
 from kvtwist import client as core
 from kvtwist.api.operations import Duration, checked_function
 from kvtwist.blocking import calls
+from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.work import Threads, work_until_stopped
 from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
@@ -50,7 +51,7 @@ def entered_as(
     return lambda acquisition: _Block(wrap, acquisition)
 
 
-class _Block(AbstractContextManager[_Wrapped], ContextDecorator):
+class _Block(AbstractContextManager[_Wrapped]):
     def __init__(self, wrap: Callable[[_Held], _Wrapped], acquisition: Acquisition[_Held]) -> None:
         self._block = _held_on(calls.worker, wrap, acquisition)
         self._acquisition = acquisition
@@ -89,6 +90,10 @@ class _Lock(HeldLock):
         waiting.addCallback(partial(calls.on_new_thread, lost.callback))
         return lost
 
+    def give_back(self) -> Any:
+        """As `kvtwist.client.HeldLock.give_back`."""
+        calls.worker.call(lambda: Deferred.fromCoroutine(self._own(self._renewal).give_back()))
+
     def _own(self, held: _Held) -> _Held:
         """:raises Unavailable: after a fork, which has left the timers to the parent."""
         connections = self._renewal.context.connections
@@ -97,7 +102,7 @@ class _Lock(HeldLock):
         return held
 
 
-def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[HeldLock]:
+def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[_Lock]:
     return _Block(_Lock, lock)
 
 
@@ -109,6 +114,7 @@ class Leader(_Lock):
         self._core = partial(self._own, leader)
 
     set_value = blocked(core.Leader.set_value)
+    give_back = HeldLock.give_back  # released as a coroutine function
 
 
 class Job(_Lock, ClaimedJob):
@@ -149,7 +155,7 @@ class Election:
     def __init__(self, make: Callable[[], core.Election]) -> None:
         self._core = make
 
-    lead = wrapped(core.Election.lead, entered_as(Leader))
+    lead = decorating(wrapped(core.Election.lead, entered_as(Leader)))
     leader = blocked(core.Election.leader)
     observe = wrapped(core.Election.observe, _values)
 
