@@ -221,6 +221,20 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         self.run_test(test)
 
+    def test_updates_that_share_a_commit(self) -> None:
+        """Only the last one's record has the current version."""
+
+        async def test(place: Place) -> None:
+            client, key = place.clients[0], f"{self.tag}text"
+            records = await gatherResults(
+                [client.update(key, lambda old: (old.value if old else b"") + b"x") for _ in "1234"]
+            )
+            self.assertEqual([len(each.value) for each in records], [1, 2, 3, 4])
+            version = (await client.get(key)).version
+            self.assertEqual([each.version == version for each in records], [False] * 3 + [True])
+
+        self.run_test(test)
+
     def test_fence(self) -> None:
         """A lock fences the write of any key."""
 

@@ -340,8 +340,7 @@ class Teller:
             return None
         context = self._client._context()
         renewal = Renewal(context, "the lock", bank.lock, lock.version, 1e6, context.seconds())
-        renewal._next.cancel()
-        renewal._next = None
+        renewal._stop_timer()
         return HeldLock(renewal)
 
     def _count(self, kind: str, lock: Record | None, outcome: str) -> None:
