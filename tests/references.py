@@ -23,6 +23,7 @@ import click
 from kvtwist import aio, blocking, client, errors, tap
 from kvtwist.cli import exit_codes
 from kvtwist.cli.program import cli
+from kvtwist.cli.queues.metrics import queue_metrics
 from kvtwist.core import events
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import REPLICAS_DEFAULT, Topology
@@ -370,6 +371,11 @@ def timeline_kinds():
     return ("kind", "meaning"), [(code(kind), BY_HAND) for kind in sorted(kinds)]
 
 
+def metrics_of_queues():
+    rows = [(code(e.name), e.kind, code(*e.labels), e.meaning) for e in queue_metrics([])]
+    return ("metric", "type", "labels", "meaning"), rows
+
+
 def alerts():
     rows = []
     for rule in ALERTS.read_text().split("- alert: ")[1:]:
@@ -389,7 +395,7 @@ BLOCKS = {
         *(node_options, proxy_options, proxy_metrics, cluster_settings, environment),
         *(cli_options, cli_index, cli_commands, cli_exit_codes),
         *(exports, parameters, methods, constructors, differences, twisted_only, exceptions),
-        *(http_paths, metrics, node_events, timeline_kinds, alerts, panels),
+        *(http_paths, metrics, metrics_of_queues, node_events, timeline_kinds, alerts, panels),
     )
 }
 

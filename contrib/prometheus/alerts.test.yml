@@ -274,3 +274,34 @@ tests:
             exp_annotations:
               summary: "Transactions wait for partition 3."
               description: "Their keys can be locked in other partitions, and backups fail. `kvcli status` says what that partition needs."
+
+  - name: Dead letters and old jobs are one alert for each queue. A short backlog is none.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_queue_jobs{job="queues", instance="a", queue="mail", state="dead"}'
+        values: "0 2x10"
+      - series: 'kvtwist_queue_jobs{job="queues", instance="b", queue="mail", state="dead"}'
+        values: "0 2x10"
+      - series: 'kvtwist_queue_jobs{job="queues", instance="a", queue="pay", state="waiting"}'
+        values: "9x10"
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", instance="a", queue="pay"}'
+        values: "590+60x10"
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", instance="a", queue="mail"}'
+        values: "590+60x3 0x7"
+    alert_rule_test:
+      - {eval_time: 5m, alertname: DeadLetters}
+      - {eval_time: 5m, alertname: QueueIsBehind}
+      - eval_time: 7m
+        alertname: DeadLetters
+        exp_alerts:
+          - exp_labels: {job: queues, queue: mail, severity: warning}
+            exp_annotations:
+              summary: "The queue mail has dead letters."
+              description: "`kvcli queue show NAME --state dead` has their errors. Then retry or cancel them."
+      - eval_time: 7m
+        alertname: QueueIsBehind
+        exp_alerts:
+          - exp_labels: {job: queues, queue: pay, severity: warning}
+            exp_annotations:
+              summary: "A job of the queue pay has waited for more than 10 minutes."
+              description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."

@@ -142,3 +142,22 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in less than 30 days."
           description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
+
+      # These two need `kvcli queue metrics`, as a job of another name. The maximum, because several may serve one cluster.
+      - alert: DeadLetters
+        expr: max by (job, queue, prefix) (kvtwist_queue_jobs{state="dead"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The queue {{ $labels.queue }} has dead letters."
+          description: "`kvcli queue show NAME --state dead` has their errors. Then retry or cancel them."
+
+      - alert: QueueIsBehind
+        expr: max by (job, queue, prefix) (kvtwist_queue_oldest_seconds) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A job of the queue {{ $labels.queue }} has waited for more than 10 minutes."
+          description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."

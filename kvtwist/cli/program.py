@@ -19,6 +19,7 @@ from kvtwist.cli.data.importing import command as import_command
 from kvtwist.cli.exit_codes import EXIT_CODES, EXIT_NOT_FOUND, EXIT_USAGE
 from kvtwist.cli.files import commands as file_commands
 from kvtwist.cli.group import Invocation, cli
+from kvtwist.cli.queues import commands as queue_commands
 from kvtwist.cli.usage import report_usage
 
 __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]
@@ -30,6 +31,7 @@ COMMANDS = (
     batch,
     lock,
     register,
+    queue_commands,
     cluster_commands,
     member_commands,
     file_commands,

@@ -36,7 +36,10 @@ def ttl_seconds(text: str) -> float | None:
     """
     if text.strip().lower() == "never":
         return None
-    seconds = positive_seconds(text)
+    return _limited(text, positive_seconds(text))
+
+
+def _limited(text: str, seconds: float) -> float:
     if seconds > SECONDS_MAX:
         raise ValueError(f"{excerpt(text)} is no duration of at most {SECONDS_MAX:,} seconds")
     return seconds
@@ -45,6 +48,10 @@ def ttl_seconds(text: str) -> float | None:
 def _wait_seconds(text: str) -> float | None:
     is_zero = text.strip().lower() != "never" and parse_duration(text) == 0
     return 0.0 if is_zero else ttl_seconds(text)
+
+
+def _delay_seconds(text: str) -> float:
+    return _limited(text, parse_duration(text))
 
 
 def _days(text: str) -> int:
@@ -80,6 +87,7 @@ def size_between(least: int, most: int) -> Any:
 
 DURATION: Final = _quantity("time", positive_seconds)
 TIME_TO_LIVE: Final = _quantity("time", ttl_seconds)
+DELAY: Final = _quantity("time", _delay_seconds)
 TIME_TO_WAIT: Final = _quantity("time", _wait_seconds)
 WHOLE_SECONDS: Final = _quantity("time", whole_seconds)
 DAYS: Final = _quantity("days", _days)

@@ -201,6 +201,9 @@ class Shell:
         settings = cli.context_settings
         with click.Context(cli, info_name="kvcli", obj=invocation, **settings) as parent:
             name, command, arguments = cli.resolve_command(parent, words)
+            if isinstance(command, click.Group) and arguments:
+                inner, *arguments = arguments
+                name, command = f"{name} {inner.lower()}", command.commands.get(inner.lower())
             if not isinstance(command, DataCommand):
                 return self._start_process(words)
             try:

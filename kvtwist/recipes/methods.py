@@ -154,7 +154,8 @@ class Recipes:
     def queues(
         self, prefix: bytes | str = b"", *, scan_all: bool = False
     ) -> Deferred[list[QueueStats]]:
-        """The `Queue.stats` of the queues whose names begin with *prefix*.
+        """The `Queue.stats` of the queues whose names begin with *prefix*, as far as the client's
+        certificate may read them.
 
         :param scan_all: also find those that no client of this release has used for 30 days. That
             reads all keys with the prefix.

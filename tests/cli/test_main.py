@@ -94,6 +94,11 @@ COMPLETE = {
     "export": ["k"],
     "import": [],
     "watch": ["k"],
+    "queue list": ["q"],
+    "queue show": ["q", "id"],
+    "queue put": ["q", "v"],
+    "queue retry": ["q", "id"],
+    "queue cancel": ["q", "id"],
     "status": [],
     "ring": [],
     "events": [],
@@ -109,8 +114,8 @@ COMPLETE = {
 }
 """The commands that use a cluster, with as few arguments as possible."""
 
-TAKES_PREFIX = ("scan", "count", "export")
-"""These commands can do without their argument."""
+TAKES_PREFIX = ("scan", "count", "export", "queue list", "queue show")
+"""These commands can do without their last argument."""
 
 TAKES_NAMES = ("member decommission", "member recommission")
 """These commands take any number of arguments."""
@@ -131,6 +136,13 @@ SAYING = {
     "transaction": ["any keys atomically", "incr account:bob 30", "exit code is 1"],
     "lock": ["Run COMMAND", "KVTWIST_TOKEN", "Signals are forwarded", "exit code is 5", "--wait"],
     "register": ["while COMMAND runs", "does not end COMMAND", "--ttl", "--wait"],
+    "queue": ["--prefix=app:", "Looking changes nothing"],
+    "queue list": ["OLDEST", "--scan-all"],
+    "queue show": ["--state", "--limit"],
+    "queue put": ["standard input", "--id", "--delay"],
+    "queue retry": ["keeps its id", "--all"],
+    "queue cancel": ["in any state"],
+    "queue metrics": ["/metrics", "503", "--listen"],
     "where": ["where KEY is stored", "partition", "owner", "tag", "quorum", "LAG"],
     "status": [
         "members",
@@ -359,7 +371,7 @@ class UsageTests(CommandLineTestCase):
     def test_missing_argument(self) -> None:
         """A missing argument is an error."""
         for name, arguments in COMPLETE.items():
-            for count in range(0 if name in TAKES_PREFIX else len(arguments)):
+            for count in range(len(arguments) - (name in TAKES_PREFIX)):
                 given = arguments[:count]
                 self.assert_usage_error(*name.split(), *given, says="Missing argument")
 

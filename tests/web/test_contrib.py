@@ -12,6 +12,7 @@ from typing import Any
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from kvtwist.cli.queues.metrics import queue_metrics
 from kvtwist.core.address import Address
 from tests.certificates import Certificates
 from tests.cluster import ip_of
@@ -59,7 +60,7 @@ class ContribTests(SynchronousTestCase):
 
     def test_names(self) -> None:
         """Each query of the dashboard and of the alerts names metrics that exist."""
-        existing = self.existing()
+        existing = self.existing() | {each.name for each in queue_metrics([])}
         alerts = re.findall(r"expr: (.*)", ALERTS.read_text())
         for query in [*dashboard_queries(), *alerts]:
             self.assertTrue(names_in(query), query)

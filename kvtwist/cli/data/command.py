@@ -32,6 +32,8 @@ def data_command(
     name: str | None = None,
     in_shell: bool = True,
     question: Callable[..., str | None] | None = None,
+    group: click.Group = cli,
+    advice: str = "",
 ) -> Callable[[_Command], _Command]:
     """Make a command of the coroutine function. It gets a client, a printer, and its own
     arguments.
@@ -39,6 +41,7 @@ def data_command(
     :param name: by default that of the function.
     :param in_shell: whether `kvcli shell` can carry it out itself, on a second thread.
     :param question: returns what to ask a person before the command begins, from its arguments.
+    :param advice: what to do after a signal, if it writes something else than keys.
     """
 
     def add(command: _Command) -> _Command:
@@ -50,11 +53,13 @@ def data_command(
                 if text is not None and not click.confirm(text, err=True):
                     sys.exit(EXIT_NOT_FOUND)
             invocation.run(
-                lambda client, printer: command(client, printer, **arguments), is_write=is_write
+                lambda client, printer: command(client, printer, **arguments),
+                is_write=is_write,
+                advice=advice,
             )
 
         kind = DataCommand if in_shell else click.Command
-        cli.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
+        group.command(name, cls=kind)(click.pass_obj(update_wrapper(invoke, command)))
         return command
 
     return add

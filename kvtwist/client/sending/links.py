@@ -24,6 +24,7 @@ from kvtwist.client.sending.detour import Detour
 from kvtwist.client.sending.route import Route
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.rights import ALL_KEYS
 from kvtwist.endpoint import Dialer, is_name
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
 from kvtwist.wire.amp.boxes import BoxLimits
@@ -126,6 +127,11 @@ class Links:
         """The route to *address*, if there is one with a connection."""
         route = self._routes.get(address)
         return route if route is not None and route.connection is not None else None
+
+    def readable_prefixes(self) -> tuple[bytes, ...]:
+        """By the client's certificate."""
+        own = self._tls.credentials().own.principal if self._tls else None
+        return ALL_KEYS if own is None or own.reading.has_all else (*own.read, *own.write)
 
     def _make_link(self, address: Address, **options: Any) -> Link:
         link = Link(

@@ -9,6 +9,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 from kvtwist.api.records import Item
 from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
 from kvtwist.gather import all_of
 from kvtwist.recipes.context import Context
@@ -20,12 +21,15 @@ JobState: TypeAlias = Literal["waiting", "delayed", "running", "dead"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
 PASSES: Final = 3
 """A search can miss a job that moves meanwhile. So it is repeated."""
+YEAR_10000_SECONDS: Final = 253_402_300_800.0
 
 
 class QueueStats(NamedTuple):
     """The number of jobs in each state.
 
     :ivar oldest_seconds: how long the first waiting job has been due; 0 without one.
+    :ivar prefix: the start of *name* that comes from ``with_prefix``. The queues
+        ``with_prefix("app:").queue("mail")`` and ``queue("app:mail")`` differ only in this.
     """
 
     name: bytes
@@ -34,6 +38,7 @@ class QueueStats(NamedTuple):
     running: int
     dead: int
     oldest_seconds: float
+    prefix: bytes
 
 
 class JobInfo(NamedTuple):
@@ -56,6 +61,8 @@ class JobInfo(NamedTuple):
 
 
 class Found(NamedTuple):
+    """A job, in its queue or among the dead letters."""
+
     layout: Layout
     entry: Entry
 
@@ -89,7 +96,8 @@ async def stats(source: Source) -> QueueStats:
         if state == "waiting" and counts[state] == 1:
             oldest_seconds = max(0.0, source.seconds() - due_seconds(found.entry.place))
     waiting, delayed, running, dead = (counts[each] for each in STATES)
-    return QueueStats(source.layout.name, waiting, delayed, running, dead, round(oldest_seconds, 3))
+    name, prefix = source.layout.name, source.layout.client_prefix
+    return QueueStats(name, waiting, delayed, running, dead, round(oldest_seconds, 3), prefix)
 
 
 async def listed(source: Source, state: JobState | None, limit: float) -> list[JobInfo]:
@@ -135,12 +143,22 @@ async def prefixes(
     context: Context, root: Context, prefix: bytes, is_thorough: bool
 ) -> list[bytes]:
     """Of the queues in the index; if *is_thorough*, also of those among all keys."""
-    whole, found = context.prefix + prefix, set[bytes]()
-    for hidden in (INDEX_PREFIX, b"") if is_thorough else (INDEX_PREFIX,):
-        async for item in root.store.scan(hidden + whole, keys_only=True):
-            if hidden or not item.key.startswith(INDEX_PREFIX):
-                found.add(prefix_of(item.key.removeprefix(hidden + context.prefix)))
-    return sorted(found - {b""})
+    found = set[bytes]()
+    for whole in _readable(context, context.prefix + prefix):
+        for hidden in (INDEX_PREFIX, b"") if is_thorough else (INDEX_PREFIX,):
+            async for item in root.store.scan(hidden + whole, keys_only=True):
+                if hidden or not item.key.startswith(INDEX_PREFIX):
+                    found.add(prefix_of(item.key.removeprefix(hidden + context.prefix)))
+    # Any client can write keys that only look like those of a queue.
+    tagged = (each for each in found if each and tag(each) != each)
+    return sorted(tagged, key=lambda each: (Layout(each).name, Layout(each).client_prefix))
+
+
+def _readable(context: Context, whole: bytes) -> list[bytes]:
+    """The parts of *whole* that the certificate allows. Without any, a node shall refuse it."""
+    allowed = context.connections.readable_prefixes()
+    parts = [each for each in allowed if each.startswith(whole)]
+    return parts if parts and not whole.startswith(allowed) else [whole]
 
 
 def state_of(source: Source, found: Found) -> JobState:
@@ -189,10 +207,20 @@ def _info(source: Source, found: Found, value: bytes) -> JobInfo:
         state_of(source, found),
         value,
         note.buried_after or entry.attempts,
-        note.error or None,
-        note.worker or None,
-        note.put_at or None,
+        _text(note.error),
+        _text(note.worker),
+        _time(note.put_at),
         round(due_seconds(entry.place), 3),
-        note.started_at or None,
-        note.failed_at or None,
+        _time(note.started_at),
+        _time(note.failed_at),
     )
+
+
+def _text(text: str) -> str | None:
+    """An error may have lone surrogates, which no encoding takes."""
+    return text.encode(errors="backslashreplace").decode() or None
+
+
+def _time(seconds: float) -> float | None:
+    """A damaged note may have any number, also NaN."""
+    return seconds if 0 < seconds < YEAR_10000_SECONDS else None

@@ -39,7 +39,7 @@ NOTE_SECONDS: Final = 86_400.0
 
 _KEY: Final = re.compile(rb"([0-9a-f]{16}-[0-9a-f]+):(job|claim|note)")
 _GENERATED: Final = re.compile(r"0[0-9a-f]{29}")
-_MARK: Final = b":kvtwist-queue{"
+MARK: Final = b":kvtwist-queue{"
 _CHOSEN: Final = b"ff"
 
 
@@ -86,7 +86,13 @@ class Layout(NamedTuple):
     @property
     def name(self) -> bytes:
         """With the prefix of the client, if `prefix` has it."""
-        return self.prefix.partition(_MARK)[0]
+        return self.prefix.partition(MARK)[0]
+
+    @property
+    def client_prefix(self) -> bytes:
+        """The part of `name` that comes from ``with_prefix``: it is not in the braces."""
+        name, _, rest = self.prefix.partition(MARK)
+        return name.removesuffix(rest.removesuffix(b"}:"))
 
     @property
     def places(self) -> bytes:
@@ -146,9 +152,9 @@ class Layout(NamedTuple):
 def prefix_of(key: bytes) -> bytes:
     """Of the queue that has this key; empty if none has. The name in the braces ends the text
     before them, which may begin with the prefix of a client."""
-    before, mark, rest = key.partition(_MARK)
-    for found in re.finditer(rb"\}:", rest):
-        if before.endswith(rest[: found.start()]):
+    before, mark, rest = key.partition(MARK)
+    for found in reversed([*re.finditer(rb"\}:", rest)]):
+        if found.start() and before.endswith(rest[: found.start()]):
             return before + mark + rest[: found.end()]
     return b""
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvtwist.api.operations import Condition, Delete, Put
 from kvtwist.core.state.commands import OPERATIONS_MAX
-from kvtwist.errors import ConditionsFailed
+from kvtwist.errors import ConditionsFailed, NotDone, OutcomeUnknown
 from kvtwist.recipes.queues.inspection import Found, entries, located, state_of, version_of_value
 from kvtwist.recipes.queues.layout import Layout, id_of
 from kvtwist.recipes.queues.source import Source
@@ -28,17 +28,26 @@ async def retry(source: Source, stored_id: bytes) -> bool:
 
 
 async def retry_all(source: Source) -> int:
-    """A job that dies again meanwhile stays dead."""
+    """A job that dies again meanwhile stays dead.
+
+    :raises NotDone: only if no job was retried; else `OutcomeUnknown`.
+    """
     dead, total, jobs = source.layout.dead, 0, list[Found]()
     await source.read_clock()
     moved = set[bytes]()
-    async for entry in entries(source.context, dead):
-        if id_of(entry.place) not in moved and not entry.is_claimed:
-            moved.add(id_of(entry.place))
-            jobs.append(Found(dead, entry))
-        if len(jobs) == AT_ONCE:
-            total, jobs = total + await _move_unchanged(source, jobs), []
-    return total + await _move_unchanged(source, jobs)
+    try:
+        async for entry in entries(source.context, dead):
+            if id_of(entry.place) not in moved and not entry.is_claimed:
+                moved.add(id_of(entry.place))
+                jobs.append(Found(dead, entry))
+            if len(jobs) == AT_ONCE:
+                total, jobs = total + await _move_unchanged(source, jobs), []
+        return total + await _move_unchanged(source, jobs)
+    except NotDone as error:
+        if not total:
+            raise
+        message = f"{total:,} dead letters were retried, and others may remain: {error}"
+        raise OutcomeUnknown(message, advice="") from error
 
 
 async def cancel(source: Source, stored_id: bytes) -> bool:

@@ -1,0 +1,1 @@
+"""``kvcli queue``: looks at queues, and repairs them."""

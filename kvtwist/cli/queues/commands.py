@@ -1,0 +1,302 @@
+"""The commands of ``kvcli queue``. Each command is one function."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import click
+
+from kvtwist.cli.data.command import data_command
+from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
+from kvtwist.cli.group import bytes_argument, cli, json_too
+from kvtwist.cli.quantities import DELAY
+from kvtwist.cli.queues.output import print_job, print_jobs, print_queues, queue_fields
+from kvtwist.cli.show import Printer, counted, field_of
+from kvtwist.core.address import parse_address
+from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from kvtwist.cli.queues.names import Named
+    from kvtwist.client import Client
+    from kvtwist.recipes.queues.inspection import JobState
+
+LIMIT: Final = 100
+LIMIT_MAX: Final = 100_000
+_ADVICE: Final = "the outcome is unknown: see kvcli queue show"
+_Result = TypeVar("_Result")
+
+
+def _checked_id(_: click.Context, __: click.Parameter, given: str | None) -> str | None:
+    if given is not None:
+        from kvtwist.recipes.queues.layout import stored
+
+        try:
+            stored(given)
+        except UnicodeError:
+            raise click.BadParameter("the id of a job is UTF-8 text") from None
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from error
+    return given
+
+
+def _id_unless_all(
+    context: click.Context, parameter: click.Parameter, given: str | None
+) -> str | None:
+    if given is None and not context.params.get("is_all"):
+        raise click.UsageError("Missing argument ID, or --all.", context)
+    if given is not None and context.params.get("is_all"):
+        raise click.UsageError("ID and --all exclude each other.", context)
+    return _checked_id(context, parameter, given)
+
+
+_prefix_option = click.option(
+    "--prefix",
+    callback=lambda _, __, given: None if given is None else os.fsencode(given),
+    help='The PREFIX that "kvcli queue list" shows. Needed only if several queues have NAME.',
+)
+
+
+@cli.group("queue")
+def queue_group() -> None:
+    """List queues; show, put, retry and cancel jobs.
+
+    NAME is what "kvcli queue list" prints. The queue of with_prefix("app:").queue("mail") is
+    app:mail there, with the PREFIX app:. That of queue("app:mail") is another one, without a
+    PREFIX. If both exist, choose with --prefix=app: or --prefix=''.
+
+    Looking changes nothing. Texts are escaped as by `kvcli scan`, and cut in tables; --json is
+    exact. An unknown queue or job exits with 1.
+    """
+
+
+@data_command(name="list", group=queue_group)
+@bytes_argument("prefix", default="")
+@click.option(
+    "--scan-all",
+    is_flag=True,
+    help="Also find queues that no client of 0.4.0 or later has used for 30 days. Reads all keys.",
+)
+@json_too
+async def list_queues(client: Client, printer: Printer, prefix: bytes, scan_all: bool) -> int:
+    """Count the jobs of the queues whose names begin with PREFIX.
+
+    OLDEST is how long the first waiting job has been due. Queues are found in an index, where they
+    stay for 30 days after their last use. With a limited certificate, it lists those that you may
+    read.
+    """
+    queues = await client.queues(prefix, scan_all=scan_all)
+    print_queues(printer, queues)
+    if not queues and not printer.as_json:
+        printer.error(
+            "no queues" if scan_all else "no queues in the index; --scan-all reads all keys"
+        )
+    return EXIT_OK
+
+
+@data_command(group=queue_group)
+@bytes_argument("name")
+@click.argument("job_id", metavar="[ID]", required=False, callback=_checked_id)
+@click.option(
+    "--state",
+    type=click.Choice(("waiting", "delayed", "running", "dead")),
+    help="Only the jobs in this state.",
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    metavar="N",
+    help=f"Print N jobs at most.  [default: {LIMIT}]",
+)
+@_prefix_option
+@json_too
+async def show(
+    client: Client,
+    printer: Printer,
+    name: bytes,
+    job_id: str | None,
+    state: JobState | None,
+    limit: int | None,
+    prefix: bytes | None,
+) -> int:
+    """Print the jobs of a queue, or the whole job ID.
+
+    Jobs come in the order of their due times, and then the dead letters. Times are in UTC.
+    """
+    if job_id is not None and (state or limit):
+        raise ConfigurationError("--state and --limit choose among jobs: leave out them or ID")
+    if (named := await _existing(client, printer, name, prefix)) is None:
+        return EXIT_NOT_FOUND
+    if job_id is not None:
+        if (job := await named.queue.show(job_id)) is None:
+            return _no_job(printer, name, job_id)
+        print_job(printer, job)
+        return EXIT_OK
+    limit = limit or LIMIT
+    jobs = await named.queue.list(state, limit=limit + 1)
+    print_jobs(printer, jobs[:limit])
+    if len(jobs) > limit:
+        printer.flush()
+        printer.error(f"more jobs follow the first {limit:,}: raise --limit, or choose a --state")
+    elif not jobs and not printer.as_json:
+        printer.error(f"no {state} jobs" if state else "no jobs")
+    return EXIT_OK
+
+
+@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@bytes_argument("name")
+@bytes_argument("value")
+@click.option(
+    "--id",
+    "job_id",
+    metavar="ID",
+    callback=_checked_id,
+    help="Add nothing while a job has this id, also a dead letter.",
+)
+@click.option("--delay", type=DELAY, metavar="TIME", help="No worker gets the job earlier.")
+@_prefix_option
+@json_too
+async def put(
+    client: Client,
+    printer: Printer,
+    name: bytes,
+    value: bytes,
+    job_id: str | None,
+    delay: float | None,
+    prefix: bytes | None,
+) -> int:
+    """Add a job, and print its id.
+
+    If VALUE is -, it is read from standard input, byte for byte. If the queue is new, there is a
+    warning; give it the --prefix that its workers will have. With --id, it is safe to repeat the
+    command until the job is done.
+    """
+    from kvtwist.cli.queues.names import find
+
+    named = await find(client, name, prefix)
+    job = named.queue.enqueue(value, id=job_id, delay_seconds=delay or 0)
+    (added,) = await _written(client.batch(job))
+    if printer.as_json:
+        fields = {"id": job_id or added, "added": bool(added), "new_queue": not named.exists}
+        printer.object({**queue_fields(name, named.prefix), **fields})
+    else:
+        printer.line(field_of(str(job_id or added).encode()))
+    if not added:
+        printer.error("a job has this id already: nothing was added")
+    if not named.exists:
+        printer.error(f"warning: the queue {excerpt(name)} is new: no worker is known for it")
+    return EXIT_OK
+
+
+@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@bytes_argument("name")
+@click.argument("job_id", metavar="[ID]", required=False, callback=_id_unless_all)
+@click.option("--all", "is_all", is_flag=True, is_eager=True, help="Retry all dead letters.")
+@_prefix_option
+@json_too
+async def retry(
+    client: Client,
+    printer: Printer,
+    name: bytes,
+    job_id: str | None,
+    is_all: bool,
+    prefix: bytes | None,
+) -> int:
+    """Let a dead letter begin again, or end a job's delay.
+
+    The job keeps its id, and goes to the end of the queue. A dead letter has all its attempts
+    again. Exits with 1 if the job is waiting or running.
+    """
+    if (named := await _existing(client, printer, name, prefix)) is None:
+        return EXIT_NOT_FOUND
+    fields = queue_fields(name, named.prefix)
+    if job_id is None:
+        number = await _written(named.queue.retry_all())
+        if printer.as_json:
+            printer.object({**fields, "retried": number})
+        else:
+            printer.line(f"{counted(number, 'job')} retried")
+        return EXIT_OK
+    is_retried = await _written(named.queue.retry(job_id))
+    job = None if is_retried else await named.queue.show(job_id)
+    if printer.as_json:
+        printer.object({**fields, "id": job_id, "retried": is_retried})
+    if job is not None:
+        printer.error(f"the job {excerpt(job_id)} was not dead or delayed: it is {job.state}")
+        return EXIT_NOT_FOUND
+    return EXIT_OK if is_retried else _no_job(printer, name, job_id)
+
+
+@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@bytes_argument("name")
+@click.argument("job_id", metavar="ID", callback=_checked_id)
+@_prefix_option
+@json_too
+async def cancel(
+    client: Client, printer: Printer, name: bytes, job_id: str, prefix: bytes | None
+) -> int:
+    """Remove a job in any state.
+
+    If the job is running, its worker can no longer commit it.
+    """
+    if (named := await _existing(client, printer, name, prefix)) is None:
+        return EXIT_NOT_FOUND
+    is_cancelled = await _written(named.queue.cancel(job_id))
+    if printer.as_json:
+        fields = queue_fields(name, named.prefix)
+        printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
+    return EXIT_OK if is_cancelled else _no_job(printer, name, job_id)
+
+
+@data_command(in_shell=False, group=queue_group)
+@bytes_argument("prefix", default="")
+@click.option(
+    "--listen",
+    default=":8190",
+    show_default=True,
+    metavar="HOST:PORT",
+    help="Without HOST, only for this machine. Whoever reaches it sees the names of the queues.",
+)
+async def metrics(client: Client, printer: Printer, prefix: bytes, listen: str) -> int:
+    """Serve the figures of "list" to Prometheus, until Ctrl-C.
+
+    Each request for /metrics counts the jobs of the queues whose names begin with PREFIX. During an
+    outage the answer is 503.
+    """
+    from twisted.internet import reactor
+    from twisted.internet.defer import Deferred
+
+    from kvtwist.cli.queues.metrics import Exporter
+
+    address = parse_address(listen)
+    Exporter(client, printer, prefix).listen(reactor, address)
+    printer.error(f"serving http://{address}/metrics")
+    return await Deferred[int]()
+
+
+async def _existing(
+    client: Client, printer: Printer, name: bytes, prefix: bytes | None
+) -> Named | None:
+    from kvtwist.cli.queues.names import find
+
+    named = await find(client, name, prefix)
+    if not named.exists:
+        detail = "" if prefix is None else f" with the prefix {excerpt(prefix)}"
+        printer.error(f"there is no queue {excerpt(name)}{detail}: see kvcli queue list")
+    return named if named.exists else None
+
+
+def _no_job(printer: Printer, name: bytes, job_id: str) -> int:
+    printer.error(f"the queue {excerpt(name)} has no job {excerpt(job_id)}: it may be done")
+    return EXIT_NOT_FOUND
+
+
+async def _written(writing: Awaitable[_Result]) -> _Result:
+    """The usual advice is to read the key."""
+    try:
+        return await writing
+    except OutcomeUnknown as error:
+        error.advice = error.advice and _ADVICE
+        raise

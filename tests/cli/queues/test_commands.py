@@ -1,0 +1,201 @@
+"""``kvcli queue``: what it prints, and which queue it means."""
+
+import json
+import os
+
+import click
+
+from kvtwist.cli.shell import completions
+from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.errors import Unavailable
+from kvtwist.recipes.queues import repair
+from tests.certificates import Certificates
+from tests.cli.queues.case import QueueCommandCase
+from tests.durable import DurableCluster
+
+HOSTILE = "\x1b[2J\u202e\r\nstate  \u2028x"
+FIELDS = {"queue": "q", "prefix": ""}
+
+
+class CommandTests(QueueCommandCase):
+    def refuses(self, code, says, *words):
+        seen, out, err = self.kvcli(*words)
+        self.assertEqual((seen, out, err.count("\n")), (code, "", 1), err)
+        self.assertIn(says, err)
+
+    def test_looking(self):
+        self.refuses(0, "--scan-all", "list")
+        self.fill()
+        before = self.versions()
+        self.assertEqual(
+            self.kvcli("list")[1].splitlines(),
+            [
+                "QUEUE  WAITING  DELAYED  RUNNING  DEAD  OLDEST",
+                "q            1        1        1     1     3 s",
+            ],
+        )
+        (figures,) = self.objects("list")
+        self.assertEqual(round(figures.pop("oldest_seconds")), 3)
+        self.assertEqual(figures, {**FIELDS, "waiting": 1, "delayed": 1, "running": 1, "dead": 1})
+        jobs = self.objects("show", "q")
+        self.assertEqual([each["id"] for each in jobs], ["running", "waiting", "delayed", "dead"])
+        for each in jobs:
+            self.assertEqual(self.objects("show", "q", "--state", each["id"]), [each])
+            self.assertEqual(self.objects("show", "q", each["id"]), [each])
+        self.assertRegex(self.kvcli("show", "q")[1], r"\ndead +dead +1  \S+Z  v +ValueError: no ")
+        self.assertRegex(
+            self.kvcli("show", "q", "dead")[1],
+            r"^id +dead\nstate +dead\nattempts +1\n(\w+ +\S+Z\n){4}worker +\S+ \d+ \w+\n"
+            r"last error +ValueError: no .*\nvalue +v\n$",
+        )
+        self.assertEqual(self.kvcli("show", "q", "--limit=4")[2], "")
+        _, out, err = self.kvcli("show", "q", "--limit=3", "--json")
+        self.assertEqual((out.count("\n"), "more jobs follow the first 3" in err), (3, True))
+        self.assertEqual(self.versions(), before)
+
+    def test_put(self):
+        code, out, err = self.kvcli("put", "q", "-", stdin=b"\xff\n")
+        self.assertEqual((code, "'q' is new" in err), (0, True))
+        self.assertEqual(self.result(self.jobs.show(out.strip())).value, b"\xff\n")
+        self.assertEqual(self.kvcli("put", "q", "-5", "--id=7", "--delay=1h"), (0, "7\n", ""))
+        self.assertEqual(
+            self.objects("put", "q", "other", "--id=7", "--delay=0"),
+            [{**FIELDS, "id": "7", "added": False, "new_queue": False}],
+        )
+        self.assertEqual(self.result(self.jobs.show("7"))[1:3], ("delayed", b"-5"))
+
+    def test_retry_and_cancel(self):
+        self.bury("other")
+        self.fill()
+        self.assertEqual(self.kvcli("retry", "q", "dead"), (0, "", ""))
+        self.assertEqual(
+            self.objects("retry", "q", "delayed"), [{**FIELDS, "id": "delayed", "retried": True}]
+        )
+        self.refuses(1, "it is waiting", "retry", "q", "dead")
+        self.refuses(1, "it is running", "retry", "q", "running")
+        self.assertEqual(self.kvcli("retry", "q", "--all"), (0, "1 job retried\n", ""))
+        self.assertEqual(self.objects("retry", "q", "--all"), [{**FIELDS, "retried": 0}])
+        for code in (0, 1):
+            self.assertEqual(
+                self.objects("cancel", "q", "running", code=code),
+                [{**FIELDS, "id": "running", "cancelled": not code}],
+            )
+        self.assertEqual(self.result(self.jobs.stats())[1:5], (4, 0, 0, 0))
+
+    def test_half_a_retry_is_not_called_not_done(self):
+        async def move_once(*arguments):
+            if moves:
+                raise Unavailable("no leader")
+            moves.append(await move(*arguments))
+
+        self.bury("a")
+        self.bury("b")
+        moves, move = [], repair._move
+        self.patch(repair, "AT_ONCE", 1)
+        self.patch(repair, "_move", move_once)
+        self.refuses(5, "were retried, and others may remain: no leader", "retry", "q", "--all")
+        self.refuses(3, "no leader", "retry", "q", "--all")
+
+    def test_mistakes(self):
+        self.bury("dead")
+        before = self.versions()
+        for command in ("show", "retry", "cancel"):
+            self.refuses(1, "has no job 'x'", command, "q", "x")
+            self.refuses(1, "there is no queue 'qq'", command, "qq", "dead")
+        for command in ("show", "retry", "cancel", "put"):
+            self.refuses(2, "cannot be called ''", command, "", "x")
+            self.refuses(2, "does not begin with", command, "q", "x", "--prefix=app:")
+            self.refuses(2, "would break the hash tags", command, "{q", "x", "--prefix={")
+        self.refuses(2, "choose among jobs", "show", "q", "dead", "--limit=1")
+        for words in (
+            ("retry", "q"),
+            ("retry", "q", "x", "--all"),
+            ("cancel", "q", ""),
+            ("show", "q", "\udcff"),
+            ("put", "q", "v", "--id", "x" * 201),
+            ("put", "q", "v", "--delay=never"),
+            ("put", "q", "v", "--delay=9999999w"),
+        ):
+            self.assertRaises(click.UsageError, self.kvcli, *words)
+        self.assertEqual(self.versions(), before)
+
+    def test_texts_stay_text(self):
+        self.jobs = self.client.queue(HOSTILE * 20, attempts_max=1)
+        self.bury(HOSTILE, HOSTILE.encode() + b"\xff" * 999, f"\ud800{HOSTILE * 20}")
+        for words, count, is_cut in (
+            (("list",), 2, True),
+            (("show", HOSTILE * 20), 2, True),
+            (("show", HOSTILE * 20, HOSTILE), 10, False),
+            (("put", HOSTILE * 20, "", "--id", HOSTILE), 1, False),
+        ):
+            lines = self.kvcli(*words)[1].splitlines()
+            self.assertEqual((len(lines), all(map(str.isprintable, lines))), (count, True))
+            self.assertEqual(lines[-1].count("...") > 0 and len(lines[-1]) < 200, is_cut)
+        (job,) = self.objects("show", HOSTILE * 20)
+        self.assertEqual((job["id"], "value_base64" in job), (HOSTILE, True))
+        self.assertIn(f"\\ud800{HOSTILE}", job["error"])
+
+    def test_damaged_notes(self):
+        self.bury("x")
+        (key,) = (each for each in self.versions() if each.endswith(b":note"))
+        for time in (float("nan"), float("inf"), -1e18, 1e300):
+            self.put(key, json.dumps({"put_at": time, "failed_at": time, "worker": "\udc00"}))
+            self.assertRegex(self.kvcli("show", "q", "x")[1], r"\nput +-\n")
+            self.assertIsNone(self.objects("show", "q")[0]["failed_at"])
+        self.result(self.jobs.put("", id="late", delay_seconds=10**12))
+        self.assertIn("after 9999", self.kvcli("show", "q")[1])
+
+    def test_each_listed_name_works(self):
+        names = [(b"app:", b"mail"), (b"{t}:", b"{u}"), (b"", b"a}:a"), (b"\xff", b"\xfe")]
+        for prefix, name in names:
+            self.result(self.client.with_prefix(prefix).queue(name).put("", id="x"))
+        self.result(self.client.delete_prefix(INDEX_PREFIX + b"app:"))  # as with 0.3.0
+        for junk in ("x:kvtwist-queue{}:", "{}x:kvtwist-queue{x}:", "app:mail:kvtwist-queue{no}:"):
+            self.put(INDEX_PREFIX + junk.encode(), "")
+        self.assertEqual([len(self.objects("list", *e)) for e in ([], ["--scan-all"])], [3, 4])
+        for prefix, name in names:
+            listed = os.fsdecode(prefix + name)
+            self.assertEqual(self.kvcli("put", listed, "", "--id=y"), (0, "y\n", ""))
+            self.assertEqual(self.kvcli("cancel", listed, "x"), (0, "", ""))
+            jobs = self.result(self.client.with_prefix(prefix).queue(name).list())
+            self.assertEqual([each.id for each in jobs], ["y"])
+
+    def test_twins(self):
+        self.result(self.client.with_prefix("app:").queue("mail").put("view"))
+        self.refuses(1, "with the prefix ''", "show", "app:mail", "--prefix=")
+        self.assertIn("is new", self.kvcli("put", "app:mail", "plain", "--prefix=")[2])
+        self.assertEqual([each["prefix"] for each in self.objects("list")], ["", "app:"])
+        self.assertRegex(self.kvcli("list")[1], r"PREFIX\napp:mail .* s\napp:mail .* app:\n")
+        self.refuses(2, "add --prefix='' or --prefix='app:'", "put", "app:mail", "v")
+        for prefix, value in (("", "plain"), ("app:", "view")):
+            (job,) = self.objects("show", "app:mail", "--prefix", prefix)
+            self.assertEqual(job["value"], value)
+
+    def test_a_dropped_queue_is_empty(self):
+        self.bury("x")
+        self.result(self.client.delete_prefix("q:"))
+        self.assertRegex(self.kvcli("list")[1], r"\nq( +0){4} +-\n")
+        self.refuses(0, "no jobs", "show", "q")
+
+    def test_limited_certificate(self):
+        self.cluster = DurableCluster(1, 4)
+        certificates = self.cluster.certificates = Certificates()
+        self.cluster.start_node(1)
+        self.cluster.run(2)
+        for name in ("app:a", "app:b", "other", "shared:c"):
+            self.result(self.cluster.client().queue(name).put(""))
+        self.client = self.cluster.client(cert=certificates.client((b"shared:",), (b"app:",)))
+        for words, names in (
+            ((), ["app:a", "app:b", "shared:c"]),
+            (("s", "--scan-all"), ["shared:c"]),
+            (("app:b",), ["app:b"]),
+        ):
+            self.assertEqual([each["queue"] for each in self.objects("list", *words)], names)
+        self.assertEqual(self.kvcli("put", "app:a", "", "--id=x"), (0, "x\n", ""))
+        self.refuses(4, "may read keys with the prefix", "list", "other")
+        self.refuses(4, "may write keys with the prefix", "put", "shared:c", "")
+
+    def test_completion(self):
+        self.assertEqual(completions("queue ", "c"), ["cancel "])
+        self.assertEqual(completions("queue show q --state ", "de"), ["delayed ", "dead "])
+        self.assertEqual(completions("queue retry q ", "--a"), ["--all "])
