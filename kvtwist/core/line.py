@@ -5,7 +5,9 @@ A waiter says: "As of my cursor there is nothing to do. Tell one of us when that
 1. **A cursor settles the changes up to it.** Nobody else gets them.
 2. **Unsettled changes go to the latest waiter**, so the same few clients do all the work.
 3. **If nobody settles them within `PATIENCE_SECONDS`, one more gets them, then 2, 4, and so on.**
-   So a burst reaches everybody, and a dead waiter strands nothing.
+   So a burst reaches everybody.
+4. **Once there is a waiter for each change, the next rounds take `LONG_PATIENCE_SECONDS`.** So a
+   dead waiter strands nothing, and a slow commit does not wake all to collide on one job.
 
 The caller tells the `Line` of waiters and changes. After each, and at `Line.due_seconds`, it
 answers those that `Line.take_due` returns.
@@ -20,6 +22,7 @@ from typing import Final, Generic, TypeVar
 from kvtwist.core.state.changes import Change, fills_page
 
 PATIENCE_SECONDS: Final = 0.025
+LONG_PATIENCE_SECONDS: Final = 0.25
 
 _Waiter = TypeVar("_Waiter")
 
@@ -30,16 +33,24 @@ class Line(Generic[_Waiter]):
     :ivar waiters: their cursors, in the order of their arrival.
     :ivar settled: the highest cursor that any has had.
     :ivar reached: up to here, each change is settled or known.
-    :ivar due_seconds: when more waiters get the unsettled changes.
     """
 
     def __init__(self, cursor: int) -> None:
         self.waiters: dict[_Waiter, int] = {}
         self.settled = self.reached = cursor
-        self.due_seconds = inf
         self._unsettled: list[Change] = []
         self._offered = 0  # the last change that the first of the answered waiters has got
         self._answered = 0  # how many have got it
+        self._replaced = 1  # how many get it after the next long round
+        self._round_seconds = 0.0  # when the last round began
+
+    @property
+    def due_seconds(self) -> float:
+        """When more waiters get the unsettled changes."""
+        if not self._answered:
+            return inf
+        is_short = self._answered < len(self._unsettled)
+        return self._round_seconds + (PATIENCE_SECONDS if is_short else LONG_PATIENCE_SECONDS)
 
     @property
     def is_full(self) -> bool:
@@ -53,7 +64,7 @@ class Line(Generic[_Waiter]):
             self.settled, self.reached = cursor, max(cursor, self.reached)
             self._unsettled = [each for each in self._unsettled if each[0] > cursor]
             if cursor >= self._offered:
-                self._answered, self.due_seconds = 0, inf
+                self._answered, self._replaced = 0, 1
 
     def learn(self, changes: Sequence[Change], reached: int) -> None:
         """:param changes: all from `reached`, or from before it, up to *reached*."""
@@ -69,11 +80,13 @@ class Line(Generic[_Waiter]):
             return []
         count = int(has_newcomer)
         if not self._answered:
-            self._offered = self._unsettled[-1][0]
-        if not self._answered or now_seconds >= self.due_seconds:
-            count = max(1, self._answered)
-            self._answered += count
-            self.due_seconds = now_seconds + PATIENCE_SECONDS
+            count, self._offered, self._round_seconds = 1, self._unsettled[-1][0], now_seconds
+        elif now_seconds >= self.due_seconds:
+            wanted = len(self._unsettled) - self._answered
+            count = min(self._answered, wanted) if wanted > 0 else self._replaced
+            self._replaced *= 1 if wanted > 0 else 2
+            self._round_seconds = now_seconds
+        self._answered += count
         return [self.waiters.popitem()[0] for _ in range(min(count, len(self.waiters)))]
 
     def unsettled(self) -> list[Change]:

@@ -72,7 +72,9 @@ class Turns:
         waiting = [self.turn(60) for _ in range(20)]
         self.run_for(0.2)
         self.result(self.kv.put("{q}a", "v"))
-        self.run_for(0.3)
+        self.run_for(0.2)
+        self.assertEqual(sum(each.called for each in waiting), 1)
+        self.run_for(1.2)
         self.assertEqual({self.successResultOf(w).changes[0].value for w in waiting}, {b"v"})
         self.assertEqual([each.shared for each in self.all_turns if each.shared], [])
 

@@ -2,7 +2,7 @@ from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.core.line import PATIENCE_SECONDS, Line
+from kvtwist.core.line import LONG_PATIENCE_SECONDS, PATIENCE_SECONDS, Line
 from kvtwist.core.state.changes import EXAMINED_MAX, PUT
 
 
@@ -24,10 +24,18 @@ class LineTests(SynchronousTestCase):
     def test_the_latest_first_then_twice_as_many(self):
         self.line.learn(puts(7), 7)
         self.assertEqual(self.line.take_due(0), [11])
-        self.line.learn(puts(8), 8)
+        self.line.learn(puts(*range(8, 30)), 30)
         self.assertEqual(self.line.take_due(PATIENCE_SECONDS / 2), [])
-        rounds = [self.line.take_due(self.line.due_seconds) for _ in range(4)]
+        rounds = [self.line.take_due(PATIENCE_SECONDS * 1.01 * at) for at in range(1, 5)]
         self.assertEqual(rounds, [[10], [9, 8], [7, 6, 5, 4], [3, 2, 1, 0]])
+
+    def test_more_waiters_than_changes_hear_slowly(self):
+        self.line.learn(puts(7, 8, 9), 9)
+        rounds = [self.line.take_due(seconds) for seconds in (0, 0.03, 0.06, 0.3)]
+        self.assertEqual(rounds, [[11], [10], [9], []])
+        self.assertEqual(self.line.due_seconds, 0.06 + LONG_PATIENCE_SECONDS)
+        rounds = [self.line.take_due(self.line.due_seconds) for _ in range(3)]
+        self.assertEqual(rounds, [[8], [7, 6], [5, 4, 3, 2]])
 
     def test_a_cursor_settles_changes(self):
         self.line.learn(puts(7), 7)
@@ -46,7 +54,7 @@ class LineTests(SynchronousTestCase):
         self.assertEqual(self.line.take_due(self.line.due_seconds), [7])
 
     def test_a_newcomer_behind_is_answered_and_delays_nobody(self):
-        self.line.learn(puts(7, 8), 8)
+        self.line.learn(puts(7, 8, 9, 10), 10)
         self.line.take_due(0)
         self.line.arrive("new", 7)
         self.assertEqual(self.line.take_due(0.01, True), ["new"])

@@ -166,23 +166,19 @@ class _SharedWatch:
                 self._end()
             self._offer()
 
-    def _offer(self, has_newcomer: bool = False) -> None:
+    def _offer(self, has_newcomer: bool = False, due_seconds: float = -inf) -> None:
+        """:param due_seconds: of the timer, which may fire a rounding error early."""
         if self._is_over:
             return
         line, reactor = self.line, self._turns.reactor
-        before, now = line.due_seconds, reactor.seconds()
+        now = max(reactor.seconds(), due_seconds)
         due = line.take_due(now, has_newcomer)
+        self._stop_timer()
         if not line.waiters:
             self._end()
-        elif line.due_seconds != before or line.due_seconds == inf:
-            self._stop_timer()
-            if line.due_seconds < inf:
-                self._timer = reactor.callLater(line.due_seconds - now, self._offer_more)
+        elif (seconds := line.due_seconds) < inf:
+            self._timer = reactor.callLater(max(0.0, seconds - now), self._offer, False, seconds)
         self._turns.wake(due)
-
-    def _offer_more(self) -> None:
-        self.line.due_seconds = -inf
-        self._offer()
 
     def _stop_timer(self) -> None:
         if self._timer is not None and self._timer.active():
