@@ -325,7 +325,10 @@ def exceptions():
             if inspect.isclass(each) and each.__bases__[0] is cls:
                 yield from rows(each, depth + 1)
 
-    return ("exception", "outcome", "attributes", "meaning"), [*rows(errors.KvtwistError, 0)]
+    return ("exception", "outcome", "attributes", "meaning"), [
+        *rows(errors.KvtwistError, 0),
+        (code("QueueEmpty"), "", "", BY_HAND),
+    ]
 
 
 # -- monitoring ---------------------------------------------------------------------------------

@@ -1,8 +1,10 @@
-"""The examples for Django, FastAPI and Celery work."""
+"""The examples for Django, FastAPI, Flask and Celery work."""
 
 from __future__ import annotations
 
 import importlib.util
+import signal
+import socket
 import sys
 from collections.abc import Iterator
 from types import ModuleType
@@ -14,7 +16,21 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.blocking import Item
 from kvtwist.errors import LockLost, LockTaken
 from tests.client.node_thread import NodeThread
-from tests.processes.nodes import CHECKOUT
+from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
+
+
+def received_mail(server: socket.socket) -> bytes:
+    """Be an SMTP server for one mail."""
+    with server.accept()[0] as connection, connection.makefile("rb") as lines:
+        connection.sendall(b"220 ready\r\n")
+        while lines.readline().strip().lower() != b"data":
+            connection.sendall(b"250 ok\r\n")
+        connection.sendall(b"354 go on\r\n")
+        mail = b"".join(iter(lines.readline, b".\r\n"))
+        connection.sendall(b"250 ok\r\n")
+        lines.readline()
+        connection.sendall(b"221 bye\r\n")
+        return mail
 
 
 class ExampleTests(SynchronousTestCase):
@@ -44,6 +60,34 @@ class ExampleTests(SynchronousTestCase):
             cookies = browser.cookies
         with TestClient(app, cookies=cookies) as browser:
             self.assertEqual(browser.get("/").json(), {"hello": "alice"})
+
+    def test_orders(self) -> None:
+        """A repeated order has one receipt, also if the mail server is down at first."""
+        processes = Processes(1)  # transactions across partitions need disks
+        self.addCleanup(processes.close)
+        processes.found()
+        self.enterContext(mock.patch.dict("os.environ", KVTWIST_PEERS=processes.peers))
+        shop: Any = self.load("orders")
+        self.addCleanup(shop.kv.close)
+        browser, order = shop.app.test_client(), {"email": "alice@example.com"}
+        self.assertEqual(browser.put("/orders/7", json={}).status_code, 400)
+        for _ in range(2):
+            self.assertEqual(browser.put("/orders/7", json=order).status_code, 202)
+
+        with socket.socket() as server:
+            server.bind(("127.0.0.1", 0))
+            server.settimeout(SECONDS_MAX)
+            variables = f"KVTWIST_PEERS={processes.peers}", "SMTP_SERVER=%s:%d" % server.getsockname()
+            worker = processes.run(("env", *variables, sys.executable, shop.__file__), "worker")
+            worker.wait_for("'order:7'.* comes back in 5 s")
+            server.listen()
+            self.assertIn(b"To: alice@example.com", received_mail(server))
+        shop.kv.wait("receipts-sent", 0, timeout_seconds=SECONDS_MAX)
+        worker.signal(signal.SIGTERM)
+        self.assertEqual(worker.wait(), 0)
+        self.assertEqual(browser.get("/orders/7").json, order | {"is_mailed": True})
+        self.assertEqual(browser.put("/orders/7", json=order).status_code, 409)
+        self.assertEqual(shop.receipts.list(), [])
 
     def test_django(self) -> None:
         """The sixth attempt within a minute is refused, also with the right password."""

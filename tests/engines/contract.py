@@ -357,6 +357,32 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         self.run_test(test)
 
+    def test_work(self) -> None:
+        """A chosen id, a due time, a dead letter that is retried, and a successor."""
+
+        async def test(place: Place) -> None:
+            one, two = (each.with_prefix(self.tag or "w/") for each in place.clients)
+            jobs, following = two.queue("first", attempts_max=1), two.queue("second")
+            seen = []
+
+            async def handle(job):
+                seen.append(job.id)
+                await (job.retry() if len(seen) == 1 else job.done(following.enqueue("", id="b")))
+
+            working = jobs.work(handle, concurrency=2)
+            for _ in range(2):
+                await one.queue("first").put("", id="a", delay_seconds=0.2)
+            async with one.queue("first").dead_letters.take(wait_seconds=20) as job:
+                await job.release()
+            self.assertIs(await one.queue("first").retry("a"), True)
+            async with one.queue("second").take(wait_seconds=20) as job:
+                self.assertEqual((job.id, seen), ("b", ["a", "a"]))
+            working.cancel()
+            await working
+            self.assertEqual([e[1:5] for e in await one.queues("first")], [(0, 0, 0, 0)])
+
+        self.run_test(test)
+
     def test_watch(self) -> None:
         """A watch has each kind of change in order, and neither touches nor other keys."""
 

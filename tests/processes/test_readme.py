@@ -44,6 +44,9 @@ class DocumentTests(SynchronousTestCase):
     def test_recipes(self) -> None:
         self.assert_runs("docs/recipes.md")
 
+    def test_queues(self) -> None:
+        self.assert_runs("docs/queues.md")
+
     def test_clients(self) -> None:
         """The programs with each form of the client work."""
         self.assert_runs("docs/clients.md")

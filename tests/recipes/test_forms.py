@@ -1,9 +1,11 @@
 """Recipes in blocking and asyncio programs, and the threads of a blocking program's code."""
 
 import asyncio
+import sys
 from collections import UserDict
 from queue import SimpleQueue
 from threading import Event, get_ident
+from unittest import mock
 
 from kvtwist import aio, blocking
 from kvtwist.client import Condition, Increment
@@ -33,6 +35,25 @@ class BlockingTests(NodeCase):
             self.assertEqual((job.value, job.done(Increment("n"))), (b"job", (1,)))
             job.give_back()  # as in a ``finally``
         self.assertEqual(kv.count(), 1)
+
+    def test_work(self):
+        """A thread that hangs costs its job an attempt, and not the worker its slot."""
+        jobs, stop, over = self.kv.queue("q", attempts_max=1), Event(), Event()
+        self.addCleanup(over.set)
+        actions = {"hangs": over.wait, "exits": sys.exit, "stops": stop.set}
+        self.kv.batch(*(jobs.enqueue("", id=each) for each in actions))
+        with self.assertLogs("kvtwist") as logs:
+            jobs.work(lambda job: actions[job.id](), timeout_seconds=1, stop=stop)
+        errors = [each.error[:12] for each in jobs.list()]
+        self.assertEqual((errors, len(logs.records)), (["TimeoutError", "RuntimeError"], 2))
+        self.assertEqual((jobs.retry("hangs"), jobs.cancel("exits"), jobs.retry_all()), (1, 1, 0))
+        self.assertEqual(self.kv.queues(), [jobs.stats()._replace(oldest_seconds=mock.ANY)])
+        with self.assertRaises(KeyboardInterrupt), jobs.take():
+            raise KeyboardInterrupt
+        with jobs.take(wait_seconds=0) as job:
+            job.release()
+        self.assertEqual(jobs.show("hangs")[1:4], ("waiting", b"", 0))
+        self.assertRaisesRegex(TypeError, "async", jobs.work, asyncio.sleep)
 
     def test_the_callers_code_runs_on_its_thread(self):
         kv, threads = self.kv, []
@@ -111,6 +132,35 @@ class AioTests(NodeCase):
             await client.close()
 
         asyncio.run(test())
+
+    def test_work(self):
+        client = aio.Client(self.node.peers)
+        jobs, stop = client.with_prefix("{t}").queue("q", attempts_max=1), asyncio.Event()
+        first = jobs.enqueue("", id="hangs")
+
+        async def handle(job):
+            if job.id == "hangs":
+                try:
+                    await asyncio.sleep(1000)
+                finally:
+                    await jobs.put("", id="stops")
+            stop.set()
+
+        async def cancelled():
+            async with jobs.take():
+                asyncio.current_task().cancel()
+                await asyncio.sleep(1000)
+
+        async def test():
+            await client.batch(first)
+            await asyncio.wait([asyncio.create_task(cancelled())])
+            await jobs.work(handle, timeout_seconds=0.2, stop=stop)
+            (job,) = await jobs.list()
+            self.assertEqual((job.id, job.state, job.error[:7]), ("hangs", "dead", "Timeout"))
+            await client.close()
+
+        with self.assertLogs("kvtwist"):
+            asyncio.run(test())
 
     def test_a_lock_that_is_just_lost_logs_nothing(self):
         async def test():

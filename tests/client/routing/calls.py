@@ -17,7 +17,7 @@ LOCAL = {
     "HeldLock": "check guard seconds_left token when_lost",
     "Lease": "check",
     "Mirror": "close copy error is_in_sync items keys values",
-    "Queue": "dead_letters",
+    "Queue": "dead_letters enqueue",
     "Registration": "error is_registered",
     "Scan": "aclose cursor",
     "Watch": "aclose cursor",
@@ -278,3 +278,45 @@ def end_of_job(method, end, left):
 end_of_job("Job.done", lambda t, job: job.done(Increment(t.far)), 0)
 end_of_job("Job.retry", lambda _, job: job.retry(), 1)
 end_of_job("Job.give_back", lambda _, job: job.give_back(), 1)
+end_of_job("Job.release", lambda _, job: job.release(1), 1)
+
+
+def on_a_queue(method, call, is_right):
+    """It has a dead letter and a delayed job."""
+
+    async def function(t):
+        jobs = t.other.queue(t.free, attempts_max=1)
+        await jobs.put("a", id="dead")
+        await (await jobs.take().take()).retry()
+        await jobs.put("b", id="delayed", delay_seconds=3600)
+        await t.fault()
+        result = await call(t.kv.queue(t.free))
+        assert is_right(result), result
+
+    function.__name__ = method
+    row(method)(function)
+
+
+on_a_queue("Queue.stats", lambda jobs: jobs.stats(), lambda stats: stats[1:5] == (0, 1, 0, 1))
+on_a_queue("Queue.list", lambda jobs: jobs.list(), lambda found: len(found) == 2)
+on_a_queue("Queue.show", lambda jobs: jobs.show("dead"), lambda job: job.value == b"a")
+on_a_queue("Queue.retry", lambda jobs: jobs.retry("delayed"), bool)
+on_a_queue("Queue.retry_all", lambda jobs: jobs.retry_all(), lambda count: count == 1)
+on_a_queue("Queue.cancel", lambda jobs: jobs.cancel("dead"), bool)
+
+
+@row("queues")
+async def queues(t):
+    await t.other.queue(t.free).put("a")
+    await t.fault()
+    assert [each.waiting for each in await t.kv.queues(t.free)] == [1]
+
+
+@row("Queue.work")
+async def work(t):
+    handled = Deferred()
+    working = t.kv.queue(t.free).work(handled.callback)
+    await ends_after(t, handled, lambda: t.other.queue(t.free).put("a", delay_seconds=0.01))
+    working.cancel()
+    await working
+    assert await t.kv.queue(t.free).count() == 0
