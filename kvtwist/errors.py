@@ -257,6 +257,9 @@ class QueueEmpty(TimeoutError):
     """No job was free for as long as the worker wanted to wait. It is no `KvtwistError`: nothing
     has failed."""
 
+    def __init__(self, message: str = "") -> None:
+        super().__init__(message)
+
 
 class SessionRefused(NotDone):
     """The partition did not carry out a request because of its session.

@@ -77,7 +77,10 @@ class ExampleTests(SynchronousTestCase):
         with socket.socket() as server:
             server.bind(("127.0.0.1", 0))
             server.settimeout(SECONDS_MAX)
-            variables = f"KVTWIST_PEERS={processes.peers}", "SMTP_SERVER=%s:%d" % server.getsockname()
+            variables = (
+                f"KVTWIST_PEERS={processes.peers}",
+                "SMTP_SERVER=%s:%d" % server.getsockname(),
+            )
             worker = processes.run(("env", *variables, sys.executable, shop.__file__), "worker")
             worker.wait_for("'order:7'.* comes back in 5 s")
             server.listen()

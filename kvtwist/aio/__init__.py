@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Self, cast
 
@@ -54,7 +54,7 @@ from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
 from kvtwist.client.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
 
 __all__ = [
@@ -245,7 +245,7 @@ class Client(LoopClient):
         name: bytes | str,
         *,
         attempts_max: int | None = ATTEMPTS_MAX,
-        backoff: Backoff | None = None,
+        backoff: Duration | Iterable[Duration] | None = None,
     ) -> Queue:
         """As `kvtwist.client.Client.queue`."""
         layout, policy = checked_queue(name, attempts_max, backoff)

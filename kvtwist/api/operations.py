@@ -169,7 +169,7 @@ class Fence(Condition):
 
 
 KeyOperation: TypeAlias = Put | Delete | Increment | Touch | Get
-Operation: TypeAlias = KeyOperation | Enqueue
+Operation: TypeAlias = Put | Delete | Increment | Touch | Get | Enqueue
 
 
 def checked_batch(

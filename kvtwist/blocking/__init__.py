@@ -13,7 +13,7 @@ of its own in each process, also after a fork.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Any, Self, cast
 
 from twisted.internet.defer import Deferred
@@ -56,7 +56,7 @@ from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import BlockingTransaction
 from kvtwist.client.watch import close_with
 from kvtwist.errors import KvtwistError
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
 
 __all__ = [
@@ -201,7 +201,7 @@ class Client(LoopClient):
         name: bytes | str,
         *,
         attempts_max: int | None = ATTEMPTS_MAX,
-        backoff: Backoff | None = None,
+        backoff: Duration | Iterable[Duration] | None = None,
     ) -> Queue:
         """As `kvtwist.client.Client.queue`."""
         layout, policy = checked_queue(name, attempts_max, backoff)

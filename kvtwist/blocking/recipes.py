@@ -114,7 +114,6 @@ class Leader(_Lock):
         self._core = partial(self._own, leader)
 
     set_value = blocked(core.Leader.set_value)
-    give_back = HeldLock.give_back  # released as a coroutine function
 
 
 class Job(_Lock, ClaimedJob):

@@ -20,7 +20,7 @@ from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues.enqueue import Commit, Kind, checked_commit
 from kvtwist.recipes.queues.inspection import QueueStats, prefixes, stats
 from kvtwist.recipes.queues.layout import Layout
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Backoff, Policy
+from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Policy
 from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import KnownQueues, Source
 from kvtwist.recipes.registrations import Registering, Registration
@@ -137,7 +137,7 @@ class Recipes:
         name: bytes | str,
         *,
         attempts_max: int | None = ATTEMPTS_MAX,
-        backoff: Backoff | None = None,
+        backoff: Duration | Iterable[Duration] | None = None,
     ) -> Queue:
         """A durable queue, whose jobs have their effects in the store exactly once::
 

@@ -34,7 +34,7 @@ class BlockingTests(NodeCase):
         self.assertRaises(TypeError, self.kv.lock("l"), lambda: (yield))
 
     def test_give_back(self):
-        for block in exclusive(self.kv)[:2]:
+        for block in exclusive(self.kv)[:3]:
             with block as held:
                 self.assertEqual((held.give_back(), self.kv.count()), (None, 0))
 

@@ -46,6 +46,9 @@ CHANGED_BY_0_1_0 = {
 }
 """Where the two releases differ, the later one wins. Nothing may be added to this."""
 
+CORRECTED = {"e078201e": {"kvtwist.blocking.Leader.give_back()": ["async"]}}
+"""It returned a coroutine that a blocking program could not run, and so did nothing."""
+
 
 class SurfaceTests(SynchronousTestCase):
     maxDiff = None
@@ -55,7 +58,7 @@ class SurfaceTests(SynchronousTestCase):
         self.assertLessEqual({"31bb5bb", "bdcecf45", "e078201e"}, stored.keys())
         today = surface({path for each in stored.values() for path in each.get("types", ())})
         for release, released in stored.items():
-            self.assertEqual(breaches(released, today), {}, release)
+            self.assertEqual(breaches(released, today), CORRECTED.get(release, {}), release)
 
     def test_9e09182(self):
         released = read(SURFACES / "9e09182.txt")

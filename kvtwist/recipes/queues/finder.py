@@ -54,6 +54,8 @@ UNANSWERED_MAX: Final = 1024
 
 
 class Where(NamedTuple):
+    """A queue, as one of its workers has it."""
+
     context: Context
     layout: Layout
     clock: ClusterClock

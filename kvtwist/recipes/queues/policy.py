@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, Duration, checked_seconds
 from kvtwist.recipes.arguments import checked_count
 from kvtwist.recipes.queues.notes import Note
-
-Backoff: TypeAlias = Duration | Iterable[Duration]
 
 ATTEMPTS_MAX: Final = 5
 TAKE_PAUSES_SECONDS: Final = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
@@ -41,7 +39,9 @@ class Policy(NamedTuple):
         return self._replace(pauses_seconds=self.pauses_seconds or WORK_PAUSES_SECONDS)
 
 
-def checked_policy(attempts_max: int | None, backoff: Backoff | None) -> Policy:
+def checked_policy(
+    attempts_max: int | None, backoff: Duration | Iterable[Duration] | None
+) -> Policy:
     most = inf if attempts_max is None else checked_count("attempts_max", attempts_max, 10**9)
     if backoff is None:
         return Policy(most)

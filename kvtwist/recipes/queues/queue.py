@@ -18,7 +18,7 @@ from kvtwist.recipes.queues.enqueue import Commit, checked_commit
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.layout import Layout, stored
-from kvtwist.recipes.queues.policy import Backoff, Policy, checked_delay, checked_policy
+from kvtwist.recipes.queues.policy import Policy, checked_delay, checked_policy
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
 from kvtwist.recipes.queues.worker import (
@@ -31,7 +31,7 @@ from kvtwist.recipes.queues.worker import (
 
 
 def checked_queue(
-    name: bytes | str, attempts_max: int | None, backoff: Backoff | None
+    name: bytes | str, attempts_max: int | None, backoff: Duration | Iterable[Duration] | None
 ) -> tuple[Layout, Policy]:
     return Layout(helper_prefix("queue", name)), checked_policy(attempts_max, backoff)
 

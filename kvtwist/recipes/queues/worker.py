@@ -48,6 +48,8 @@ Report: TypeAlias = Callable[[str, BaseException | None], None]
 
 @dataclass(frozen=True, slots=True)
 class Options:
+    """The checked arguments of ``work``."""
+
     concurrency: int
     ttl_seconds: float
     timeout_seconds: float

@@ -281,6 +281,16 @@ end_of_job("Job.give_back", lambda _, job: job.give_back(), 1)
 end_of_job("Job.release", lambda _, job: job.release(1), 1)
 
 
+@row("Acquisition.abandon")
+async def failed_job(t):
+    await t.other.queue(t.free).put("a")
+    taking = t.kv.queue(t.free, attempts_max=1).take()
+    await taking.take()
+    await t.fault()
+    await taking.abandon(ValueError())
+    assert await t.kv.queue(t.free).dead_letters.count() == 1
+
+
 def on_a_queue(method, call, is_right):
     """It has a dead letter and a delayed job."""
 
