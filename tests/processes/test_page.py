@@ -5,6 +5,7 @@ The server and the browser are real, and the cluster is made up: `cluster` says 
 
 from __future__ import annotations
 
+import contextlib
 import json
 import signal
 from pathlib import Path
@@ -506,6 +507,12 @@ class LocalClusterTests(BrowserTests):
         )
         await self.browser.evaluate("window.wanted.click()")
 
+    async def saved(self) -> Any:
+        """The recording."""
+        return await self.browser.evaluate("""
+            URL.createObjectURL = blob => { window.saved = blob.text(); return 'data:,' };
+            HTMLAnchorElement.prototype.click = () => {}; save(); window.saved""")
+
     async def test_kill_and_freeze(self) -> None:
         """If a node is killed or frozen on the page, others take over, and the node comes back."""
         for bad, good in (("Kill", "Start"), ("Freeze", "Wake")):
@@ -531,10 +538,7 @@ class LocalClusterTests(BrowserTests):
         self.assertLess(await self.browser.evaluate("byId('keys').scrollWidth"), 360)
         await self.click("#keys-buttons :last-child")
         await self.sees("#keys", f"b{HOSTILE}{HOSTILE}2 h")
-        saved = await self.browser.evaluate("""
-            URL.createObjectURL = blob => { window.saved = blob.text(); return 'data:,' };
-            HTMLAnchorElement.prototype.click = () => {}; save(); window.saved""")
-        self.assertNotIn("alert(1)", saved)
+        self.assertNotIn("alert(1)", await self.saved())
         await self.browser.evaluate("byId('prefix').value = 'a1'")
         await self.click("#keys-form button")
         await self.sees("#keys-note", "Page 1: 10 keys")
@@ -542,6 +546,37 @@ class LocalClusterTests(BrowserTests):
         await self.click("#keys-buttons :first-child")
         await self.sees("#keys-trouble", "open the address")
         self.assertEqual(await self.text("#keys"), "")
+
+    async def test_queues(self) -> None:
+        """Jobs are shown as jobs, also on a phone. Their texts stay text, and out of recordings."""
+        client = Client(reactor, self.peers)
+        self.addCleanup(client.close)
+        await self.sees("#queues-note", "0 queues")
+        for number in range(21):
+            await client.with_prefix("app:").queue("mail").put(f"order {number}")
+        jobs = client.queue(HOSTILE[:44], attempts_max=1)
+        await jobs.put(HOSTILE, id=HOSTILE)
+        with contextlib.suppress(ValueError):
+            async with jobs.take():
+                raise ValueError(HOSTILE)
+        await jobs.put(b"\xff" * 2000, delay_seconds=10**12)
+        await self.click("#queues-refresh")
+        await self.sees("#jobs-note", f"2 jobs of {HOSTILE[:44]}")
+        await self.sees("#queues", "app:mail prefix app:21000")
+        await self.sees("#jobs", f"{HOSTILE}dead1")
+        await self.sees("#jobs tr:last-child .data:nth-child(5)", f"ValueError: {HOSTILE}")
+        self.assertEqual(await self.browser.evaluate("document.images.length"), 0)
+        await self.browser.look_like(360, 800)
+        self.assertLess(await self.browser.evaluate("byId('jobs').parentNode.scrollWidth"), 360)
+        self.assertNotIn("alert(1)", await self.saved())
+        await self.click("#queues tr:last-child [data-title=waiting] button")
+        await self.sees("#jobs-note", "The first 20 waiting jobs of app:mail")
+        await self.click("#keys-form button")
+        await self.sees("#keys-note", "0 keys")
+        await self.browser.evaluate("location.hash = 'wrong'")
+        await self.click("#queues-refresh")
+        await self.sees("#queues-trouble", "open the address")
+        self.assertEqual(await self.text("#queues") + await self.text("#jobs"), "")
 
     async def test_add_a_node(self) -> None:
         """A node that is added on the page becomes a member."""

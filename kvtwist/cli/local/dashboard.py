@@ -1,4 +1,4 @@
-"""The page of ``kvcli local``. It can kill, freeze, start and add nodes, and list keys.
+"""The page of ``kvcli local``. It can kill, freeze, start and add nodes, and list keys and jobs.
 
 ``kvcli`` serves it, and no node does. So it survives every node that is killed.
 
@@ -16,12 +16,14 @@ import threading
 import time
 import webbrowser
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.web import http
 from twisted.web.resource import Resource
 
+from kvtwist.cli.local.jobs import all_queues, first_jobs
 from kvtwist.cli.local.keys import page_of_keys
 from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address, parse_addresses
@@ -66,6 +68,8 @@ class LocalPage:
             "/events": self._watcher.viewers,
             "/act": act_resource(secret, self._act),
             "/keys": keys_resource(secret, self._client),
+            "/queues": queues_resource(secret, self._client),
+            "/jobs": jobs_resource(secret, self._client),
         }
         here = Address(LOOPBACK, port)
         self._port = HttpPort(reactor, here, {}, paths, self._watcher.stop)
@@ -102,18 +106,43 @@ def act_resource(secret: str, act: Callable[[str, str], None]) -> Resource:
 def keys_resource(secret: str, client: Client) -> Resource:
     """``POST /keys``: a page of the key browser."""
 
-    async def answer(prefix: str, start: str) -> Reply:
+    def read(prefix: str, start: str) -> Awaitable[dict[str, Any]]:
+        return page_of_keys(client, prefix.encode(), bytes.fromhex(start))
+
+    advice = 'send a UTF-8 "prefix", and its "next" as "start"'
+    return _Post(secret, ("prefix", "start"), _listing("keys", read, advice))
+
+
+def queues_resource(secret: str, client: Client) -> Resource:
+    """``POST /queues``: all queues, with their counts."""
+    return _Post(secret, (), _listing("queues", partial(all_queues, client)))
+
+
+def jobs_resource(secret: str, client: Client) -> Resource:
+    """``POST /jobs``: the first jobs of a queue."""
+    advice = 'send the "address" of a queue, and a "state" or ""'
+    return _Post(
+        secret, ("address", "state"), _listing("jobs", partial(first_jobs, client), advice)
+    )
+
+
+def _listing(
+    what: str, read: Callable[..., Awaitable[dict[str, Any]]], advice: str = ""
+) -> Callable[..., Awaitable[Reply]]:
+    """:param advice: for arguments that *read* refuses."""
+
+    async def answer(*arguments: str) -> Reply:
         try:
-            return as_json(await page_of_keys(client, prefix.encode(), bytes.fromhex(start)))
+            return as_json(await read(*arguments))
         except (Unavailable, OutcomeUnknown) as error:
             why = "A listing needs a majority of the replicas of each partition."
-            return _refusal(http.SERVICE_UNAVAILABLE, f"{why} The keys cannot be listed: {error}")
+            return _refusal(http.SERVICE_UNAVAILABLE, f"{why} The {what} cannot be listed: {error}")
         except KvtwistError as error:
             return _refusal(http.BAD_REQUEST, str(error))
         except ValueError:
-            return _refusal(http.BAD_REQUEST, 'send a UTF-8 "prefix", and its "next" as "start"')
+            return _refusal(http.BAD_REQUEST, advice)
 
-    return _Post(secret, ("prefix", "start"), answer)
+    return answer
 
 
 class _Post(Resource):

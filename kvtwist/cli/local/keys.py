@@ -14,8 +14,11 @@ from typing import Any, Final
 from kvtwist.api.records import Record
 from kvtwist.cli.local.proxies import HTTP
 from kvtwist.client import Client
+from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.core.state.scan import after_prefix
 from kvtwist.http.consul.layout import Layout, entry_of
 from kvtwist.http.consul.settings import Settings
+from kvtwist.recipes.queues.layout import MARK, prefix_of
 
 KEYS_MAX: Final = 20
 SHOWN_BYTES_MAX: Final = 1024
@@ -36,8 +39,7 @@ async def page_of_keys(client: Client, prefix: bytes, start: bytes) -> dict[str,
 
     :raises KvtwistError: when a partition that may have such keys is unavailable.
     """
-    scan = client.scan(prefix, start=start or None, limit=KEYS_MAX + 1, keys_only=True)
-    keys = [item.key async for item in scan]
+    keys = await _keys(client, prefix, start)
     rows: list[dict[str, Any]] = []
     read_bytes = 0
     for number, key in enumerate(keys):
@@ -50,10 +52,28 @@ async def page_of_keys(client: Client, prefix: bytes, start: bytes) -> dict[str,
     return {"keys": rows, "next": None}
 
 
+async def _keys(client: Client, prefix: bytes, start: bytes | None) -> list[bytes]:
+    """One more than a page. It jumps over the keys of queues, unless *prefix* asks for them."""
+    has_queues = MARK in prefix or prefix.startswith(INDEX_PREFIX)
+    keys: list[bytes] = []
+    while start is not None:
+        scan = client.scan(
+            prefix, start=start or None, limit=KEYS_MAX + 1 - len(keys), keys_only=True
+        )
+        start = None
+        for key in [item.key async for item in scan]:
+            hidden = INDEX_PREFIX if key.startswith(INDEX_PREFIX) else prefix_of(key)
+            if hidden and not has_queues:
+                start = after_prefix(hidden)
+                break
+            keys.append(key)
+    return keys
+
+
 def _row(key: bytes, record: Record, holder: str | None) -> dict[str, Any]:
     return {
-        "key": _shown(key, len(key)),
-        "value": _shown(record.value, SHOWN_BYTES_MAX),
+        "key": shown(key, len(key)),
+        "value": shown(record.value),
         "version": str(record.version),  # JavaScript's numbers have only 53 bits
         "ttl_seconds": record.ttl_seconds,
         "holder": holder,
@@ -80,7 +100,7 @@ async def _session(client: Client, key: bytes, record: Record) -> str | None:
     return None
 
 
-def _shown(data: bytes, bytes_max: int) -> dict[str, Any]:
+def shown(data: bytes, bytes_max: int = SHOWN_BYTES_MAX) -> dict[str, Any]:
     """The start of *data*: as it is if that is text, otherwise with Python's escapes."""
     start, is_cut = data[:bytes_max], len(data) > bytes_max
     try:

@@ -38,12 +38,15 @@ class KeyBrowser {
       button("Refresh", starts),
       button("Previous", starts.length > 1 && starts.slice(0, -1)),
       button("Next", next && [...starts, next]));
-    draw(byId("keys"), keys.length > 0 && [
-      element("thead", element("tr", ["Key", "Value", "TTL", "Lock holder", "Size", "Version"].map(title =>
-        element("th", { scope: "col" }, title)))),
-      element("tbody", keys.map(lineOfKey)),
-    ]);
+    drawTable("keys", ["Key", "Value", "TTL", "Lock holder", "Size", "Version"], keys.map(lineOfKey));
   }
+}
+
+function drawTable(id, titles, lines) {
+  draw(byId(id), lines.length > 0 && [
+    element("thead", element("tr", titles.map(title => element("th", { scope: "col" }, title)))),
+    element("tbody", lines),
+  ]);
 }
 
 function lineOfKey({ key, value, version, ttl_seconds, holder }) {
@@ -63,5 +66,5 @@ function folded({ text, bytes, is_binary, is_cut }) {
   return element("details",
     element("summary", kind, element("code", shortened(text, LINE_LETTERS_MAX))),
     element("code", text),
-    is_cut && element("small", " … kvcli get prints the whole value."));
+    is_cut && element("small", " … kvcli prints all of it."));
 }

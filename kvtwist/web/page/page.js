@@ -17,6 +17,7 @@ const isLive = !recording.length;
 let timeline = new Timeline();
 let ring = null;
 const keyBrowser = new KeyBrowser(post);
+const queueBrowser = new QueueBrowser(post);
 
 /* What is shown. */
 let time = 0;
@@ -155,7 +156,7 @@ function show() {
   document.title = state.title ? `${state.title} · kvtwist` : "kvtwist";
   drawNodes(state, can, act);
   byId("add-node").hidden = !can.includes("add");
-  keyBrowser.show(isLive && state.can?.includes("browse"));
+  for (const each of [keyBrowser, queueBrowser]) each.show(isLive && state.can?.includes("browse"));
   drawCaption(state, chosen);
   drawSteps(way, state);
   byId("caption").hidden = way !== null && chosen === null;

@@ -14,17 +14,21 @@ from tests.cluster import CLIENT_IP
 from tests.durable import DurableCase
 
 
+def ask(case, resource, fields, secret="s3cret"):
+    """The status and the text of the answer."""
+    transport = post(resource("s3cret", case.client), json.dumps(fields).encode(), secret)
+    for _ in range(200):
+        if not transport.value():
+            case.cluster.run(0.05)
+    head, _, text = transport.value().decode().partition("\r\n\r\n")
+    return int(head.split()[1]), text
+
+
 class KeysTests(DurableCase):
     partitions = 2
 
     def ask(self, prefix="", start="", secret="s3cret"):
-        body = json.dumps({"prefix": prefix, "start": start}).encode()
-        transport = post(keys_resource("s3cret", self.client), body, secret)
-        for _ in range(200):
-            if not transport.value():
-                self.cluster.run(0.05)
-        head, _, text = transport.value().decode().partition("\r\n\r\n")
-        return int(head.split()[1]), text
+        return ask(self, keys_resource, {"prefix": prefix, "start": start}, secret)
 
     def pages(self, prefix=""):
         pages = [json.loads(self.ask(prefix)[1])]
@@ -41,6 +45,19 @@ class KeysTests(DurableCase):
         self.assertEqual(shown, [f"k\\xff{number:02}" for number in range(40)])
         self.patch(keys, "READ_BYTES_MAX", 75)
         self.assertEqual([*map(len, self.pages("k"))], [15, 15, 10])
+
+    def test_queues_are_left_out(self):
+        for name in ("b", "m"):
+            for _ in range(15):
+                self.result(self.client.queue(name).put(""))
+        written = sorted(f"{letter}{number}" for letter in "acx" for number in range(9))
+        self.result(self.client.put_many(dict.fromkeys(written, "")))
+        first, second = self.pages()
+        self.assertEqual(
+            (len(first), [row["key"]["text"] for row in first + second]), (20, written)
+        )
+        self.assertEqual([*map(len, self.pages("b:kvtwist-queue{"))], [20, 10])
+        self.assertEqual([*map(len, self.pages("kvtwist-index:"))], [2])
 
     def test_values(self):
         for value, text, is_binary, is_cut in (
