@@ -176,6 +176,8 @@ class CommandTests(QueueCommandCase):
         self.result(self.client.delete_prefix("q:"))
         self.assertRegex(self.kvcli("list")[1], r"\nq( +0){4} +-\n")
         self.refuses(0, "no jobs", "show", "q")
+        self.result(self.client.delete_prefix("kvtwist-index:q:kvtwist-queue{"))
+        self.assertEqual(self.objects("list"), [])
 
     def test_limited_certificate(self):
         self.cluster = DurableCluster(1, 4)
