@@ -79,7 +79,7 @@ class ExampleTests(SynchronousTestCase):
             server.settimeout(SECONDS_MAX)
             variables = (
                 f"KVTWIST_PEERS={processes.peers}",
-                "SMTP_SERVER=%s:%d" % server.getsockname(),
+                f"SMTP_SERVER=127.0.0.1:{server.getsockname()[1]}",
             )
             worker = processes.run(("env", *variables, sys.executable, shop.__file__), "worker")
             worker.wait_for("'order:7'.* comes back in 5 s")
