@@ -6,8 +6,9 @@ A waiter says: "As of my cursor there is nothing to do. Tell one of us when that
 2. **Unsettled changes go to the latest waiter**, so the same few clients do all the work.
 3. **If nobody settles them within `PATIENCE_SECONDS`, one more gets them, then 2, 4, and so on.**
    So a burst reaches everybody.
-4. **Once there is a waiter for each change, the next rounds take `LONG_PATIENCE_SECONDS`.** So a
-   dead waiter strands nothing, and a slow commit does not wake all to collide on one job.
+4. **Once there is a waiter for each subject, the next rounds take `LONG_PATIENCE_SECONDS`.** So a
+   dead waiter strands nothing, and a slow commit does not wake all to collide on one job. Keys that
+   are equal up to their last colon are one subject.
 
 The caller tells the `Line` of waiters and changes. After each, and at `Line.due_seconds`, it
 answers those that `Line.take_due` returns.
@@ -49,8 +50,12 @@ class Line(Generic[_Waiter]):
         """When more waiters get the unsettled changes."""
         if not self._answered:
             return inf
-        is_short = self._answered < len(self._unsettled)
+        is_short = self._answered < self._subjects
         return self._round_seconds + (PATIENCE_SECONDS if is_short else LONG_PATIENCE_SECONDS)
+
+    @property
+    def _subjects(self) -> int:
+        return len({key.rpartition(b":")[0] or key for _, _, key, _ in self._unsettled})
 
     @property
     def is_full(self) -> bool:
@@ -82,7 +87,7 @@ class Line(Generic[_Waiter]):
         if not self._answered:
             count, self._offered, self._round_seconds = 1, self._unsettled[-1][0], now_seconds
         elif now_seconds >= self.due_seconds:
-            wanted = len(self._unsettled) - self._answered
+            wanted = self._subjects - self._answered
             count = min(self._answered, wanted) if wanted > 0 else self._replaced
             self._replaced *= 1 if wanted > 0 else 2
             self._round_seconds = now_seconds

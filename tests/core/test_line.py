@@ -7,7 +7,7 @@ from kvtwist.core.state.changes import EXAMINED_MAX, PUT
 
 
 def puts(*revisions):
-    return [(each, PUT, b"k", b"v") for each in revisions]
+    return [(each, PUT, b"k%d" % each, b"v") for each in revisions]
 
 
 class LineTests(SynchronousTestCase):
@@ -15,6 +15,12 @@ class LineTests(SynchronousTestCase):
         self.line = Line(5)
         for waiter in range(12):
             self.line.arrive(waiter, 5)
+
+    def test_the_keys_of_one_job_are_one_subject(self):
+        self.line.learn([(6, PUT, b"job:a", b""), (7, PUT, b"job:b", b"")], 7)
+        self.assertEqual(
+            (self.line.take_due(0), self.line.due_seconds), ([11], LONG_PATIENCE_SECONDS)
+        )
 
     def test_other_keys_wake_nobody(self):
         self.line.learn([], 9)

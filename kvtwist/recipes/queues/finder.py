@@ -47,8 +47,9 @@ LOOK_BACK_SECONDS: Final = 1.0
 PATIENT_SECONDS: Final = 0.5
 """Whoever has waited for so long has heard of such a put. Others scan before they give up."""
 TURN_SECONDS: Final = 30.0
-PAUSE_SECONDS: Final = 0.002
-PAUSE_SECONDS_MAX: Final = 0.25
+BACKLOG_PAUSES: Final = (0.004, 0.25)
+CROWD_PAUSES: Final = (0.1, 2.0)
+"""The first and the longest pause after a lost claim. With few jobs, there are too many workers."""
 MISSES_MAX: Final = 8
 UNANSWERED_MAX: Final = 1024
 
@@ -81,7 +82,7 @@ class Finder:
         self._misses = 0
         self._turns = Semaphore(1)
         self._waiting: Deferred[Any] | None = None
-        self._is_idle = False
+        self._is_idle = self._has_lost = self._is_short = False
 
     async def find(self, where: Where, end_seconds: float, is_patient: bool) -> Entry | None:
         """A job; ``None`` if none is free at *end_seconds*. `tried` must follow."""
@@ -111,7 +112,7 @@ class Finder:
         self._run.clear()
         if is_claimed is not None:
             self._lanes = min(LANES_MAX, 2 * self._lanes + 1)
-            self._misses = min(MISSES_MAX, self._misses + 1)
+            self._misses, self._has_lost = min(MISSES_MAX, self._misses + 1), True
         self._announce(place)  # it may have come back while scans left it out
 
     def _announce(self, place: bytes) -> None:
@@ -143,8 +144,9 @@ class Finder:
 
     async def _wait(self, where: Where, end_seconds: float) -> Entry | None:
         context = where.context
-        if not self._run and self._start is not None and self._misses > 1:
-            seconds = backoff(self._misses, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
+        if self._has_lost and not self._run:
+            self._has_lost, pauses = False, CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
+            seconds = backoff(self._misses - 1, *pauses)
             await context.pause_up_to(min(seconds, end_seconds - context.seconds()))
         while not (entry := self._next(context) or await self._search(where)):
             if context.seconds() >= end_seconds and self._is_idle:
@@ -176,6 +178,7 @@ class Finder:
         self._note(survey, began if not start else None)
         if not free:
             return None
+        self._is_short = len(free) < LANE_JOBS
         if skipped >= len(free):
             skipped = int(context.random() * len(free))
         first = free[0].place

@@ -8,7 +8,9 @@ from kvtwist.client import Condition, Increment, Put
 from kvtwist.errors import ConditionsFailed, LockLost, QueueEmpty, Unavailable
 from kvtwist.recipes.queues import taking
 from kvtwist.recipes.queues.finder import Finder
-from tests.recipes.case import simulated, together
+from kvtwist.testing.network import NetworkQuality
+from tests.client.test_peek import leave_in_doubt
+from tests.recipes.case import simulated, start, together
 from tests.recipes.queues.case import QueueCase
 
 
@@ -166,6 +168,64 @@ class QueueTests(QueueCase):
             self.assertEqual(await self.kv.queue(name).count(), 0)
             await self.stop(*working)
         self.assertLess(costs[1], 1.5 * costs[0])
+
+    @simulated
+    async def test_losers_step_back(self):
+        """Jobs overlap, so several workers are woken. They must not all stay awake."""
+        for disk in self.cluster.disks.values():
+            disk.slow_seconds = 0.008
+        working = [self.new_client().queue("q").work(lambda _: None) for _ in range(64)]
+        await self.sleep(1)
+        claims = self.spied(taking, "_claim")
+        for _ in range(50):
+            await gatherResults([self.jobs.put("") for _ in range(3)])
+            await self.sleep(0.02)
+        await self.stop(*working)
+        self.assertLess(len(claims), 5 * 150)
+
+    @simulated
+    async def test_more_workers_do_more(self):
+        """Each `done` is a transaction, whose locks lie among the jobs."""
+        done = []
+
+        def handle(job):
+            return job.done(Increment("sent"))
+
+        for name, count in (("q8", 8), ("q", 64)):
+            jobs = self.kv.queue(name)
+            await gatherResults([jobs.put("") for _ in range(count * 20)])
+            queues = [self.new_client().queue(name) for _ in range(count)]
+            began, working = self.now, [each.work(handle) for each in queues]
+            while not (sent := await self.kv.get("sent")) or int(sent.value) < count * 15:
+                await self.sleep(0.01)
+            done.append(count / (self.now - began))
+            await self.stop(*working)
+            await self.kv.delete("sent")
+        self.assertGreater(done[1], 4 * done[0])
+
+    @simulated
+    async def test_a_transaction_in_doubt_holds_only_its_job(self):
+        await self.jobs.put("done in doubt")
+        job = await self.jobs.take(ttl_seconds=1).take()
+        await leave_in_doubt(self, "q", job.done)
+        await leave_in_doubt(self, "q", lambda far: self.jobs.put("put in doubt", far))
+        jobs = self.other.queue("q")
+        await gatherResults([jobs.put("a"), jobs.put("b")])
+        await self.sleep(3)
+        began = self.now
+        self.assertEqual((await self.drain(jobs), await jobs.count()), ([b"a", b"b"], 1))
+        self.assertLess(self.now - began, 2.5)
+
+    @simulated
+    async def test_puts_in_transactions_keep_their_order(self):
+        """Such a put is acknowledged before the queue's partition shows it."""
+        self.cluster.network.quality = NetworkQuality(late=0.05, late_seconds=0.05)
+        values = [b"%d" % each for each in range(60)]
+        draining = start(self.drain(self.other.queue("q"), 2))
+        for number, value in enumerate(values):
+            await self.jobs.put(value, *[Increment("sent")] * (1 - number % 2))
+            await self.sleep(number % 2 / 10)
+        self.assertEqual(await draining, values)
 
     @simulated
     async def test_slow_jobs_keep_their_runs(self):
