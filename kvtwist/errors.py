@@ -385,7 +385,11 @@ class LockLost(KvtwistError):
 
     A write with ``held=`` that fails with this error was not done. Everything else that the program
     has done under the lock may have met the work of the next holder.
+
+    :ivar is_outage: the client was running, and the cluster did not answer its renewals.
     """
+
+    is_outage = False
 
 
 class StorageError(KvtwistError):

@@ -10,7 +10,7 @@ from inspect import isawaitable
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.recipes.queues.worker import Running, Worker
+from kvtwist.recipes.queues.worker import Running, Worker, check_result
 
 
 def start(call: Callable[[], object], variables: Context) -> Running:
@@ -18,8 +18,8 @@ def start(call: Callable[[], object], variables: Context) -> Running:
 
     async def run() -> Failure | None:
         try:
-            if isawaitable(returned := call()):
-                await returned
+            returned = call()
+            check_result(await returned if isawaitable(returned) else returned)
         except (Exception, SystemExit):
             return Failure()
         return None

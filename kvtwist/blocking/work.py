@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import threading
 from collections.abc import Callable, Generator
@@ -13,7 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.blocking import calls
-from kvtwist.recipes.queues.worker import Running, Worker
+from kvtwist.recipes.queues.worker import Running, Worker, check_result
 
 LOOK_SECONDS: Final = 0.05
 
@@ -52,51 +53,93 @@ class Threads:
 
 def _failure_of(call: Callable[[], object]) -> Failure | None:
     try:
-        call()
+        check_result(call())
     except BaseException:
         return Failure()
     return None
 
 
+class _Working:
+    """A worker on the I/O thread, for the thread that waits for it."""
+
+    def __init__(self) -> None:
+        self.has_ended = threading.Event()
+        self.failure: Failure | None = None
+        self.signals = 0
+        self.worker: Worker | None = None
+        self._loop = calls.worker.loop
+        self._stops = 0
+
+    def begin(self, worker: Worker) -> Deferred[None]:
+        self.worker = worker
+        worker.run().addBoth(self._ended)
+        return succeed(None)
+
+    def signalled(self, *_: object) -> None:
+        """At once: the signal may also end a handler's subprocess, which is no failure then."""
+        self.signals += 1
+        self.stop(self.signals)
+
+    def stop(self, count: int) -> None:
+        """Up to so many times in all."""
+        self._loop.call_soon_threadsafe(self._stop, count)
+
+    def _stop(self, count: int) -> None:
+        while self.worker is not None and self._stops < count:
+            self._stops += 1
+            self.worker.stop()
+
+    def _ended(self, failure: Failure | None) -> None:
+        self.failure = failure
+        self.has_ended.set()
+
+
 def work_until_stopped(make: Callable[[Threads], Worker], stop: threading.Event | None) -> None:
     """A first signal is a stop, and a second one ends the grace time."""
-    own, threads, stopping = calls.worker, Threads(), stop or threading.Event()
-    results, has_ended, signals = list[Any](), threading.Event(), list[int]()
-
-    def begin() -> Deferred[Worker]:
-        worker = make(threads)
-        worker.run().addBoth(results.append).addCallback(lambda _: has_ended.set())
-        return succeed(worker)
-
-    with _noted(signals):
-        worker, stops = own.call(begin), 0
+    own, threads, working, stopping = calls.worker, Threads(), _Working(), stop or threading.Event()
+    with _handled(working.signalled):
         try:
-            while not has_ended.wait(LOOK_SECONDS) and not own.is_inherited:
-                if signals:
+            own.call(lambda: working.begin(make(threads)))
+            has_ended = False
+            while not has_ended and not own.is_inherited:
+                has_ended = working.has_ended.wait(LOOK_SECONDS)
+                if working.signals:
                     stopping.set()  # for the program's other threads
-                while stops < max(len(signals), stopping.is_set()):
-                    stops += 1
-                    own.loop.call_soon_threadsafe(worker.stop)
+                if stopping.is_set():
+                    working.stop(max(1, working.signals))
         except BaseException:  # from another signal's handler
-            for _ in range(2):
-                own.loop.call_soon_threadsafe(worker.stop)
-            has_ended.wait()
+            working.stop(2)
+            if working.worker is not None:
+                working.has_ended.wait()
             raise
         finally:
             threads.close()
-    if results and isinstance(results[0], Failure):
-        results[0].raiseException()
+    if working.failure is not None:
+        working.failure.raiseException()
+
+
+_replaced: dict[int, Any] = {}
+"""The program's own handlers of signals, while ``work`` runs on the main thread."""
 
 
 @contextmanager
-def _noted(signals: list[int]) -> Generator[None]:
-    is_main = threading.current_thread() is threading.main_thread()
-    before = {each: signal.getsignal(each) for each in (signal.SIGINT, signal.SIGTERM) if is_main}
-    before = {n: handler for n, handler in before.items() if handler not in (None, signal.SIG_IGN)}
+def _handled(handle: Callable[..., None]) -> Generator[None]:
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
     try:
-        for number in before:
-            signal.signal(number, lambda number, _: signals.append(number))
+        for number in (signal.SIGINT, signal.SIGTERM):
+            if signal.getsignal(number) not in (None, signal.SIG_IGN):
+                _replaced[number] = signal.signal(number, handle)
         yield
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        _restore_handlers()
+
+
+def _restore_handlers() -> None:
+    while _replaced:
+        signal.signal(*_replaced.popitem())
+
+
+if hasattr(os, "register_at_fork"):  # a handler's child must be able to die
+    os.register_at_fork(after_in_child=_restore_handlers)

@@ -16,6 +16,7 @@ the other does not need.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -50,6 +51,7 @@ class _Call:
     def __init__(self, update: Update, now: float, line: Callable[[], _Line]) -> None:
         self.update = update
         self.line = line
+        self.variables = copy_context()
         self.began = now
         self.timeout_seconds = update.sender.timeout_seconds
         self.deadline = now + self.timeout_seconds
@@ -128,6 +130,9 @@ class _Round:
         if asked is None:
             return self._delays(waiting, now)
         if self._delays([each for each in (*self._calls, *waiting) if each is not asked], now):
+            if len(self._calls) == 1:  # its answer may still commit
+                return True
+            asked.share_max = 1
             self._answered(asked, None)
         return False
 
@@ -194,7 +199,7 @@ class _Round:
         self._asked, self.moved_at = call, self._seconds()
         waiting = self._answer = Deferred()
         waiting.addBoth(answers.append)
-        asking = Deferred.fromCoroutine(call.update.changes(records))
+        asking = call.variables.copy().run(Deferred.fromCoroutine, call.update.changes(records))
         asking.addBoth(partial(self._answered, call))
         await waiting
         return answers[0]

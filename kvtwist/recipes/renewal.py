@@ -81,6 +81,7 @@ class Renewal:
         self._overtaken: list[tuple[Deferred[None], Deferred[None]]] = []
         self._changes = 0
         self._turns = Semaphore(1)
+        self._is_cut_off = False
         self._is_gone = False  # given back, or lost by the cluster's word
         self._told = ""  # why the lease has run out, once the program knows; set by any thread
         self._stall = began, 0.0  # the end and the length of the longest one
@@ -305,7 +306,8 @@ class Renewal:
         connections, (_, seconds) = self.context.connections, self._longest_stall()
         if connections.is_stopped:
             return f"{LEASE_OVER}: {connections.why_stopped}"
-        if seconds < STALL_PART * self._ttl_seconds:
+        self._is_cut_off = seconds < STALL_PART * self._ttl_seconds
+        if self._is_cut_off:
             return f"{LEASE_OVER}: {self._trouble or 'the cluster did not answer'}"
         return (
             f"{LEASE_OVER}: the client did not run for at least {seconds:.1f} s, because the "
@@ -344,7 +346,9 @@ class Renewal:
             timer.cancel()
 
     def _loss(self, reason: str) -> LockLost:
-        return LockLost(f"{self._what} is lost: {reason}")
+        loss = LockLost(f"{self._what} is lost: {reason}")
+        loss.is_outage = self._is_cut_off
+        return loss
 
 
 def is_in_time(context: Context, began: float, ttl_seconds: float) -> bool:

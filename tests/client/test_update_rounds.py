@@ -1,6 +1,7 @@
 """Concurrent updates of the same keys share a read and a commit, and each gets its own result."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from threading import Event
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
@@ -174,6 +175,25 @@ class RoundTests(RecipeCase):
         self.assertEqual(await outcomes([*calls[:2], calls[3]]), [1, 2, 3])
         hanging.callback((3,))
         self.assertEqual((await calls[2], seen), (4, [2, 3]))
+
+    @simulated
+    async def test_slow_functions_do_not_evict_each_other(self):
+        def slow(number):
+            answer = Elsewhere()
+            self.sleep(1.5).addCallback(lambda _: answer.callback((number + 1,)))
+            return answer
+
+        self.assertEqual(await outcomes([self.kv.update_json("n", slow) for _ in range(2)]), [1, 2])
+
+    @simulated
+    async def test_a_function_has_its_callers_variables(self):
+        who = ContextVar("who")
+
+        async def sign(name):
+            who.set(name)
+            return (await self.kv.update("n", lambda _: who.get())).value
+
+        self.assertEqual(await together(map(sign, "abc")), [b"a", b"b", b"c"])
 
     @simulated
     async def test_a_request_that_hangs(self):

@@ -53,6 +53,26 @@ def handle(job):
 
 jobs.work(handle, concurrency=4, ttl_seconds=2)
 """
+FORKS = """
+import multiprocessing, threading
+
+def sleep(started):
+    started.set()
+    time.sleep(1000)
+
+def handle(job):
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    child = context.Process(target=sleep, args=[started])
+    child.start()
+    started.wait()
+    child.terminate()
+    child.join()
+    stop.set()
+
+stop = threading.Event()
+jobs.work(handle, stop=stop)
+"""
 KEEPS_THE_GIL = """
 with jobs.take(ttl_seconds=1, wait_seconds=0) as job:
     ctypes.PyDLL(None).sleep(2)
@@ -132,6 +152,11 @@ class WorkerTests(SynchronousTestCase):
         (dead,) = self.jobs.list()
         self.assertEqual((dead.id, self.kv.get("n").value), ("poison", b"3"))
         self.assertIn(int(dead.worker.split()[1]), [each.pid for each in workers])
+
+    def test_a_child_of_a_handler_can_be_terminated(self):
+        self.jobs.put("")
+        worker = self.start(FORKS)
+        self.assertEqual((worker.wait(), self.jobs.list()), (0, []), worker.output)
 
     def test_a_job_that_keeps_the_gil(self):
         self.jobs.put("")

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from collections import UserDict
+from functools import partial
 from queue import SimpleQueue
 from threading import Event, get_ident
 from unittest import mock
@@ -40,13 +41,23 @@ class BlockingTests(NodeCase):
         """A thread that hangs costs its job an attempt, and not the worker its slot."""
         jobs, stop, over = self.kv.queue("q", attempts_max=1), Event(), Event()
         self.addCleanup(over.set)
-        actions = {"hangs": over.wait, "exits": sys.exit, "stops": stop.set}
+        actions = {
+            "hangs": over.wait,
+            "exits": sys.exit,
+            "forgets": partial(asyncio.sleep, 0),
+            "stops": stop.set,
+        }
         self.kv.batch(*(jobs.enqueue("", id=each) for each in actions))
         with self.assertLogs("kvtwist") as logs:
             jobs.work(lambda job: actions[job.id](), timeout_seconds=1, stop=stop)
         errors = [each.error[:12] for each in jobs.list()]
-        self.assertEqual((errors, len(logs.records)), (["TimeoutError", "RuntimeError"], 2))
-        self.assertEqual((jobs.retry("hangs"), jobs.cancel("exits"), jobs.retry_all()), (1, 1, 0))
+        self.assertEqual(
+            (errors, len(logs.records)), (["TimeoutError", "RuntimeError", "TypeError: t"], 3)
+        )
+        self.assertEqual(
+            (jobs.retry("hangs"), jobs.cancel("exits"), jobs.cancel("forgets")), (1, 1, 1)
+        )
+        self.assertEqual(jobs.retry_all(), 0)
         self.assertEqual(self.kv.queues(), [jobs.stats()._replace(oldest_seconds=mock.ANY)])
         with self.assertRaises(KeyboardInterrupt), jobs.take():
             raise KeyboardInterrupt

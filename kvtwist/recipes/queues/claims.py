@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Condition, Fence, Put
 from kvtwist.errors import ConditionsFailed, KvtwistError, LockLost
 from kvtwist.recipes.context import Context
-from kvtwist.recipes.renewal import RENEWAL_PART, STALL_PART, Renewal
+from kvtwist.recipes.renewal import RENEWAL_PART, Renewal
 
 LATE_PART: Final = 0.01
 """A loss that is noticed so much of the lease too late can wait for one more request."""
@@ -32,7 +32,6 @@ _Result = TypeVar("_Result")
 class Claim(Renewal):
     """:param claim: has written the key, as *version*.
     :ivar fence: holds until another worker claims the job.
-    :ivar is_cut_off: the lease has run out although the client was running.
     :ivar on_gone: called once when that is known, or when somebody has deleted the key.
     """
 
@@ -43,7 +42,7 @@ class Claim(Renewal):
         super().__init__(context, what, claim.key, version, claim.ttl_seconds, began)
         self.fence = fence
         self.on_gone: Callable[[], object] = lambda: None
-        self.is_cut_off = self.is_overtaken = False
+        self.is_overtaken = False
         self._claim = claim
         self._has_ended = False
         self._keeping: Deferred[None] | None = None
@@ -109,10 +108,6 @@ class Claim(Renewal):
                 await context.connections.pause(seconds)
         except ConditionsFailed:
             self._go()
-
-    def _why_late(self) -> str:
-        self.is_cut_off = self._longest_stall()[1] < STALL_PART * self._ttl_seconds
-        return super()._why_late()
 
     def _write(self) -> Deferred[Any]:
         return self.context.store.batch(self._claim, when=[self.fence])

@@ -52,10 +52,9 @@ class Company:
     def is_open(self, context: Context) -> bool:
         return self._suspect is None or context.seconds() >= self._closed_seconds
 
-    async def wait_until_open(self, context: Context, end_seconds: float) -> bool:
-        while not self.is_open(context) and context.seconds() < end_seconds:
-            await self._change(context, min(end_seconds, self._closed_seconds))
-        return self.is_open(context)
+    async def wait_until_open(self, context: Context) -> None:
+        while not self.is_open(context):
+            await self._change(context, self._closed_seconds)
 
     def sit_down(self, is_suspect: bool) -> Seat:
         """The door must be open."""
@@ -65,14 +64,14 @@ class Company:
             self._suspect, self._closed_seconds = seat, inf
         return seat
 
-    async def begin(self, context: Context, seat: Seat, times: int, end_seconds: float) -> None:
+    async def begin(self, context: Context, seat: Seat, times: int) -> None:
         """The job is claimed, and runs next.
 
         :param times: how often it was a suspect before.
         """
         if seat is self._suspect:
             seconds = backoff(times, PATIENCE_SECONDS, PATIENCE_SECONDS_MAX)
-            end_seconds = min(end_seconds, context.seconds() + seconds)
+            end_seconds = context.seconds() + seconds
             while len(self._seats) > 1 and context.seconds() < end_seconds:
                 await self._change(context, end_seconds)
             if len(self._seats) == 1:

@@ -76,6 +76,11 @@ class Commit:
         end_seconds = context.seconds() + context.timeout_seconds
         wanted = [each for each in self.operations if isinstance(each, Enqueue)]
         jobs = [await self._new_job(each, end_seconds) for each in wanted]
+        keys = {each.data for each in jobs}
+        if len({each.removeprefix(context.prefix) for each in keys}) < len(keys):
+            raise ValueError(
+                "two queues with one name, but two prefixes, cannot get the same id here"
+            )
         indexing = [each.source.register() for each in jobs]
         while True:
             try:

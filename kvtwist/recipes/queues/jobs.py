@@ -22,7 +22,7 @@ from kvtwist.api.records import TransactionResult
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import ConditionsFailed, DiskFull, KvtwistError, LockLost, OutcomeUnknown
 from kvtwist.recipes.acquisition import shielded
-from kvtwist.recipes.context import OUTAGES, RETRY_SECONDS, RETRY_SECONDS_MAX
+from kvtwist.recipes.context import OUTAGES, RETRY_SECONDS, RETRY_SECONDS_MAX, Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.company import Seat, company_of
@@ -38,6 +38,8 @@ TROUBLE_PAUSE_SECONDS: Final = 5.0
 """A job that has raised one of those comes back after this time."""
 WRITE_SECONDS: Final = 60.0
 """The least timeout of a write that ends a job. Within one call the client learns its outcome."""
+STOP_SECONDS: Final = 1.5
+"""A stop waits so long for the release of a job, which then goes on without it."""
 
 _Writes: TypeAlias = Callable[[], Coroutine[Any, Any, Sequence[Put | Delete]]]
 
@@ -126,14 +128,12 @@ class Job(ClaimedJob):
         """The block has ended with *error*. A stop does not wait for the end of an outage."""
         context, note = self._source.context, self._note.released()
         if isinstance(error, CancelledError) or not isinstance(error, Exception):
-            ending = self._ending(lambda: self._put_back(note, 0))
-            ending.addTimeout(context.timeout_seconds, context.reactor)
-            return ending.addErrback(_ignored, TimedOut)
+            return bounded(context, self._ending(lambda: self._put_back(note, 0)))
         return self._ending(lambda: self._put_back(*self._after(error)))
 
     def _after(self, error: BaseException) -> tuple[Note, float]:
         """The note after this error, and the pause."""
-        is_lost = isinstance(error, LockLost) and self._claim.is_cut_off
+        is_lost = isinstance(error, LockLost) and error.is_outage
         if is_lost or isinstance(error, STORE_TROUBLE):
             note = self._note.released().with_error(error_text(error), self._source.seconds())
             return note, TROUBLE_PAUSE_SECONDS
@@ -225,29 +225,32 @@ class Job(ClaimedJob):
         seconds = max(WRITE_SECONDS, source.context.timeout_seconds)
         store = source.context.store.with_timeout(seconds)
         context = replace(source.context, store=store, timeout_seconds=seconds)
+        what = f"the job {self.id!r} of {source.what}"
+        failed: ConditionsFailed | None = None
         for attempt in count():
             try:
+                if failed is not None and not await self._follow_into_grave():
+                    break
+                failed = None
                 own, fenced = await writes(), [claim.fence, *when]
                 commit = Commit(context, source.root, source.queues, operations, fenced, own=own)
                 return await commit.send("transaction" if operations or when else "batch")
             except ConditionsFailed as error:
                 if error.failures[0].key != claim.fence.key:
                     raise
-                if await context.persist(self._follow_into_grave, inf):
-                    continue
-                loss = claim.overtaken(error)
-                if is_unknown and not error.version:
-                    raise OutcomeUnknown(
-                        f"the job {self.id!r} has left {source.what}, perhaps by this call, whose "
-                        "answer was lost"
-                    ) from None
-                raise loss from None
+                failed = error
             except STORE_TROUBLE as error:
                 is_unknown = is_unknown or isinstance(error, OutcomeUnknown)
                 if not context.connections.may_recover(inf):
+                    if is_unknown:
+                        raise OutcomeUnknown(f"{what} may or may not have left: {error}") from error
                     raise
-            await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
-        raise AssertionError("unreachable: counting never ends")
+                await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
+        assert failed is not None
+        loss = claim.overtaken(failed)
+        if is_unknown and not failed.version:
+            raise OutcomeUnknown(f"{what} has left, perhaps by this call, whose answer was lost")
+        raise loss
 
     async def _follow_into_grave(self) -> bool:
         """Whether a rival has buried the job because it took this attempt for a crash."""
@@ -266,6 +269,10 @@ class Job(ClaimedJob):
         self._claim.end(self._claim.tell() or GIVEN_BACK)
         self._layout, self._claim.fence = dead, Condition(key, job.version)
         return True
+
+
+def bounded(context: Context, stopping: Deferred[None]) -> Deferred[None]:
+    return stopping.addTimeout(STOP_SECONDS, context.reactor).addErrback(_ignored, TimedOut)
 
 
 def _ignored(failure: Failure, kind: type[Exception]) -> None:

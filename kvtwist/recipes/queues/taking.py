@@ -22,7 +22,7 @@ from kvtwist.recipes.acquisition import Acquisition, shielded, unheard, unique_n
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.company import Seat, company_of
 from kvtwist.recipes.queues.finder import PATIENT_SECONDS, Where
-from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.jobs import Job, bounded
 from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, id_of, shown
 from kvtwist.recipes.queues.notes import Note
 from kvtwist.recipes.queues.policy import SUSPECT_LOST
@@ -43,12 +43,25 @@ class Taking(Acquisition[Job]):
         self._ttl_seconds = ttl_seconds
         self._wait_seconds = wait_seconds
         self._on_lost = on_lost
+        self._taking: Deferred[None] = succeed(None)
+
+    def take(self) -> Deferred[Job]:
+        def ended(result: Any) -> Any:
+            taking.callback(None)
+            return result
+
+        work, taking = super().take(), Deferred[None]()
+        self._taking = taking
+        return work.addBoth(ended)
 
     def finish(self) -> Deferred[None]:
         return succeed(None) if self._held is None else self._held._finish()
 
     def abandon(self, error: BaseException) -> Deferred[None]:
-        return succeed(None) if self._held is None else self._held._abandon(error)
+        """After a stop at the last moment, the claim may still be on its way."""
+        return shielded(self._taking).addCallback(
+            lambda _: None if self._held is None else self._held._abandon(error)
+        )
 
     def _loss(self) -> LockLost:
         claim = self._held and self._held._claim
@@ -72,21 +85,21 @@ async def next_job(source: Source, ttl_seconds: float, end_seconds: float, is_pa
     """:raises QueueEmpty: at *end_seconds*."""
     context, finder, company = source.context, source.known.finder, company_of(source.context)
     where = Where(context, source.layout, source.known.clock)
-    while await company.wait_until_open(context, end_seconds):
+    while True:
+        await company.wait_until_open(context)
         source.register()
         until_seconds = min(end_seconds, context.seconds() + INDEX_SECONDS)
         entry = await finder.find(where, until_seconds, is_patient)
         if entry is None:
             if until_seconds == end_seconds:
-                break
+                raise QueueEmpty(f"{source.what} has no free job")
         elif not company.is_open(context):
             finder.tried(entry.place, None)
-        elif job := await _try(source, entry, ttl_seconds, end_seconds):
+        elif job := await _try(source, entry, ttl_seconds):
             return job
-    raise QueueEmpty(f"{source.what} has no free job")
 
 
-async def _try(source: Source, entry: Entry, ttl_seconds: float, end_seconds: float) -> Job | None:
+async def _try(source: Source, entry: Entry, ttl_seconds: float) -> Job | None:
     context, finder, company = source.context, source.known.finder, company_of(source.context)
     note = _settled(source, entry)
     is_spent = source.policy.is_spent(note)
@@ -108,7 +121,7 @@ async def _try(source: Source, entry: Entry, ttl_seconds: float, end_seconds: fl
     if job is not None:
         seat.mark = job._mark
         try:
-            await company.begin(context, seat, note.lost - SUSPECT_LOST, end_seconds)
+            await company.begin(context, seat, note.lost - SUSPECT_LOST)
         except CancelledError as error:
             await job._abandon(error)
             raise
@@ -158,12 +171,20 @@ async def _claim(
         writes = Delete(claim.key), *layout.enter(place, before)
         return context.store.batch(*writes, when=[fence(results[1])])
 
+    async def send_or_undo(*more: Get) -> tuple[Any, ...]:
+        sending = Deferred.fromCoroutine(send(*more))
+        try:
+            return await shielded(sending, undo)
+        except CancelledError:  # the program may exit next, and the claim would look like a crash
+            await bounded(context, shielded(sending).addCallback(lambda _: None))
+            raise
+
     try:
-        results = await shielded(Deferred.fromCoroutine(send(Get(data))), undo)
+        results = await send_or_undo(Get(data))
         record = results[-1]
     except TooLarge:  # for a batch to read
         record = await context.read(data)
-        results = await shielded(Deferred.fromCoroutine(send()), undo)
+        results = await send_or_undo()
     if record is None:  # somebody has deleted its value
         await context.store.batch(*layout.leave(place), when=[fence(results[1])])
         return None

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from inspect import isasyncgen, isawaitable, isgenerator
 from itertools import count
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
@@ -163,9 +164,14 @@ class Worker:
         if self._stops:
             await job._abandon(CancelledError())
             return
-        call = _Call(job, self._start(job), self._options.timeout_seconds, self._context.reactor)
+        try:
+            running = self._start(job)
+        except Exception:
+            await job._abandon(CancelledError())
+            raise
+        call = _Call(job, running, self._options.timeout_seconds, self._context.reactor)
         await _within(self._busy, call.over)
-        error = call.end()
+        error = call.end(self._stops > 0)
         if isinstance(error, CancelledError):
             self._report(f"{what} is interrupted: {error}", None)
             await job._abandon(error)
@@ -188,6 +194,7 @@ class Worker:
 
         if call.returned.called or self._stops:
             return
+        company_of(self._context).is_shared = True
         if self._left_running < self._options.concurrency:
             self._left_running += 1
             call.returned.addCallback(returned)
@@ -216,12 +223,15 @@ class _Call:
         job._claim.on_gone = self._gone
         running.result.addBoth(self._return)
 
-    def end(self) -> BaseException | None:
+    def end(self, is_stopping: bool) -> BaseException | None:
         """Why the job is not done."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if not self.returned.called:
             self._running.interrupt()
+        if is_stopping and not isinstance(self._error, CancelledError | None):
+            # The signal or the cancellation may have reached the handler, or its subprocess.
+            return CancelledError(f"the worker stops, and the handler has raised {self._error!r}")
         return self._error
 
     def _return(self, result: object) -> None:
@@ -259,8 +269,15 @@ async def _within(waits: set[Deferred[Any]], work: Deferred[_Result]) -> _Result
         waits.discard(work)
 
 
+def check_result(result: object) -> None:
+    """:raises TypeError: when a handler has returned what would do its work, if anybody ran it."""
+    if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+        getattr(result, "close", lambda: None)()
+        raise TypeError(f"the handler has returned a {type(result).__name__}, which nothing runs")
+
+
 def twisted_start(handle: Callable[[Job], object], job: Job) -> Running:
-    result: Deferred[Any] = maybeDeferred(handle, job)
+    result: Deferred[Any] = maybeDeferred(handle, job).addCallback(check_result)
     return Running(result, result.cancel)
 
 

@@ -5,7 +5,7 @@ import contextlib
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.client import Increment
-from kvtwist.errors import DiskFull, LockLost, Unavailable
+from kvtwist.errors import DiskFull, LockLost, OutcomeUnknown, Unavailable
 from kvtwist.recipes.queues.notes import LOST
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
@@ -45,9 +45,27 @@ class StopTests(OnceCase):
         with self.cut_off(self.kv):
             began = self.now
             await taking.abandon(KeyboardInterrupt())
-            self.assertEqual(round(self.now - began), 5)
+            self.assertLess(self.now - began, 2)
         async with self.other.queue("q", attempts_max=1).take(wait_seconds=15) as job:
             self.assertEqual(job.attempt, 1)
+
+    @simulated
+    async def test_a_stop_during_a_claim_leaves_no_trace(self):
+        await self.jobs.put("a")
+        for is_work in (True, False):
+            client, batches = self.new_client(), self.calls("batch")
+            jobs = client.queue("q")
+            taking = jobs.take()
+            waiting = jobs.work(self.fail) if is_work else taking.take()
+            while not batches:
+                await self.sleep(0.0001)
+            waiting.addErrback(lambda _: None).cancel()
+            await (waiting if is_work else taking.abandon(KeyboardInterrupt()))
+            await client.close()
+            await self.sleep(1)
+            self.assertEqual(
+                [(e.state, e.attempts) for e in await self.jobs.list()], [("waiting", 0)]
+            )
 
     @simulated
     async def test_a_dead_letter_has_its_story(self):
@@ -75,6 +93,29 @@ class StopTests(OnceCase):
 
 
 class OutageTests(OnceCase):
+    @simulated
+    async def test_a_lock_that_an_outage_ends_does_not_count(self):
+        await self.jobs.put("a")
+        with self.assertRaises(LockLost):
+            async with self.jobs.take(), self.kv.lock("l", ttl_seconds=2, on_lost=list):
+                await self.sleep(0)
+                with self.cut_off(self.kv):
+                    await self.sleep(3)
+        self.assertEqual(await self.drain(self.jobs, 10), [b"a"])
+
+    @simulated
+    async def test_done_without_an_answer_is_not_undone_by_a_close(self):
+        await self.jobs.put("a")
+        job = await self.jobs.take().take()
+        await self.sleep(0)
+        with self.cut_off(self.kv, one_way=True):
+            doing = job.done(Increment("{q}n"))
+            await self.sleep(70)
+            self.kv.close()
+            with self.assertRaises(OutcomeUnknown):
+                await doing
+        await self.assert_done(**{"{q}n": "1"})
+
     @simulated
     async def test_done_outlasts_an_outage(self):
         for seconds in (12, 100):
@@ -218,6 +259,6 @@ class CrashTests(QueueCase):
             self.kill(client)
         for _ in range(2):
             await inner.put("")
-        async with inner.take(), jobs.take() as job, inner.take():
+        async with inner.take(), jobs.take() as job, inner.take(wait_seconds=0):
             self.assertEqual(job.attempt, 3)
         self.assertEqual(await self.contents(), {})

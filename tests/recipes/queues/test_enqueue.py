@@ -48,6 +48,8 @@ class EnqueueTests(QueueCase):
         with self.assertRaises(ConditionsFailed) as caught:
             await kv.transaction(*operations, jobs.enqueue("c"), when=[Condition("n", 0)])
         self.assertEqual([each.key for each in caught.exception.failures], [b"n"])
+        with self.assertRaisesRegex(ValueError, "two queues"):
+            await kv.transaction(operations[0], kv.queue("q").enqueue("", id="x"))
         job_id, _ = await self.kv.batch(jobs.enqueue("d"), Get("{q}"))
         with self.assertRaises(DifferentTags):
             await self.kv.batch(jobs.enqueue("e"), Get("other"))

@@ -207,14 +207,24 @@ class QueueTests(QueueCase):
     async def test_a_transaction_in_doubt_holds_only_its_job(self):
         await self.jobs.put("done in doubt")
         job = await self.jobs.take(ttl_seconds=1).take()
-        await leave_in_doubt(self, "q", job.done)
+        await self.jobs.put("late done in doubt")
+        late = await self.jobs.take().take()
+        await self.kv.delete(late._claim.key)
+        for each in (job, late):
+            await leave_in_doubt(self, "q", each.done)
         await leave_in_doubt(self, "q", lambda far: self.jobs.put("put in doubt", far))
         jobs = self.other.queue("q")
         await gatherResults([jobs.put("a"), jobs.put("b")])
         await self.sleep(3)
         began = self.now
-        self.assertEqual((await self.drain(jobs), await jobs.count()), ([b"a", b"b"], 1))
+        self.assertEqual((await self.drain(jobs), await jobs.count()), ([b"a", b"b"], 2))
         self.assertLess(self.now - began, 2.5)
+
+    @simulated
+    async def test_an_acknowledged_put_is_found_at_once(self):
+        self.cluster.disks[1].slow_seconds = 0.1
+        await self.jobs.put("a", Increment("sent"))
+        self.assertEqual(await self.drain(self.jobs), [b"a"])
 
     @simulated
     async def test_puts_in_transactions_keep_their_order(self):
@@ -230,12 +240,12 @@ class QueueTests(QueueCase):
     @simulated
     async def test_slow_jobs_keep_their_runs(self):
         await gatherResults([self.jobs.put("") for _ in range(600)])
-        claims, seen = self.spied(taking, "_claim"), []
+        scans, seen = self.scans(), []
         queues = [self.new_client().queue("q") for _ in range(8)]
         working = [each.work(lambda _: seen.append(1) or self.sleep(0.3)) for each in queues]
         await self.sleep(15)
         await self.stop(*working)
-        self.assertLess(len(claims), 1.5 * len(seen))
+        self.assertLess(len(scans), 0.7 * len(seen))
 
     @simulated
     async def test_errors_and_names(self):

@@ -5,6 +5,8 @@ from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.client import Increment
 from kvtwist.errors import Unavailable
+from kvtwist.recipes.queues import queue
+from kvtwist.recipes.queues.worker import Running
 from tests.recipes.case import simulated
 from tests.recipes.queues.case import QueueCase
 
@@ -135,6 +137,41 @@ class WorkTests(QueueCase):
         await self.kv.close()
         with self.assertRaises(Unavailable):
             await working
+
+    @simulated
+    async def test_an_error_after_a_stop_does_not_count(self):
+        await self.jobs.put("")
+        working = self.jobs.work(lambda _: self.sleep(2).addCallback(lambda _: 1 / 0))
+        await self.sleep(1)
+        await self.stop(working)
+        self.assertEqual([each.attempts for each in await self.jobs.list()], [0])
+        self.assertIn("ZeroDivisionError", self.logged()[0])
+
+    @simulated
+    async def test_a_generator_does_no_job(self):
+        await self.jobs.put("")
+        working = self.jobs.work(lambda _: (yield))
+        await self.sleep(1)
+        await self.stop(working)
+        self.assertEqual((await self.jobs.count(), len(self.flushLoggedErrors(TypeError))), (1, 1))
+
+    @simulated
+    async def test_a_handler_that_cannot_start_leaves_its_job(self):
+        self.patch(queue, "twisted_start", lambda *_: 1 / 0)
+        await self.jobs.put("a")
+        with self.assertRaises(ZeroDivisionError):
+            await self.jobs.work(print)
+        self.assertEqual(await self.drain(self.jobs), [b"a"])
+
+    @simulated
+    async def test_no_job_is_alone_beside_a_handler_that_runs_on(self):
+        self.patch(queue, "twisted_start", lambda *_: Running(Deferred(), list))
+        await gatherResults([self.jobs.put(""), self.jobs.put("")])
+        working = self.jobs.work(print, timeout_seconds=2, grace_seconds=0)
+        await self.sleep(3)
+        self.assertEqual([each.is_alone for each in await self.notes() if each.is_running], [False])
+        await self.stop(working)
+        self.flushLoggedErrors(TimeoutError)
 
     def test_arguments(self):
         for wrong in ({"concurrency": 0}, {"timeout_seconds": 0}, {"grace_seconds": None}):
