@@ -1,4 +1,4 @@
-"""Kills and freezes real nodes, and blocking and asyncio programs that use all recipes."""
+"""Kills, freezes and stops real nodes, and blocking and asyncio programs that use all recipes."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from tests.simulation.recipes.plan import NODES, Plan
 NEEDED = (
     *("leader", "permit", "believes", "fenced", "value set", "effect", "leased", "LockLost"),
     *("kill node", "kill program", "freeze node", "freeze program"),
+    *("stop program", "work stopped", "exit"),
 )
 
 

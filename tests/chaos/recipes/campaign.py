@@ -8,12 +8,12 @@ import re
 import sys
 import time
 from functools import partial
-from signal import SIGCONT, SIGSTOP
+from signal import SIGCONT, SIGSTOP, SIGTERM
 from traceback import format_exc
 
 from kvtwist import aio
 from kvtwist.testing.processes import SECONDS_MAX, Processes, Program
-from tests.simulation.recipes.invariants import Notes
+from tests.simulation.recipes.notes import Notes
 from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan
 from tests.simulation.recipes.scenario import Mend, Scenario
 
@@ -25,6 +25,7 @@ class Campaign(Scenario):
     pause_seconds_max = 1.2
     """Longer than in the simulation, because a process takes time to start."""
     now = staticmethod(time.monotonic)
+    wall_seconds = staticmethod(time.time)
     sleep = staticmethod(asyncio.sleep)
 
     def __init__(self, plan: Plan, processes: Processes) -> None:
@@ -42,7 +43,7 @@ class Campaign(Scenario):
         except Exception:
             self.note("error", "the run", format_exc())
         for target in sorted(self._running, reverse=True):
-            self.kill(*target)
+            self._end(*target, (None,))
         for path in self._directory.glob("*.notes"):
             for line in path.read_text().split("\n")[:-1]:  # a kill can tear the last one
                 kind, *details = json.loads(line)
@@ -56,15 +57,25 @@ class Campaign(Scenario):
         (self._directory / "next").write_text(phase)
         (self._directory / "next").replace(self._directory / "phase")
 
+    def is_poisoned(self, name: str) -> bool:
+        return (self._directory / f"{name}.poisoned").exists()
+
     def kill(self, kind: str, number: int) -> Mend:
-        process = self._running.pop((kind, number))
-        status = process.status
-        process.kill()
-        if status is not None or re.search(_TROUBLE[kind], process.output):
-            self.note("error", f"{kind} {number}", f"exit status {status}\n{process.output}")
+        self._end(kind, number, (None,))
         if kind == "program":
             del self.names[number]
         return partial(self._start, kind, number)
+
+    def stop(self, kind: str, number: int) -> Mend:
+        """A program that has not ended by the end of the fault is killed."""
+        self._running[kind, number].signal(SIGTERM)
+        del self.names[number]
+
+        def restart() -> None:
+            self._end(kind, number, (None, 0, -SIGTERM))
+            self._start(kind, number)
+
+        return restart
 
     def freeze(self, kind: str, number: int) -> Mend:
         process = self._running[kind, number]
@@ -90,6 +101,13 @@ class Campaign(Scenario):
                 self._start("program", number)
             await self.until_mended()
             await self.play(kv)
+
+    def _end(self, kind: str, number: int, statuses: tuple[int | None, ...]) -> None:
+        process = self._running.pop((kind, number))
+        status = process.status
+        process.kill()
+        if status not in statuses or re.search(_TROUBLE[kind], process.output):
+            self.note("error", f"{kind} {number}", f"exit status {status}\n{process.output}")
 
     def _start(self, kind: str, number: int) -> None:
         self._start_count += 1

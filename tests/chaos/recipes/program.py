@@ -4,27 +4,39 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
+import signal
 import sys
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 from typing import Any
 
 from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 
 from kvtwist import aio, blocking
+from tests.simulation.planting import Patch
+from tests.simulation.recipes.claims import note_claims
+from tests.simulation.recipes.jobs import Task, is_expected
 from tests.simulation.recipes.plan import Plan
-from tests.simulation.recipes.program import Program, Task
+from tests.simulation.recipes.program import Program
 
 
 class RealProgram(Program):
     now = staticmethod(time.monotonic)  # the same in all processes
+    is_stopping = False
 
     def __init__(self, kv: Any, plan: Plan, number: int, name: str) -> None:
         super().__init__(kv, plan, number, name)
         self._notes = os.open(f"{name}.notes", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         globalLogPublisher.addObserver(self._hear)
+        logging.getLogger("kvtwist").addFilter(self._is_trouble)
+        note_claims(Patch(), lambda _: self)
+        wall_seconds = time.time
+        time.time = lambda: wall_seconds() + self.wall_error_seconds
         self.note(type(self).__name__, name)
 
     def note(self, kind: str, *details: object) -> None:
@@ -33,9 +45,21 @@ class RealProgram(Program):
     def phase(self) -> str:
         return Path("phase").read_text()
 
+    def poison(self) -> None:
+        """The campaign kills it, so that each other death is an error."""
+        Path(f"{self.name}.poisoned").touch()
+
     async def repeat(self, task: Task) -> None:
-        while True:
+        while not self.is_stopping:
             await self.attempt(task)
+
+    def exit(self) -> None:
+        self.note("exit", self.name)
+        os._exit(0)
+
+    def _is_trouble(self, record: logging.LogRecord) -> bool:
+        error = record.exc_info[1] if record.exc_info else None
+        return record.levelno >= logging.ERROR and not is_expected(record.getMessage(), error)
 
     def _hear(self, event: Any) -> None:
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
@@ -47,25 +71,56 @@ class AioProgram(RealProgram):
     sleep = staticmethod(asyncio.sleep)
 
     async def run(self) -> None:
+        self._running: set[asyncio.Task[None]] = set()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._stop)
         await asyncio.gather(*map(self.repeat, self.tasks()))
+        self.exit()
 
     async def attempt(self, task: Task) -> None:
-        later = asyncio.get_running_loop().call_later
-        await super().attempt(lambda: self.endangered(asyncio.create_task(task()), later))
+        async def start() -> None:
+            if not self.is_stopping:
+                running = asyncio.create_task(task())
+                self._running.add(running)
+                running.add_done_callback(self._running.remove)
+                await self.endangered(running, asyncio.get_running_loop().call_later)
+
+        await super().attempt(start)
+
+    def _stop(self) -> None:
+        self.is_stopping = True
+        for each in self._running:
+            each.cancel()
 
 
 class BlockingProgram(RealProgram):
-    """Each task has a thread. Its coroutine never yields."""
+    """Each task has a thread. Its coroutine never yields. One ``work`` has the main thread, and so
+    gets SIGTERM. The process exits when each has returned."""
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
     def run(self) -> None:
-        threads = [Thread(target=self.repeat(each).send, args=[None]) for each in self.tasks()]
+        self._stop, tasks = Event(), self.tasks()
+        works = [each for each in tasks if getattr(each, "func", each).__name__ == "work"]
+        others = [each for each in tasks if each not in works] + works[1:]
+        threads = [Thread(target=_complete, args=[self.repeat(each)]) for each in others]
         for thread in threads:
             thread.start()
-        for thread in threads:
-            thread.join()
+        if works:
+            _complete(self.repeat(works[0]))
+            for thread in threads[len(tasks) - len(works) :]:
+                thread.join()
+            self.exit()
+        Event().wait()
+
+    async def work(self, queue: Any, handle: Callable[[Any], Any], **options: Any) -> None:
+        await queue.work(lambda job: _complete(handle(Awaited(job))), stop=self._stop, **options)
+        self.is_stopping = True
+
+
+def _complete(coroutine: Any) -> None:
+    with suppress(StopIteration):
+        coroutine.send(None)
 
 
 class Awaited:
@@ -80,7 +135,7 @@ class Awaited:
 
     def __call__(self, *arguments: Any, **options: Any) -> Awaited:
         options = {name: getattr(each, "_wrapped", each) for name, each in options.items()}
-        return Awaited(self._wrapped(*arguments, **options))
+        return Awaited(self._wrapped(*(getattr(e, "_wrapped", e) for e in arguments), **options))
 
     def __await__(self) -> Any:
         yield from ()

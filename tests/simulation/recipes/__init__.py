@@ -1,4 +1,4 @@
 """Programs that use all recipes, while they and the nodes are killed, frozen and cut off.
 
-`program`, `scenario` and `invariants` also serve `tests.chaos.recipes`, which has real processes.
+All but `simulation`, `simulator` and `mutants` also serves `tests.chaos.recipes`.
 """

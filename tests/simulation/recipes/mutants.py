@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from copy import copy
 from typing import Any
 
-from twisted.internet.defer import succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from kvtwist.api.operations import Fence
+from kvtwist.api.operations import Condition, Enqueue, Fence
 from kvtwist.recipes import renewal, semaphores
 from kvtwist.recipes.leases import Lease
+from kvtwist.recipes.queues import enqueue, finder
+from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.finder import Finder
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.layout import Entry
+from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.survey import Survey
 from kvtwist.recipes.registrations import Registering
 from kvtwist.recipes.renewal import Renewal
 from tests.simulation.planting import Mutants, Patch, instead
@@ -56,23 +63,123 @@ def short_delay(patch: Patch) -> None:
     """A delay ends a fifth too early."""
 
     def made(before: Any) -> Any:
-        return lambda self, place, attempts, seconds: before(self, place, attempts, 0.8 * seconds)
+        return lambda self, stored_id, seconds=0: before(self, stored_id, 0.8 * seconds)
 
-    patch.replace(Layout, "enter", made)
+    patch.replace(Source, "new_place", made)
+
+
+@MUTANTS.add
+def due_by_own_clock(patch: Patch) -> None:
+    """A worker judges by its own wall clock whether a job is due."""
+
+    def made(before: Any) -> Any:
+        def _judge(self: Survey, *arguments: Any) -> Any:
+            self.clock = clock = copy(self.clock)
+            clock.bounds = lambda context: (context.wall_seconds(),) * 2
+            return before(self, *arguments)
+
+        return _judge
+
+    patch.replace(Survey, "_judge", made)
+
+
+@MUTANTS.add
+def delay_is_a_ttl(patch: Patch) -> None:
+    """A job also waits for its empty claim to expire, which an outage postpones."""
+
+    def made(before: Any) -> Any:
+        return lambda self, now_seconds: before(self, now_seconds) or before(self, None)
+
+    patch.replace(Entry, "waits", made)
 
 
 @MUTANTS.add
 def watch_begins_late(patch: Patch) -> None:
-    """An idle worker watches from now on, and not from its scan."""
+    """An idle worker watches from a moment later, and not from its scan."""
 
     def made(before: Any) -> Any:
-        def _follow(self: Finder, *arguments: Any) -> Any:
-            self._cursor = None
-            return before(self, *arguments)
+        async def _take_turn(self: Finder, context: Any, layout: Any, seconds: float) -> None:
+            await context.pause_up_to(0.5)
+            self._cursor = (await context.peek(layout.places, layout.places, 1)).cursor
+            await before(self, context, layout, seconds)
 
-        return _follow
+        return _take_turn
 
-    patch.replace(Finder, "_follow", made)
+    patch.replace(Finder, "_take_turn", made)
+
+
+@MUTANTS.add
+def turn_ignores_expiry(patch: Patch) -> None:
+    """A worker asks for the next turn although an expired claim has freed a job."""
+
+    def made(before: Any) -> Any:
+        return lambda layout, changes: before(layout, [e for e in changes if e.kind == "put"])
+
+    patch.replace(finder, "_perhaps_free", made)
+
+
+@MUTANTS.add
+def done_is_not_fenced(patch: Patch) -> None:
+    """A job's writes have a condition that always holds."""
+    _fence(patch, lambda claim: Condition(claim.key + b"-absent", 0))
+
+
+@MUTANTS.add
+def fence_is_the_claim(patch: Patch) -> None:
+    """A job is lost when its claim expires, although nobody has claimed it since."""
+    _fence(patch, lambda claim: Condition(claim.key, claim.version))
+
+
+def _fence(patch: Patch, fence: Callable[[Claim], Condition]) -> None:
+    def made(before: Any) -> Any:
+        def begin(self: Claim, *arguments: Any) -> None:
+            before(self, *arguments)
+            self.fence = fence(self)
+
+        return begin
+
+    patch.replace(Claim, "__init__", made)
+
+
+@MUTANTS.add
+def neighbours_crash_counts(patch: Patch) -> None:
+    """Each lost attempt counts."""
+
+    def made(before: Any) -> Any:
+        return lambda self, *arguments: before(self._replace(is_alone=True), *arguments)
+
+    patch.replace(Note, "settled", made)
+
+
+@MUTANTS.add
+def stop_counts(patch: Patch) -> None:
+    """A job that is interrupted has failed."""
+
+    def made(before: Any) -> Any:
+        return lambda self, e: before(self, OSError() if isinstance(e, CancelledError) else e)
+
+    patch.replace(Job, "_abandon", made)
+
+
+@MUTANTS.add
+def id_is_not_checked(patch: Patch) -> None:
+    """A job with a chosen id is put without a condition."""
+    patch.replace(enqueue, "Fence", instead(lambda key, _: Fence(key + b"-absent", 0)))
+
+
+@MUTANTS.add
+def enqueue_comes_later(patch: Patch) -> None:
+    """`done` puts the next job after its commit."""
+
+    def made(before: Any) -> Any:
+        async def run(self: Job, operations: Any) -> None:
+            await before(self, *(each for each in operations if not isinstance(each, Enqueue)))
+            if jobs := [each for each in operations if isinstance(each, Enqueue)]:
+                await self._source.context.store.batch(*jobs)
+
+        return lambda self, *operations: Deferred.fromCoroutine(run(self, operations))
+
+    patch.replace(Job, "done", made)
 
 
 @MUTANTS.add
@@ -80,12 +187,12 @@ def effects_come_first(patch: Patch) -> None:
     """`done` commits the caller's operations by themselves."""
 
     def made(before: Any) -> Any:
-        async def done(self: Job, *operations: Any) -> None:
+        async def run(self: Job, operations: Any) -> None:
             if operations:
                 await self._source.context.store.transaction(*operations)
             await before(self)
 
-        return done
+        return lambda self, *operations: Deferred.fromCoroutine(run(self, operations))
 
     patch.replace(Job, "done", made)
 

@@ -8,11 +8,21 @@ from typing import NamedTuple
 NODES = 3
 PARTITIONS = 4
 PROGRAMS = 3
+WALL_ERRORS_SECONDS = (0.0, 0.2, -0.2, 30.0, -30.0, 86_400.0, -1e8)
+"""The wall clock of a program is so far ahead."""
 RECIPES = ("keys", "election", "semaphore", "queue")
 
 
 class Plan(NamedTuple):
-    """:ivar working: so many programs have *workers* each. Rivals hide a lost wake-up.
+    """:ivar working: so many programs have workers. Rivals hide a lost wake-up.
+    :ivar workers: the ``take`` loops of such a program, for each queue.
+    :ivar concurrency: of its ``work`` for each queue, if it is not 0.
+    :ivar stages: with 2, some jobs enqueue another in a second queue.
+    :ivar lengths: the weights of jobs that take no time, up to 0.3 s, and up to 5 s.
+    :ivar poison: the share of the jobs that kill their process.
+    :ivar only_fault: hits only the programs with workers, for a hunt.
+    :ivar outage_seconds: all nodes are down for so long at the end of the faults.
+    :ivar node_error_seconds: the wall clock of one simulated node is so far ahead.
     :ivar waits_seconds: a worker draws one for each ``take``.
     :ivar drift: a clock is so much too fast or too slow.
     :ivar recipes: ``keys`` are leases and registrations. A run with only one is much faster.
@@ -31,10 +41,23 @@ class Plan(NamedTuple):
     drift: float = 0.0
     recipes: tuple[str, ...] = RECIPES
     loses_node: bool = False
+    concurrency: int = 2
+    limit_seconds: float | None = 1.5
+    grace_seconds: float = 0.2
+    attempts_max: int = 3
+    stages: int = 2
+    lengths: tuple[int, ...] = (15, 15, 1)
+    poison: float = 0.02
+    outage_seconds: float = 0.0
+    node_error_seconds: float = 0.0
+    calm_rounds: int = 1
+    only_fault: str = ""
 
 
 def draw(seed: int) -> Plan:
     choice = Random(f"plan {seed}").choice
+    workers, concurrency = choice(((1, 0), (2, 0), (4, 0), (0, 1), (0, 1), (0, 4), (1, 1), (2, 2)))
+    recipes = choice((RECIPES, ("queue",), *((each,) for each in RECIPES)))
     return Plan(
         seed,
         chaos_seconds=choice((4.0, 8.0, 16.0)),
@@ -42,10 +65,20 @@ def draw(seed: int) -> Plan:
         timeout_seconds=choice((1.0, 2.0, 5.0)),
         permits=choice((1, 2, 3)),
         working=choice((1, 2, PROGRAMS)),
-        workers=choice((1, 2, 4)),
-        waits_seconds=choice(((None,), (None,), (None, 0, 0.01, 0.3), (0, 0.01, 0.3))),
+        workers=workers,
+        waits_seconds=choice(((None,), (None,), (None, 0, 0.01, 0.3, 1), (0, 0.01, 0.3), (1,))),
         delay_seconds=choice((0.0005, 0.005)),
         drift=0.05,
-        recipes=choice((RECIPES, ("queue",), *((each,) for each in RECIPES))),
+        recipes=recipes,
+        calm_rounds=4 if recipes == ("queue",) else 1,
         loses_node=choice((False, False, True)),
+        concurrency=concurrency,
+        limit_seconds=choice((None, 1.5)),
+        grace_seconds=choice((0.0, 0.2, 2.0)),
+        attempts_max=choice((1, 2, 3, 3)),
+        stages=choice((1, 2)),
+        lengths=choice(((15, 15, 1), (15, 15, 1), (4, 4, 1))),
+        poison=choice((0.0, 0.0, 0.1)),
+        outage_seconds=choice((0.0, 0.0, 0.0, 8.0)),
+        node_error_seconds=choice((0.0, 0.0, 0.0, 0.08, -0.08, 10.0, -10.0)),
     )

@@ -4,35 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import count
 from random import Random
 from traceback import format_exc
 from typing import Any
 
-from kvtwist.client import HeldLock, Increment, Put
-from kvtwist.errors import LockLost, LockTaken, OutcomeUnknown, Overloaded, Unavailable
-from tests.simulation.recipes.plan import Plan
+from kvtwist.client import HeldLock, Put
+from kvtwist.errors import LockLost, LockTaken
+from tests.simulation.recipes.jobs import OUTAGES, JobFailed, Jobs, Task
+from tests.simulation.recipes.plan import WALL_ERRORS_SECONDS, Plan
 
-QUEUE, ORDERS, EFFECTS = "jobs", "{orders}", "{effects}"
 ELECTION, SEMAPHORE = "{leader}", "permits"
 FENCED = ("{leader}/", "{sent}/")
 """In the partition of the election, and in another."""
-ATTEMPTS_MAX = 3
 LEASED_KEYS = 3
-OUTAGES = (Unavailable, Overloaded, OutcomeUnknown)
-
-Task = Callable[[], Awaitable[None]]
-
-
-class JobFailed(Exception):
-    """Leaves the block of a job."""
 
 
 class Program:
     """A subclass has the clock, and repeats each of `tasks` in `attempt`.
 
     :param name: differs from that of its predecessors with the same *number*.
+    :ivar poison: has the process killed.
     """
 
     clock_rate = 1.0
@@ -41,29 +33,28 @@ class Program:
     sleep: Callable[[float], Awaitable[None]]
     note: Callable[..., None]
     phase: Callable[[], str]
+    poison: Callable[[], object]
 
     def __init__(self, kv: Any, plan: Plan, number: int, name: str) -> None:
         self.kv, self.plan, self.number, self.name = kv, plan, number, name
         self.random = Random(f"{plan.seed} {name}")
-        self._jobs = kv.queue(QUEUE, attempts_max=ATTEMPTS_MAX)
+        self.wall_error_seconds = self.random.choice(WALL_ERRORS_SECONDS)
         self._numbers = count()
         self._held: dict[str, HeldLock] = {}
         self._leader: Any = None
 
     def tasks(self) -> list[Task]:
-        workers = self.plan.workers * (self.number < self.plan.working)
-        working = [partial(self.work, self._new_name()) for _ in range(workers)]
         tasks = {
             "keys": [self.register, self.lease],
             "election": [self.lead, self.lead, self.publish],
             "semaphore": [self.use_permit, self.use_permit],
-            "queue": [self.produce, *working],
+            "queue": Jobs(self).tasks(),
         }
         return [task for recipe in self.plan.recipes for task in tasks[recipe]]
 
     async def attempt(self, task: Task) -> None:
         try:
-            await self._pause(0.2)
+            await self.pause(0.2)
             await task()
         except (*OUTAGES, LockLost, LockTaken, JobFailed, *self.cancellations) as error:
             self.note(type(error).__name__, self.name, str(error))
@@ -84,7 +75,7 @@ class Program:
             await self.sleep(1e6)
 
     async def lease(self) -> None:
-        name = self._new_name()
+        name = self.new_name()
         try:
             async with self.kv.lease(ttl_seconds=self.plan.ttl_seconds) as lease:
                 for number in range(LEASED_KEYS):
@@ -103,17 +94,17 @@ class Program:
             with self._holding("leader", leader):
                 self._leader, token = leader, leader.token
                 for _ in range(self.random.choice((1, 4, 16))):
-                    prefix, name = self.random.choice(FENCED), self._new_name()
+                    prefix, name = self.random.choice(FENCED), self.new_name()
                     # The common key orders the versions of all these writes.
                     writes = Put(prefix, str(token)), Put(prefix + name, str(token))
                     with suppress(*OUTAGES):
                         await self.kv.transaction(*writes, held=leader)
                     self.note_beliefs()
-                    await self._pause(0.3)
+                    await self.pause(0.3)
 
     async def publish(self) -> None:
         if self._leader and self._leader.seconds_left:
-            await self._leader.set_value(self._new_name())
+            await self._leader.set_value(self.new_name())
             self.note("value set", self.name)
 
     async def use_permit(self) -> None:
@@ -121,37 +112,18 @@ class Program:
         async with self.kv.semaphore(SEMAPHORE, self.plan.permits, **self._options()) as permit:
             with self._holding("permit", permit):
                 for _ in range(self.random.choice((1, 4, 8))):
-                    await self._pause(0.6)
+                    await self.pause(0.6)
                     self.note_beliefs()
 
-    async def produce(self) -> None:
-        await self._pause(2.0)
-        for _ in range(self.random.choice((1, 1, 3))):
-            if self.phase() != "quiet":
-                name, delay = self._new_name(), self.random.choice((0, 0, 0, 0.3, 2.0))
-                self.note("delay", name, 0, self.now(), delay)
-                await self._jobs.put(name, Put(ORDERS + name, ""), delay_seconds=delay)
-                self.note("put", name)
+    def work(self, queue: Any, handle: Callable[[Any], Any], **options: Any) -> Awaitable[None]:
+        return queue.work(handle, **options)
 
-    async def work(self, worker: str) -> None:
-        wait_seconds = self.random.choice(self.plan.waits_seconds)
-        self.note("idle", worker)
-        taking = self._jobs.take(ttl_seconds=self.plan.ttl_seconds, wait_seconds=wait_seconds)
-        with suppress(TimeoutError):
-            async with taking as job:
-                name, luck = job.value.decode(), self.random.random()
-                self.note("taken", worker, name, job.attempt)
-                await self._pause(self.random.choices((0, 0.3, 5.0), (15, 15, 1))[0])
-                if luck < 0.15:
-                    raise JobFailed
-                if luck < 0.3:
-                    now, delay = self.now(), self.random.choice((0, 0.3, 1.5))
-                    await job.retry(delay)
-                    self.note("delay", name, job.attempt, now, delay)
-                    return
-                with suppress(*OUTAGES):  # then the end of the block must not drop the job
-                    await job.done(Increment(EFFECTS + name))
-                    self.note("done", name)
+    async def crash(self) -> None:
+        """Returns only after the faults."""
+        if self.phase() == "faults":
+            self.poison()
+        while self.phase() == "faults":
+            await self.sleep(0.25)
 
     def note_beliefs(self) -> None:
         """Until when it would count on what it holds, if it froze now."""
@@ -162,7 +134,7 @@ class Program:
 
     @contextmanager
     def _holding(self, kind: str, held: HeldLock) -> Iterator[None]:
-        name = self._new_name()
+        name = self.new_name()
         self._held[name] = held
         self.note(kind, name)
         self.note_beliefs()
@@ -180,8 +152,8 @@ class Program:
         wait_seconds = self.random.choice((None, None, 0, 0.5))
         return {"ttl_seconds": self.plan.ttl_seconds, "wait_seconds": wait_seconds}
 
-    def _pause(self, seconds_max: float) -> Awaitable[None]:
+    def pause(self, seconds_max: float) -> Awaitable[None]:
         return self.sleep(seconds_max * self.random.random())
 
-    def _new_name(self) -> str:
+    def new_name(self) -> str:
         return f"{self.name}.{next(self._numbers)}"

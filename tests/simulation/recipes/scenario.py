@@ -16,40 +16,34 @@ from typing import Any
 
 from kvtwist.client import Put
 from kvtwist.errors import Refused
-from kvtwist.recipes.queues.layout import CLAIM, JOB
+from kvtwist.recipes.queues.layout import due_seconds, id_of, is_timed
 from kvtwist.recipes.queues.queue import checked_queue
 from tests.simulation.recipes.invariants import registration_seconds
+from tests.simulation.recipes.jobs import EFFECTS, FIRST, ORDERS, OUTAGES, QUEUES
 from tests.simulation.recipes.plan import NODES, PROGRAMS, Plan
-from tests.simulation.recipes.program import (
-    EFFECTS,
-    ELECTION,
-    FENCED,
-    ORDERS,
-    OUTAGES,
-    QUEUE,
-    SEMAPHORE,
-)
+from tests.simulation.recipes.program import ELECTION, FENCED, SEMAPHORE
 
 LOOK_SECONDS = 0.25
 CALM_SECONDS = 1.0
-CALM_ROUNDS = 4
 SECONDS_MAX = 90.0
-LAYOUT, _ = checked_queue(QUEUE, None, None)
 
 Mend = Callable[[], object]
 
 
 class Scenario:
     """A subclass has the machines. Each of its *faults* is a method that takes ``"node"`` or
-    ``"program"`` and a number, and returns what ends the fault.
+    ``"program"`` and a number, and returns what ends the fault. Only programs are stopped.
 
     :ivar names: of the live programs, by number.
+    :ivar is_poisoned: whether a job wants to kill the program with this name.
     """
 
     pause_seconds_max = 0.6
     faults: tuple[str, ...]
     kill: Callable[[str, int], Mend]
+    is_poisoned: Callable[[str], bool]
     now: Callable[[], float]
+    wall_seconds: Callable[[], float]
     sleep: Callable[[float], Awaitable[None]]
     note: Callable[..., None]
     enter: Callable[[str], None]
@@ -65,14 +59,20 @@ class Scenario:
         await self._until_healthy(kv)
         for _ in range(int(SECONDS_MAX / LOOK_SECONDS)):
             with suppress(Refused):
-                await kv.queue(QUEUE).put("never due", Put("{sent}", ""), delay_seconds=1e6)
+                await kv.queue(FIRST).put("never due", Put("{sent}", ""), delay_seconds=1e6)
                 return
             await self.sleep(LOOK_SECONDS)
         raise TimeoutError("the cluster's version does not rise")
 
     async def play(self, kv: Any) -> None:
         await self._make_faults()
+        if self.plan.outage_seconds:
+            starts = [self.kill("node", number) for number in range(NODES)]
+            await self.sleep(self.plan.outage_seconds)
+            for start in starts:
+                start()
         self.enter("quiet")
+        self._restart_poisoned()
         self.kill("program", PROGRAMS - 1)
         if self.plan.loses_node:
             self.kill("node", self.random.randrange(NODES))
@@ -81,7 +81,7 @@ class Scenario:
         self.note("healthy", "", sorted(self.names.values()))
         if "keys" in self.plan.recipes:
             await self._look_for(kv, registration_seconds(self.plan))
-        for _ in range(CALM_ROUNDS if self.plan.recipes == ("queue",) else 1):
+        for _ in range(self.plan.calm_rounds):
             await self._drain(kv)
             self.enter("calm")
             await self._look_for(kv, CALM_SECONDS)
@@ -106,6 +106,8 @@ class Scenario:
         random, plan = self.random, self.plan
         targets = [("node", each) for each in range(NODES)]
         targets += [("program", each) for each in range(PROGRAMS)] * 2
+        if plan.only_fault:
+            targets = [("program", each) for each in range(plan.working)]
         lasting: dict[tuple[str, int], tuple[float, Mend]] = {}
         seconds = 0.0
         while seconds < plan.chaos_seconds:
@@ -114,13 +116,21 @@ class Scenario:
             seconds += pause_seconds
             for target in [each for each in lasting if lasting[each][0] <= seconds]:
                 lasting.pop(target)[1]()
+            self._restart_poisoned()
             if random.random() < 0.5 and (target := random.choice(targets)) not in lasting:
-                fault = random.choice(self.faults)
+                faults = self.faults + ("stop",) * (target[0] == "program")
+                fault = plan.only_fault or random.choice(faults)
                 self.note(f"{fault} {target[0]}", str(target[1]))
                 end_seconds = seconds + random.uniform(0, 2 * plan.ttl_seconds)
                 lasting[target] = end_seconds, getattr(self, fault)(*target)
         for _, mend in lasting.values():
             mend()
+
+    def _restart_poisoned(self) -> None:
+        for number, name in sorted(self.names.items()):
+            if self.is_poisoned(name):
+                self.note("poisoned", name)
+                self.kill("program", number)()
 
     async def _drain(self, kv: Any) -> None:
         end_seconds = self.now() + SECONDS_MAX
@@ -138,11 +148,23 @@ class Scenario:
         for prefix in ("services/", "leases/") if "keys" in self.plan.recipes else ():
             began = self.now()
             self.note(prefix, "", began, [each.value.decode() async for each in kv.scan(prefix)])
-        began = self.now()
-        keys = {LAYOUT.parse(each.key): each.version async for each in kv.scan(LAYOUT.places)}
-        jobs = [place for place, kind in keys if kind == JOB]
-        free = [f"{each.decode()}@{keys[each, JOB]}" for each in jobs if (each, CLAIM) not in keys]
-        self.note("free", "", began, free)
+        return sum([await self._look_into(kv, each) for each in QUEUES[: self.plan.stages]])
+
+    async def _look_into(self, kv: Any, queue: str) -> int:
+        layout, _ = checked_queue(queue, None, None)
+        began, wall = self.now(), self.wall_seconds() - abs(self.plan.node_error_seconds)
+        items = [each async for each in kv.scan(layout.prefix)]
+        values = {each.key: each.value.decode() for each in items}
+        places = [each for each in items if each.key.startswith(layout.places)]
+        jobs = [each for each in layout.whole_entries(places, True)[0] if each.job]
+        free = [
+            f"{each.place.decode()}@{each.job.version}"
+            for each in jobs
+            if not each.claim and not (is_timed(each.place) and due_seconds(each.place) > wall)
+        ]
+        self.note("free", queue, began, free)
+        new = [layout.data(id_of(each.place)) for each in jobs if not each.read_note().worker]
+        self.note("unclaimed", queue, began, [values[each] for each in new if each in values])
         return len(jobs)
 
     async def _note_results(self, kv: Any) -> None:
@@ -151,12 +173,14 @@ class Scenario:
         await self._note_keys(kv, "order", ORDERS)
         await self._drain(kv)
         await self._note_keys(kv, "effect", EFFECTS)
-        with suppress(TimeoutError):
-            while True:
-                async with kv.queue(QUEUE).dead_letters.take(wait_seconds=0) as job:
-                    self.note("dead letter", job.value.decode())
+        for queue in QUEUES[: self.plan.stages]:
+            with suppress(TimeoutError):
+                while True:
+                    async with kv.queue(queue).dead_letters.take(wait_seconds=0) as job:
+                        self.note("dead letter", job.value.decode(), job.id)
         self.note("end", "")
         await self._note_keys(kv, "order at the end", ORDERS)
+        await self._note_keys(kv, "effect at the end", EFFECTS)
         for prefix in FENCED:
             async for each in kv.scan(prefix):
                 self.note("fenced", prefix, each.version, int(each.value))

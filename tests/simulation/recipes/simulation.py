@@ -9,23 +9,28 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.recipes import locks, semaphores
-from kvtwist.recipes.queues import queue
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues import enqueue, queue, taking
+from kvtwist.recipes.queues.worker import twisted_report
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
 from kvtwist.testing.network import Host, Network, NetworkQuality
 from tests.simulation.planting import Patch, instead, planted
-from tests.simulation.recipes.invariants import Notes, violations
+from tests.simulation.recipes.claims import note_claims
+from tests.simulation.recipes.invariants import violations
+from tests.simulation.recipes.jobs import Task, is_expected
+from tests.simulation.recipes.notes import Notes
 from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan
-from tests.simulation.recipes.program import Program, Task
+from tests.simulation.recipes.program import Program
 from tests.simulation.recipes.scenario import Mend, Scenario
 from tests.simulation.results import Failure, Report
 
@@ -43,13 +48,38 @@ class SimulatedProgram(Program):
         self.sleep = partial(deferLater, self.host)
         kv = world.client(self.host, timeout_seconds=world.plan.timeout_seconds)
         super().__init__(kv, world.plan, number, name)
+        self.is_poisoned = self._is_stopping = False
+        self._running: dict[Deferred[None], None] = {}
         self._tasks = [Deferred.fromCoroutine(self._repeat(each)) for each in self.tasks()]
 
+    def poison(self) -> None:
+        self.is_poisoned = True
+        self.host.callLater(0, self._exit)
+
+    def stop(self) -> None:
+        """Cancel all tasks, and exit when they have ended."""
+        self._is_stopping = True
+        for each in [*self._running]:
+            each.cancel()
+        DeferredList(self._tasks).addCallback(lambda _: self.host.callLater(0, self._exit))
+
+    def _exit(self) -> None:
+        self.note_beliefs()
+        self.note("exit", self.name)
+        self.host.die("killed")
+
     async def _repeat(self, task: Task) -> None:
-        while True:
-            await self.attempt(
-                lambda: self.endangered(Deferred.fromCoroutine(task()), self.host.callLater)
-            )
+        while not self._is_stopping:
+            await self.attempt(partial(self._run, task))
+
+    async def _run(self, task: Task) -> None:
+        if not self._is_stopping:
+            running = Deferred.fromCoroutine(task())
+            self._running[running] = None
+            try:
+                await self.endangered(running, self.host.callLater)
+            finally:
+                del self._running[running]
 
 
 class Simulation(Scenario):
@@ -62,9 +92,11 @@ class Simulation(Scenario):
         self.trace, self.notes, self.phase = self.network.trace, Notes(), "faults"
         self.network.overhear = lambda *_: None  # the trace is for the notes
         self.machines = [self._machine(number) for number in range(NODES)]
+        self.random.choice(self.machines).wall_error_seconds = plan.node_error_seconds
         self._host = self.network.boot("127.0.2.1")
         self.sleep = partial(deferLater, self._host)
         self._programs: dict[str, SimulatedProgram] = {}
+        self._by_host: dict[Host, SimulatedProgram] = {}
         self._cuts: list[set[tuple[str, str]]] = []
 
     def run(self) -> Report:
@@ -72,7 +104,7 @@ class Simulation(Scenario):
         outcome: list[Any] = []
         globalLogPublisher.addObserver(self._hear)
         try:
-            with planted(self._seed_names):
+            with planted(self._plant):
                 Deferred.fromCoroutine(self._run()).addBoth(outcome.append)
                 self.network.clock.run_until_filled(outcome, RUN_SECONDS_MAX)
             gc.collect(0)  # an unhandled error is logged when its Deferred is collected
@@ -88,6 +120,12 @@ class Simulation(Scenario):
 
     def now(self) -> float:
         return self.network.clock.now
+
+    def wall_seconds(self) -> float:
+        return 1e9 + self.now()
+
+    def is_poisoned(self, name: str) -> bool:
+        return self._programs[name].is_poisoned
 
     def note(self, kind: str, name: str, *details: object) -> None:
         self.notes[kind].append((self.now(), name, *details))
@@ -111,6 +149,18 @@ class Simulation(Scenario):
         self._victim(kind, number).die(how)
         del self.names[number]
         return partial(self._start, number)
+
+    def stop(self, kind: str, number: int) -> Mend:
+        """A program that has not ended by the end of the fault is killed."""
+        program = self._programs[self.names.pop(number)]
+        program.host.run(program.stop)
+
+        def restart() -> None:
+            program.note_beliefs()
+            program.host.die("killed")
+            self._start(number)
+
+        return restart
 
     def freeze(self, kind: str, number: int) -> Mend:
         host = self._victim(kind, number)
@@ -146,7 +196,8 @@ class Simulation(Scenario):
 
     def _start(self, number: int) -> None:
         name = self.names[number] = f"p{number}-{len(self._programs)}"
-        self._programs[name] = SimulatedProgram(self, number, name)
+        program = self._programs[name] = SimulatedProgram(self, number, name)
+        self._by_host[program.host] = program
 
     def _victim(self, kind: str, number: int) -> Host:
         if kind == "node":
@@ -169,8 +220,21 @@ class Simulation(Scenario):
         if "log_failure" in event or event["log_level"] >= LogLevel.error:
             self.note("error", "the log", eventAsText(event, includeTimestamp=False))
 
-    def _seed_names(self, patch: Patch) -> None:
+    def _plant(self, patch: Patch) -> None:
+        """Seeded names, a wall clock for each program, notes of its claims, and a quiet log."""
+
+        def wall_seconds(context: Context) -> float:
+            program = self._by_host.get(context.reactor)
+            return self.wall_seconds() + (program.wall_error_seconds if program else 0)
+
+        def report(text: str, error: BaseException | None) -> None:
+            if error is not None and not is_expected(text, error):
+                twisted_report(text, error)
+
         numbers = count()
-        for module in (locks, semaphores, queue):
-            patch.replace(module, "unique_name", instead(lambda: b"name %d" % next(numbers)))
-        patch.replace(queue, "randbits", instead(lambda _: next(numbers)))
+        for module in (locks, semaphores, taking):
+            patch.replace(module, "unique_name", instead(lambda: b"name %016x" % next(numbers)))
+        patch.replace(enqueue, "randbits", instead(lambda _: next(numbers)))
+        patch.replace(Context, "wall_seconds", instead(wall_seconds))
+        patch.replace(queue, "twisted_report", instead(report))
+        note_claims(patch, lambda context: self._by_host.get(context.reactor))

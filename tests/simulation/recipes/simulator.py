@@ -8,7 +8,8 @@ from tests.simulation.recipes.simulation import Simulation
 MINIMUM_PER_RUN = {
     **dict.fromkeys(("leader", "permit", "fenced", "value set", "effect", "leased"), 2.0),
     **dict.fromkeys(("CancelledError", "LockLost"), 1.0),
-    "dead letter": 0.1,
+    **dict.fromkeys(("dead letter", "poisoned", "job lost", "work stopped"), 0.1),
+    "stop program": 0.3,
     **{f"{fault} {kind}": 0.3 for fault in Simulation.faults for kind in ("node", "program")},
 }
 
@@ -21,6 +22,15 @@ FOUND_BY = {
     "new_value_is_a_loss": ("no_false_loss", "election"),
     "short_delay": ("no_job_is_early", "queue"),
     "watch_begins_late": ("idle_workers_wake", "queue"),
+    "turn_ignores_expiry": ("idle_workers_wake", "queue"),
+    "due_by_own_clock": ("no_job_is_early", "queue"),
+    "delay_is_a_ttl": ("no_job_is_late", "queue"),
+    "done_is_not_fenced": ("effects_happen_once", "queue"),
+    "enqueue_comes_later": ("effects_happen_once", "queue"),
+    "id_is_not_checked": ("one_job_for_each_id", "queue"),
+    "fence_is_the_claim": ("only_rivals_take_jobs", "queue"),
+    "neighbours_crash_counts": ("only_own_faults_bury", "queue"),
+    "stop_counts": ("only_own_faults_bury", "queue"),
     "effects_come_first": ("effects_happen_once", "queue"),
     "registers_once": ("registrations_match", "keys"),
     "lease_outlives_its_block": ("leases_match", "keys"),
@@ -29,9 +39,26 @@ FOUND_BY = {
 """The invariant, and the recipe of the runs."""
 HUNTED = {mutant: invariant for mutant, (invariant, _) in FOUND_BY.items()}
 
+LEAN = {"stages": 1, "workers": 1, "concurrency": 0, "calm_rounds": 0, "waits_seconds": (None,)}
+CROWDED = {"workers": 0, "concurrency": 4, "attempts_max": 1, "lengths": (0, 1, 1)}
+FROZEN = {"only_fault": "freeze", "lengths": (0, 1, 1)}
+AIMS: dict[str, dict[str, object]] = {
+    "watch_begins_late": {"calm_rounds": 2},
+    "turn_ignores_expiry": {"working": 3, "lengths": (1, 1, 1)},
+    "delay_is_a_ttl": {"outage_seconds": 8.0},
+    "effects_come_first": FROZEN | {"working": 3},
+    "done_is_not_fenced": FROZEN | {"working": 3},
+    "enqueue_comes_later": {"stages": 2, "working": 3},
+    "fence_is_the_claim": FROZEN,
+    "neighbours_crash_counts": CROWDED | {"only_fault": "kill"},
+    "stop_counts": CROWDED | {"only_fault": "stop"},
+}
+"""How the plan for a mutant of the queue differs from `LEAN`."""
+
 
 def aim(seed: int, mutant: str) -> Plan:
-    return SHORT._replace(seed=seed, recipes=(FOUND_BY[mutant][1],))
+    changes = LEAN | AIMS.get(mutant, {})
+    return SHORT._replace(seed=seed, recipes=(FOUND_BY[mutant][1],), **changes)
 
 
 SIMULATOR = Simulator("recipes", draw, Simulation, MUTANTS, MINIMUM_PER_RUN, HUNTED, 300, aim)

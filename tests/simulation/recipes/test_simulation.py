@@ -7,9 +7,10 @@ import gc
 from kvtwist.core.ring import partition_of
 from tests.simulation.nodes.test_simulation import RunCase
 from tests.simulation.recipes.invariants import INVARIANTS, no_error
+from tests.simulation.recipes.jobs import EFFECTS, FIRST, ORDERS, SECOND
 from tests.simulation.recipes.mutants import MUTANTS
 from tests.simulation.recipes.plan import PARTITIONS
-from tests.simulation.recipes.program import EFFECTS, ELECTION, FENCED, ORDERS, QUEUE
+from tests.simulation.recipes.program import ELECTION, FENCED
 from tests.simulation.recipes.simulation import Simulation
 from tests.simulation.recipes.simulator import FOUND_BY, SHORT, SIMULATOR
 from tests.simulation.results import Report, run_alone
@@ -31,7 +32,7 @@ class SimulationTests(RunCase):
         self.assertEqual(self.flushLoggedErrors(), [], "a killed program has ended after its run")
 
     def test_transactions_span_partitions(self) -> None:
-        for keys in ((QUEUE, ORDERS), (QUEUE, EFFECTS), (ELECTION, FENCED[1])):
+        for keys in ((FIRST, ORDERS), (FIRST, EFFECTS), (FIRST, SECOND), (ELECTION, FENCED[1])):
             self.assertNotEqual(*(partition_of(key.encode(), PARTITIONS) for key in keys))
 
     def test_each_invariant_has_a_mutant(self) -> None:

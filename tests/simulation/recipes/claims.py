@@ -1,0 +1,60 @@
+"""Notes what a program cannot see: claims whose job never ran, and whether a job got back.
+
+=================  =======================================================================
+``claim``          is about to be sent. Its name stands for the attempt in all later notes
+``not claimed``    another worker was faster
+``leaving``        the job is about to be put back, or buried
+``put back``       that has succeeded
+=================  =======================================================================
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from kvtwist.errors import ConditionsFailed
+from kvtwist.recipes.context import Context
+from kvtwist.recipes.queues import taking
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.layout import id_of, shown
+from kvtwist.recipes.queues.policy import SUSPECT_LOST
+from tests.simulation.planting import Patch
+
+
+def note_claims(patch: Patch, program_of: Callable[[Context], Any]) -> None:
+    """:param program_of: returns ``None`` for the client of the scenario."""
+
+    def claiming(before: Any) -> Any:
+        async def _claim(source: Any, entry: Any, note: Any, *more: Any) -> Any:
+            if (program := program_of(source.context)) is None:
+                return await before(source, entry, note, *more)
+            name = program.new_name()
+            program.note("claim", name, shown(id_of(entry.place)), note.lost >= SUSPECT_LOST)
+            try:
+                job = await before(source, entry, note, *more)
+            except ConditionsFailed:
+                program.note("not claimed", name)
+                raise
+            if job is not None:
+                job._renewal.noted_as = name
+            return job
+
+        return _claim
+
+    def putting_back(before: Any) -> Any:
+        async def _put_back(job: Job, *more: Any) -> None:
+            note = program_of(job._source.context).note
+            note("leaving", claim_of(job)[0])
+            await before(job, *more)
+            note("put back", claim_of(job)[0])
+
+        return _put_back
+
+    patch.replace(taking, "_claim", claiming)
+    patch.replace(Job, "_put_back", putting_back)
+
+
+def claim_of(job: Any) -> tuple[str, int]:
+    """Its name in the notes, and its token, also after a loss."""
+    return job._renewal.noted_as, job._renewal.token
