@@ -98,6 +98,11 @@ class InspectionTests(QueueCase):
         self.assertEqual((await self.jobs.cancel("39"), len(pages)), (True, 1))
 
     @simulated
+    async def test_a_worker_lists_its_queue(self):
+        await self.drain(self.kv.with_prefix("app:").queue("q"), 1)
+        self.assertEqual([each.name for each in await self.other.queues()], [b"app:q"])
+
+    @simulated
     async def test_queues_are_found_by_the_index(self):
         app = self.kv.with_prefix("app:")
         for jobs in (app.queue("a:b"), self.kv.queue("{t}:x"), self.jobs, self.kv.queue("old")):

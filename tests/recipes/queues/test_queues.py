@@ -6,9 +6,9 @@ from twisted.internet.defer import gatherResults
 
 from kvtwist.client import Condition, Increment, Put
 from kvtwist.errors import ConditionsFailed, LockLost, QueueEmpty, Unavailable
+from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.recipes.queues import taking
 from kvtwist.recipes.queues.finder import Finder
-from kvtwist.testing.network import NetworkQuality
 from tests.client.test_peek import leave_in_doubt
 from tests.recipes.case import simulated, start, together
 from tests.recipes.queues.case import QueueCase
@@ -221,21 +221,24 @@ class QueueTests(QueueCase):
         self.assertLess(self.now - began, 2.5)
 
     @simulated
-    async def test_an_acknowledged_put_is_found_at_once(self):
-        self.cluster.disks[1].slow_seconds = 0.1
-        await self.jobs.put("a", Increment("sent"))
-        self.assertEqual(await self.drain(self.jobs), [b"a"])
+    async def test_a_put_that_is_still_locked_is_not_passed(self):
+        """A put in a transaction is acknowledged before the queue's partition shows it."""
+        decide = Attempt._decide
 
-    @simulated
-    async def test_puts_in_transactions_keep_their_order(self):
-        """Such a put is acknowledged before the queue's partition shows it."""
-        self.cluster.network.quality = NetworkQuality(late=0.05, late_seconds=0.05)
-        values = [b"%d" % each for each in range(60)]
+        async def late(*arguments):
+            await self.sleep(0.3)
+            return await decide(*arguments)
+
+        self.patch(Attempt, "_decide", late)
         draining = start(self.drain(self.other.queue("q"), 2))
-        for number, value in enumerate(values):
-            await self.jobs.put(value, *[Increment("sent")] * (1 - number % 2))
-            await self.sleep(number % 2 / 10)
-        self.assertEqual(await draining, values)
+        await self.sleep(1)
+        self.jobs.put("a", Increment("sent"))
+        await self.sleep(0.1)
+        await self.jobs.put("b")
+        self.assertEqual(await draining, [b"a", b"b"])
+        self.jobs.put("c", Increment("sent"))
+        await self.sleep(0.1)
+        self.assertEqual(await self.drain(self.jobs), [b"c"])
 
     @simulated
     async def test_slow_jobs_keep_their_runs(self):
