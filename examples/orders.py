@@ -27,7 +27,9 @@ receipts = kv.queue("receipts")
 @app.put("/orders/<int:number>")
 def place(number):
     """A browser may repeat this: there is one order, and one receipt."""
-    key, email = f"order:{number}", request.json.get("email") or abort(400, "an email is needed")
+    key, email = f"order:{number}", isinstance(request.json, dict) and request.json.get("email")
+    if not isinstance(email, str):
+        abort(400, "an email is needed")
     order = json.dumps({"email": email, "is_mailed": False})
     try:
         receipts.put(key, Put(key, order), id=key, when=[Condition(key, 0)])

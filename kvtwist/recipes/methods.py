@@ -181,7 +181,7 @@ class Recipes:
         held: HeldLock | None,
     ) -> Deferred[tuple[Any, ...]]:
         """A batch or a transaction with an `Enqueue`."""
-        conditions, root = checked_commit(kind, operations, when), self._context(False)
+        conditions, root = checked_commit(kind, operations, when, kind), self._context(False)
         check_held(held)
         commit = Commit(self._context(), root, self._queues, operations, conditions, held)
         return Deferred.fromCoroutine(commit.send(kind))

@@ -137,6 +137,7 @@ class AioTests(NodeCase):
                 await jobs.put("job", held=leader)
             async with jobs.take() as job:
                 job.done(Increment("n")).close()  # as if it were not awaited
+            self.assertIn("not awaited", (await jobs.show(job.id)).error)
             async with jobs.take(wait_seconds=0) as job:
                 self.assertEqual((job.attempt, await job.done(Increment("n"))), (2, (1,)))
             self.assertEqual(await kv.count(), 1)

@@ -148,7 +148,7 @@ class Commit:
 
 
 def checked_commit(
-    kind: Kind, operations: Sequence[Operation], when: Iterable[Condition]
+    kind: Kind, operations: Sequence[Operation], when: Iterable[Condition], call: str
 ) -> list[Condition]:
     """Returns the conditions.
 
@@ -156,6 +156,11 @@ def checked_commit(
     """
     conditions = checked_list("when", when)
     plain = [each for each in operations if not isinstance(each, Enqueue)]
+    given: Sequence[object] = plain
+    if wrong := [each for each in given if not isinstance(each, Operation)]:
+        raise TypeError(
+            f"{call} takes operations such as Put(...), not a {type(wrong[0]).__name__}"
+        )
     if plain or conditions:
         checked_batch(plain, conditions, kind)
     return conditions

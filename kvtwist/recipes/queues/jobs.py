@@ -28,7 +28,7 @@ from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.company import Seat, company_of
 from kvtwist.recipes.queues.enqueue import Commit, checked_commit
 from kvtwist.recipes.queues.layout import JOB, NOTE, id_of, shown
-from kvtwist.recipes.queues.notes import ERROR_CHARACTERS_MAX, LOST, Note, error_text, read_note
+from kvtwist.recipes.queues.notes import LOST, Note, error_text, read_note
 from kvtwist.recipes.queues.policy import checked_delay
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.renewal import GIVEN_BACK
@@ -77,7 +77,7 @@ class Job(ClaimedJob):
         self._layout = source.layout  # where it is now
         self._was_called = self._has_left = False
         self._writes = 0
-        self._error = "it was given back"
+        self._failure: KvtwistError | None = None  # of its last write
         self._on_lost: Callable[[], None] = lambda: None
 
     def done(
@@ -94,7 +94,7 @@ class Job(ClaimedJob):
             return self._layout.remove(self._place)
 
         self._check_open()
-        conditions = checked_commit("transaction", operations, when)
+        conditions = checked_commit("transaction", operations, when, "done")
         return Deferred.fromCoroutine(self._leave(remove, "it is done", operations, conditions))
 
     def retry(self, delay_seconds: Duration = 0) -> Deferred[None]:
@@ -113,16 +113,24 @@ class Job(ClaimedJob):
     async def give_back(self) -> None:
         """`retry` after the queue's backoff, unless the job has left."""
         self._was_called = True
-        await self._ending(lambda: self._put_back(*self._failed(self._error)))
+        await self._ending(lambda: self._put_back(*self._failed("it was given back")))
 
     def _give_back(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self.give_back())
 
     def _finish(self) -> Deferred[None]:
         """The block has ended without an exception."""
-        if self._was_called:  # if that has failed, a plain `done` would drop the job's effects
-            return self._give_back()
+        if (error := self._unfinished()) is not None:
+            return self._abandon(error)
+        if self._has_left:
+            return succeed(None)
         return shielded(self.done().addBoth(self._ended).addCallback(lambda _: None))
+
+    def _unfinished(self) -> Exception | None:
+        """After a call that has not ended the job, a plain `done` would drop the job's effects."""
+        if self._has_left or not self._was_called:
+            return None
+        return self._failure or RuntimeError("done, retry or release was called, but not awaited")
 
     def _abandon(self, error: BaseException) -> Deferred[None]:
         """The block has ended with *error*. A stop does not wait for the end of an outage."""
@@ -145,7 +153,9 @@ class Job(ClaimedJob):
 
     def _fate(self, error: BaseException) -> str:
         note, seconds = self._after(error)
-        if self._has_left or (isinstance(error, LockLost) and self._claim.is_overtaken):
+        if self._has_left:
+            return "had left the queue before"
+        if isinstance(error, LockLost) and self._claim.is_overtaken:
             return "was no longer this worker's"
         is_spent = self._source.policy.is_spent(note)
         return "becomes a dead letter" if is_spent else f"comes back in {seconds:g} s"
@@ -212,7 +222,7 @@ class Job(ClaimedJob):
             self._ended(None, reason)
             return results
         except KvtwistError as error:
-            self._error = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX]
+            self._failure = error
             raise
         finally:
             self._writes -= 1

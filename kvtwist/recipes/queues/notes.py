@@ -89,9 +89,13 @@ def read_note(value: bytes) -> Note:
 
 
 def error_text(error: BaseException) -> str:
-    """Its type and message, and where it was raised."""
+    """Its type and message, and the last line outside of this library that it has passed."""
     text = "".join(format_exception_only(error)).strip()
     if len(text) > ERROR_CHARACTERS_MAX:
         text = text[:ERROR_CHARACTERS_MAX] + "..."
-    frames = [*walk_tb(error.__traceback__)]
+    frames = [
+        (frame, line)
+        for frame, line in walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("kvtwist", "twisted")
+    ]
     return f"{text} (at {frames[-1][0].f_code.co_filename}:{frames[-1][1]})" if frames else text

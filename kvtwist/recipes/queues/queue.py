@@ -88,13 +88,9 @@ class Queue(NamedQueue):
         :param id: while a job has it, also a dead letter, this call changes nothing.
         :param delay_seconds: no worker gets it earlier.
         """
-        if operations and not isinstance(operations[0], Operation):
-            raise TypeError(
-                "call put(value, Put(...), ..., id=..., delay_seconds=...), and not with a "
-                f"{type(operations[0]).__name__} after the value"
-            )
         source, job = self._source, self.enqueue(value, id=id, delay_seconds=delay_seconds)
-        conditions = checked_commit("transaction", operations, when)
+        call = "put(value, ..., id=..., delay_seconds=...)"
+        conditions = checked_commit("transaction", operations, when, call)
         check_held(held)
         commit = Commit(
             source.context, source.root, source.queues, (*operations, job), conditions, held, job

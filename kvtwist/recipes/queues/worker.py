@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Duration, checked_seconds
 from kvtwist.core.backoff import backoff
-from kvtwist.errors import KvtwistError, Refused
+from kvtwist.errors import KvtwistError, QueueEmpty, Refused
 from kvtwist.recipes.arguments import checked_count, checked_lease
 from kvtwist.recipes.context import RETRY_SECONDS, RETRY_SECONDS_MAX
 from kvtwist.recipes.queues.company import company_of
@@ -142,8 +142,13 @@ class Worker:
     async def _take(self) -> Job:
         source, context = self._source, self._context
         for attempt in count():
-            try:
-                job = await next_job(source, self._options.ttl_seconds, inf, True)
+            try:  # after an outage it does not wait, so that the log has the end of that
+                end_seconds = -inf if self._is_cut_off else inf
+                job = await next_job(
+                    source, self._options.ttl_seconds, end_seconds, end_seconds > 0
+                )
+            except QueueEmpty:
+                job = None
             except KvtwistError as error:
                 # A worker may start before its cluster. But it cannot follow into a restored one.
                 if isinstance(error, Refused) or not context.connections.may_recover(0):
@@ -154,9 +159,10 @@ class Worker:
                 await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
                 continue
             if self._is_cut_off:
-                self._report(f"{source.what} gives jobs again", None)
+                self._report(f"the cluster of {source.what} answers again", None)
             self._is_cut_off = False
-            return job
+            if job is not None:
+                return job
         raise AssertionError("unreachable: counting never ends")
 
     async def _handle(self, job: Job) -> None:
@@ -199,7 +205,10 @@ class Worker:
             self._left_running += 1
             call.returned.addCallback(returned)
             return
-        self._report(f"a slot of {self._source.what} waits for a handler that does not end", None)
+        self._report(
+            f"handlers of {self._source.what} hang: it runs one job fewer until this one ends",
+            None,
+        )
         await _within(self._idle, call.returned)
 
 
@@ -229,6 +238,7 @@ class _Call:
             self._timer.cancel()
         if not self.returned.called:
             self._running.interrupt()
+        self._error = self._error or self._job._unfinished()
         if is_stopping and not isinstance(self._error, CancelledError | None):
             # The signal or the cancellation may have reached the handler, or its subprocess.
             return CancelledError(f"the worker stops, and the handler has raised {self._error!r}")

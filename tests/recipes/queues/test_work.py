@@ -3,8 +3,8 @@
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.logger import capturedLogs, formatEvent
 
-from kvtwist.client import Increment
-from kvtwist.errors import Unavailable
+from kvtwist.client import Condition, Increment
+from kvtwist.errors import ConditionsFailed, Unavailable
 from kvtwist.recipes.queues import queue
 from kvtwist.recipes.queues.worker import Running
 from tests.recipes.case import simulated
@@ -107,6 +107,28 @@ class WorkTests(QueueCase):
         self.assertEqual(await self.contents(), {"n": "1"})
         waiting, back = self.logged()
         self.assertRegex(waiting + back, "waiting for the cluster .* again$")
+
+    @simulated
+    async def test_the_end_of_an_outage_is_logged_without_a_job(self):
+        working = self.jobs.work(print, concurrency=2)
+        await self.sleep(1)
+        with self.cut_off(self.kv):
+            await self.sleep(20)
+        await self.sleep(10)
+        await self.stop(working)
+        self.assertEqual([each.split()[-1] == "again" for each in self.logged()], [False, True])
+
+    @simulated
+    async def test_a_done_that_has_failed_is_logged(self):
+        async def handle(job):
+            await job.done(when=[Condition("absent", None)]).addErrback(lambda _: None)
+
+        await self.jobs.put("", id="x")
+        working = self.jobs.work(handle)
+        await self.sleep(1)
+        await self.stop(working)
+        self.assertRegex((await self.jobs.show("x")).error, "ConditionsFailed: .*absent")
+        self.assertEqual(len(self.flushLoggedErrors(ConditionsFailed)), 1)
 
     @simulated
     async def test_a_stop_during_an_outage_ends(self):
