@@ -42,7 +42,11 @@ class Block(AbstractAsyncContextManager[_Held]):
         @wraps(function)
         async def call(*args: _P.args, **kwargs: _P.kwargs) -> _Result:
             async with Block(self._make):
-                return await function(*args, **kwargs)
+                if not inspect.isawaitable(result := function(*args, **kwargs)):
+                    raise TypeError(
+                        f"{call.__name__} has run, but an asyncio block needs `async def`"
+                    )
+                return await result
 
         return call
 

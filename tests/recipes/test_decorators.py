@@ -58,6 +58,13 @@ class AioTests(NodeCase):
 
         asyncio.run(test())
 
+    def test_a_function_that_is_not_async(self):
+        async def test():
+            async with aio.Client(self.node.peers) as kv:
+                await kv.lock("l")(list)()
+
+        self.assertRaisesRegex(TypeError, "async def", asyncio.run, test())
+
     def test_give_back_and_a_second_block(self):
         async def test():
             async with aio.Client(self.node.peers) as kv:
