@@ -1,7 +1,8 @@
 """The jobs that run in one process. A crash loses them all, so it proves nothing against any.
 
 1. A job's note says that it runs *alone* only while that is true. Only then does a crash count.
-2. Once two jobs have run together, the process says so of no job that begins, except by rule 3.
+2. Once two workers have wanted or run jobs at a time, the process says so of no job that begins,
+   except by rule 3. To take it back can fail: ``done`` may have locked the note.
 3. A *suspect* closes the door: it waits until the others have ended, and none begins beside it.
    Both waits are bounded, because a job may itself wait for another.
 
@@ -10,8 +11,8 @@ Clients on different event loops know nothing of each other.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
@@ -44,10 +45,21 @@ class Company:
 
     def __init__(self) -> None:
         self.is_shared = False
+        self._seekers = 0
         self._seats: set[Seat] = set()
         self._suspect: Seat | None = None
         self._closed_seconds = -inf
         self._waiting: list[Deferred[None]] = []
+
+    @contextmanager
+    def seeking(self) -> Generator[None]:
+        """A worker wants a job."""
+        self.is_shared |= bool(self._seekers or self._seats)
+        self._seekers += 1
+        try:
+            yield
+        finally:
+            self._seekers -= 1
 
     def is_open(self, context: Context) -> bool:
         return self._suspect is None or context.seconds() >= self._closed_seconds
@@ -79,7 +91,6 @@ class Company:
             self._closed_seconds = context.seconds() + seconds
             self._changed()
         if len(self._seats) > 1:
-            self.is_shared = True
             for each in [each for each in self._seats if each.is_alone]:
                 await _mark(each, False)
 

@@ -85,18 +85,19 @@ async def next_job(source: Source, ttl_seconds: float, end_seconds: float, is_pa
     """:raises QueueEmpty: at *end_seconds*."""
     context, finder, company = source.context, source.known.finder, company_of(source.context)
     where = Where(context, source.layout, source.known.clock)
-    while True:
-        await company.wait_until_open(context)
-        source.register()
-        until_seconds = min(end_seconds, context.seconds() + INDEX_SECONDS)
-        entry = await finder.find(where, until_seconds, is_patient)
-        if entry is None:
-            if until_seconds == end_seconds:
-                raise QueueEmpty(f"{source.what} has no free job")
-        elif not company.is_open(context):
-            finder.tried(entry.place, None)
-        elif job := await _try(source, entry, ttl_seconds):
-            return job
+    with company.seeking():
+        while True:
+            await company.wait_until_open(context)
+            source.register()
+            until_seconds = min(end_seconds, context.seconds() + INDEX_SECONDS)
+            entry = await finder.find(where, until_seconds, is_patient)
+            if entry is None:
+                if until_seconds == end_seconds:
+                    raise QueueEmpty(f"{source.what} has no free job")
+            elif not company.is_open(context):
+                finder.tried(entry.place, None)
+            elif job := await _try(source, entry, ttl_seconds):
+                return job
 
 
 async def _try(source: Source, entry: Entry, ttl_seconds: float) -> Job | None:

@@ -95,7 +95,6 @@ class Worker:
 
     def run(self) -> Deferred[None]:
         """Ends after `stop`, or after an error that no waiting mends. A cancellation is a stop."""
-        company_of(self._context).is_shared |= self._options.concurrency > 1
         slots = [self._slot() for _ in range(self._options.concurrency)]
         return Deferred.fromCoroutine(self._until_stopped([*map(Deferred.fromCoroutine, slots)]))
 

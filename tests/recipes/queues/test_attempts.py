@@ -2,7 +2,7 @@
 
 import contextlib
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvtwist.client import Increment
 from kvtwist.errors import DiskFull, LockLost, OutcomeUnknown, Unavailable
@@ -245,6 +245,21 @@ class CrashTests(QueueCase):
             await client.queue(name).take(ttl_seconds=1).take()
         await self.sleep(0)
         self.kill(client)
+        self.assertEqual(await self.drain(self.kv.queue("q", attempts_max=1), 3), [b"a"])
+
+    @simulated
+    async def test_a_neighbour_that_begins_during_done(self):
+        """It cannot wait for a change of the first job's note, which that ``done`` may lock."""
+        client = self.new_client()
+        first, second = (client.queue(name).take(ttl_seconds=1).take() for name in ("q", "other"))
+        second.addCallback(lambda _: self.kill(client))
+        await self.kv.queue("q").put("a")
+        job = await first
+        self.patch(job, "_commit", lambda *_: Deferred())
+        self.patch(job._seat, "mark", lambda: succeed(None))  # it waits for the lock
+        job.done(Increment("elsewhere"))
+        await self.kv.queue("other").put("poison")
+        await second
         self.assertEqual(await self.drain(self.kv.queue("q", attempts_max=1), 3), [b"a"])
 
     @simulated
