@@ -12,7 +12,7 @@ from tests.simulation.recipes.plan import NODES, Plan
 
 class RecipeChaosTests(SynchronousTestCase):
     def test_short_run(self) -> None:
-        plan = Plan(seed=15, chaos_seconds=3.0, ttl_seconds=1.0)
+        plan = Plan(seed=15, chaos_seconds=3.0, ttl_seconds=1.0, lengths=(1, 1, 0))
         with closing(Processes(NODES)) as processes:
             notes = Campaign(plan, processes).run()
         self.assertEqual(violations(notes, plan), {})

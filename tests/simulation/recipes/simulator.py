@@ -14,6 +14,7 @@ MINIMUM_PER_RUN = {
 }
 
 SHORT = Plan(0, chaos_seconds=3.0, ttl_seconds=1.0, timeout_seconds=1.0, working=1, drift=0.05)
+SHORT = SHORT._replace(workers=1, lengths=(1, 1, 0), attempts_max=2)
 
 FOUND_BY = {
     "trusts_too_long": ("one_leader", "election"),
@@ -39,7 +40,7 @@ FOUND_BY = {
 """The invariant, and the recipe of the runs."""
 HUNTED = {mutant: invariant for mutant, (invariant, _) in FOUND_BY.items()}
 
-LEAN = {"stages": 1, "workers": 1, "concurrency": 0, "calm_rounds": 0, "waits_seconds": (None,)}
+LEAN = {"stages": 1, "concurrency": 0, "calm_rounds": 0, "waits_seconds": (None,)}
 CROWDED = {"workers": 0, "concurrency": 4, "attempts_max": 1, "lengths": (0, 1, 1)}
 FROZEN = {"only_fault": "freeze", "lengths": (0, 1, 1)}
 AIMS: dict[str, dict[str, object]] = {
