@@ -59,7 +59,7 @@ class Lease:
         renewal.when_lost().addCallback(lambda _: self._key_lost(renewal))
 
     def _key_lost(self, renewal: Renewal) -> None:
-        if renewal.why_over.startswith(LEASE_OVER):
+        if renewal.tell().startswith(LEASE_OVER):
             self._lose(renewal)
         else:
             self._renewals.pop(renewal.key, None)

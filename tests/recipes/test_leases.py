@@ -40,6 +40,18 @@ class LeaseTests(RecipeCase):
         self.assertEqual(await self.other.count(), 0)
 
     @simulated
+    async def test_a_write_whose_answer_takes_longer_than_the_lease(self):
+        lost = []
+        lease = await self.kv.lease(ttl_seconds=1, on_lost=lambda: lost.append(1)).take()
+        await self.kv.get("a")
+        writing = self.kv.put("a", "", lease=lease)
+        with self.frozen(self.kv):
+            await self.sleep(2)
+        await writing
+        self.assertEqual(lost, [1])
+        self.assertRaises(LockLost, lease.check)
+
+    @simulated
     async def test_lost(self):
         lost = []
         with self.assertRaisesRegex(LockLost, "could not be renewed"):
