@@ -46,7 +46,7 @@ class Company:
     def __init__(self) -> None:
         self.is_shared = False
         self._seekers = 0
-        self._seats: set[Seat] = set()
+        self._seats: dict[Seat, None] = {}
         self._suspect: Seat | None = None
         self._closed_seconds = -inf
         self._waiting: list[Deferred[None]] = []
@@ -71,7 +71,7 @@ class Company:
     def sit_down(self, is_suspect: bool) -> Seat:
         """The door must be open."""
         seat = Seat(not self._seats and (is_suspect or not self.is_shared))
-        self._seats.add(seat)
+        self._seats[seat] = None
         if is_suspect:
             self._suspect, self._closed_seconds = seat, inf
         return seat
@@ -95,7 +95,7 @@ class Company:
                 await _mark(each, False)
 
     def leave(self, seat: Seat) -> None:
-        self._seats.discard(seat)
+        self._seats.pop(seat, None)
         if self._suspect is not None:
             self._suspect = None if seat is self._suspect else self._suspect
             self._changed()

@@ -87,8 +87,8 @@ class Worker:
         self._start = start
         self._report = report
         self._stops = 0
-        self._idle: set[Deferred[Any]] = set()
-        self._busy: set[Deferred[Any]] = set()
+        self._idle: dict[Deferred[Any], None] = {}
+        self._busy: dict[Deferred[Any], None] = {}
         self._left_running = 0
         self._is_cut_off = False
         self._grace: Any = None
@@ -270,12 +270,12 @@ class _Call:
             self.over.callback(None)
 
 
-async def _within(waits: set[Deferred[Any]], work: Deferred[_Result]) -> _Result:
-    waits.add(work)
+async def _within(waits: dict[Deferred[Any], None], work: Deferred[_Result]) -> _Result:
+    waits[work] = None
     try:
         return await work
     finally:
-        waits.discard(work)
+        waits.pop(work, None)
 
 
 def check_result(result: object) -> None:
