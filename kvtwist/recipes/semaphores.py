@@ -88,7 +88,7 @@ class Permit(Acquisition[HeldLock]):
         try:
             held = await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
         except LockTaken:
-            await self._leave_line()  # the program may exit next
+            await shielded(self._leave_line())  # the program may exit next
             raise
         except Exception:
             self._leave_line()

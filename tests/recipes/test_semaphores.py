@@ -3,7 +3,9 @@
 from contextlib import asynccontextmanager
 from random import Random
 
-from kvtwist.client import Touch
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvtwist.client import Client, Touch
 from kvtwist.errors import LockTaken
 from tests.client.test_peek import leave_in_doubt
 from tests.recipes.case import RecipeCase, simulated, together
@@ -184,3 +186,17 @@ class InDoubtTests(RecipeCase):
         touch = Touch(PREFIX + "permit:2:0", 1)
         await leave_in_doubt(self, "s", lambda far: self.kv.transaction(far, touch))
         await self.check_one_is_left()
+
+
+class CancellationTests(RecipeCase):
+    @simulated
+    async def test_while_a_waiter_that_gave_up_leaves_the_line(self):
+        await self.other.semaphore("s", 1).take()
+        leaving = []
+        self.patch(Client, "delete", lambda *_, **__: leaving.append(Deferred()) or leaving[-1])
+        taking = self.kv.semaphore("s", 1, wait_seconds=0.5).take()
+        while not leaving:
+            await self.sleep(0.1)
+        taking.cancel()
+        with self.assertRaises(CancelledError):
+            await taking
