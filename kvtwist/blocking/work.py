@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
@@ -141,5 +142,21 @@ def _restore_handlers() -> None:
         signal.signal(*_replaced.popitem())
 
 
-if hasattr(os, "register_at_fork"):  # a handler's child must be able to die
-    os.register_at_fork(after_in_child=_restore_handlers)
+if sys.platform != "win32":  # a handler's child must be able to die
+    _forking = threading.local()
+
+    def _hold_signals() -> None:
+        """A child must not get one before it has the program's handlers."""
+        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _replaced) if _replaced else None
+
+    def _release_signals(is_child: bool) -> None:
+        if is_child:
+            _restore_handlers()
+        if _forking.mask is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+    os.register_at_fork(
+        before=_hold_signals,
+        after_in_parent=lambda: _release_signals(False),
+        after_in_child=lambda: _release_signals(True),
+    )

@@ -56,18 +56,12 @@ jobs.work(handle, concurrency=4, ttl_seconds=2)
 FORKS = """
 import multiprocessing, threading
 
-def sleep(started):
-    started.set()
-    time.sleep(1000)
-
 def handle(job):
-    context = multiprocessing.get_context("fork")
-    started = context.Event()
-    child = context.Process(target=sleep, args=[started])
-    child.start()
-    started.wait()
-    child.terminate()
-    child.join()
+    for _ in range(10):
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[1000])
+        child.start()
+        child.terminate()
+        child.join()
     stop.set()
 
 stop = threading.Event()

@@ -27,7 +27,7 @@ from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.clock import ClusterClock
-from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds
+from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds, is_timed
 from kvtwist.recipes.queues.survey import NEVER, Survey
 from kvtwist.semaphore import Semaphore
 
@@ -83,6 +83,7 @@ class Finder:
         self._turns = Semaphore(1)
         self._waiting: Deferred[Any] | None = None
         self._is_idle = self._has_lost = self._is_short = False
+        self._rest_seconds = -inf
 
     async def find(self, where: Where, end_seconds: float, is_patient: bool) -> Entry | None:
         """A job; ``None`` if none is free at *end_seconds*. `tried` must follow."""
@@ -102,7 +103,7 @@ class Finder:
             await context.read(where.layout.places)
         return None
 
-    def tried(self, place: bytes, is_claimed: bool | None) -> None:
+    def tried(self, context: Context, place: bytes, is_claimed: bool | None) -> None:
         """:param is_claimed: ``None`` if the job may still be free."""
         self._claiming.discard(place)
         if is_claimed:
@@ -112,8 +113,16 @@ class Finder:
         self._run.clear()
         if is_claimed is not None:
             self._lanes = min(LANES_MAX, 2 * self._lanes + 1)
-            self._misses, self._has_lost = min(MISSES_MAX, self._misses + 1), True
+            self._step_back(context)
         self._announce(place)  # it may have come back while scans left it out
+
+    def _step_back(self, context: Context) -> None:
+        """Once for each run, however many of its claims are lost."""
+        if not self._has_lost:
+            now, pauses = context.seconds(), CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
+            misses = self._misses if now - self._rest_seconds < FRESH_SECONDS else 0
+            self._rest_seconds = now + context.random() * backoff(misses, *pauses)
+            self._misses, self._has_lost = min(MISSES_MAX, misses + 1), True
 
     def _announce(self, place: bytes) -> None:
         """There may be free jobs from *place* on."""
@@ -144,10 +153,9 @@ class Finder:
 
     async def _wait(self, where: Where, end_seconds: float) -> Entry | None:
         context = where.context
-        if self._has_lost and not self._run:
-            self._has_lost, pauses = False, CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
-            seconds = backoff(self._misses - 1, *pauses)
-            await context.pause_up_to(min(seconds, end_seconds - context.seconds()))
+        seconds = min(self._rest_seconds, end_seconds) - context.seconds()
+        if seconds > 0 and not self._run:
+            await context.connections.pause(seconds)
         while not (entry := self._next(context) or await self._search(where)):
             if context.seconds() >= end_seconds and self._is_idle:
                 break
@@ -178,7 +186,7 @@ class Finder:
         self._note(survey, began if not start else None)
         if not free:
             return None
-        self._is_short = len(free) < LANE_JOBS
+        self._is_short, self._has_lost = len(free) < LANE_JOBS, False
         if skipped >= len(free):
             skipped = int(context.random() * len(free))
         first = free[0].place
@@ -243,7 +251,8 @@ class Finder:
 
 
 def _perhaps_free(layout: Layout, changes: Iterable[Change]) -> list[bytes]:
-    """The places that have changed, unless their job has left or has a worker."""
+    """The places that have changed, unless their job has left or has a worker. A delayed job with a
+    worker counts too: those behind it may be due, which is no change."""
     gone: dict[bytes, bool] = {}
     claimed: dict[bytes, bool] = {}
     for change in changes:
@@ -251,7 +260,7 @@ def _perhaps_free(layout: Layout, changes: Iterable[Change]) -> list[bytes]:
         if kind == JOB:
             gone[place] = change.kind != "put"
         elif kind == CLAIM:
-            claimed[place] = change.value != b""
+            claimed[place] = change.value != b"" and not is_timed(place)
     return [each for each in {*gone, *claimed} if not gone.get(each) and not claimed.get(each)]
 
 

@@ -130,7 +130,9 @@ class Job(ClaimedJob):
         """After a call that has not ended the job, a plain `done` would drop the job's effects."""
         if self._has_left or not self._was_called:
             return None
-        return self._failure or RuntimeError("done, retry or release was called, but not awaited")
+        return self._failure or RuntimeError(
+            "done, retry or release has raised, or was not awaited"
+        )
 
     def _abandon(self, error: BaseException) -> Deferred[None]:
         """The block has ended with *error*. A stop does not wait for the end of an outage."""
@@ -155,7 +157,7 @@ class Job(ClaimedJob):
         note, seconds = self._after(error)
         if self._has_left:
             return "had left the queue before"
-        if isinstance(error, LockLost) and self._claim.is_overtaken:
+        if self._claim.is_overtaken:
             return "was no longer this worker's"
         is_spent = self._source.policy.is_spent(note)
         return "becomes a dead letter" if is_spent else f"comes back in {seconds:g} s"

@@ -95,7 +95,7 @@ async def next_job(source: Source, ttl_seconds: float, end_seconds: float, is_pa
                 if until_seconds == end_seconds:
                     raise QueueEmpty(f"{source.what} has no free job")
             elif not company.is_open(context):
-                finder.tried(entry.place, None)
+                finder.tried(context, entry.place, None)
             elif job := await _try(source, entry, ttl_seconds):
                 return job
 
@@ -118,7 +118,7 @@ async def _try(source: Source, entry: Entry, ttl_seconds: float) -> Job | None:
     finally:
         if job is None:
             company.leave(seat)
-        finder.tried(entry.place, is_claimed)
+        finder.tried(context, entry.place, is_claimed)
     if job is not None:
         seat.mark = job._mark
         try:

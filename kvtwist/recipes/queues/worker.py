@@ -103,7 +103,7 @@ class Worker:
         self._stops += 1
         if self._stops == 1 and self._options.grace_seconds < inf:
             self._grace = self._context.reactor.callLater(self._options.grace_seconds, self.stop)
-        for each in [*self._idle, *(self._busy if self._stops > 1 else ())]:
+        for each in [*(self._idle if self._stops == 1 else self._busy)]:
             each.cancel()
 
     async def _until_stopped(self, slots: list[Deferred[None]]) -> None:
@@ -139,10 +139,10 @@ class Worker:
             raise
 
     async def _take(self) -> Job:
-        source, context = self._source, self._context
+        source, context, is_probing = self._source, self._context, False
         for attempt in count():
-            try:  # after an outage it does not wait, so that the log has the end of that
-                end_seconds = -inf if self._is_cut_off else inf
+            try:  # in an outage the slot that has logged it does not wait, and so logs its end
+                end_seconds = -inf if is_probing else inf
                 job = await next_job(
                     source, self._options.ttl_seconds, end_seconds, end_seconds > 0
                 )
@@ -154,12 +154,12 @@ class Worker:
                     raise
                 if not self._is_cut_off:
                     self._report(f"waiting for the cluster of {source.what}: {error}", None)
-                self._is_cut_off = True
+                    self._is_cut_off = is_probing = True
                 await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
                 continue
-            if self._is_cut_off:
+            if is_probing:
                 self._report(f"the cluster of {source.what} answers again", None)
-            self._is_cut_off = False
+                self._is_cut_off = is_probing = False
             if job is not None:
                 return job
         raise AssertionError("unreachable: counting never ends")
@@ -235,13 +235,15 @@ class _Call:
         """Why the job is not done."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
+        error = self._error
         if not self.returned.called:
             self._running.interrupt()
-        self._error = self._error or self._job._unfinished()
-        if is_stopping and not isinstance(self._error, CancelledError | None):
+            return error
+        error = self._job._unfinished() if error is None else error
+        if is_stopping and not isinstance(error, CancelledError | None):
             # The signal or the cancellation may have reached the handler, or its subprocess.
-            return CancelledError(f"the worker stops, and the handler has raised {self._error!r}")
-        return self._error
+            return CancelledError(f"the worker stops, and the handler has raised {error!r}")
+        return error
 
     def _return(self, result: object) -> None:
         error = result.value if isinstance(result, Failure) else None

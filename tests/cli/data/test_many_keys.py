@@ -37,11 +37,11 @@ class ManyKeysTests(CommandTestCase):
         self.assertEqual(self.said(scan, b"", False, 1), {"folder": "a:"})
 
     def test_export_of_a_snapshot(self):
-        plain = self.run_command(many_keys.export, b"a:", False)[1].out
-        self.assertEqual(self.run_command(many_keys.export, b"a:", True)[1].out, plain)
+        plain = self.run_command(many_keys.export, b"a:", False, False)[1].out
+        self.assertEqual(self.run_command(many_keys.export, b"a:", True, False)[1].out, plain)
         self.assertEqual(plain.count("\n"), 2)
         self.patch(client_module, "SNAPSHOT_BYTES_MAX", 200)
-        self.assertRaises(TooLarge, self.run_command, many_keys.export, b"a:", True)
+        self.assertRaises(TooLarge, self.run_command, many_keys.export, b"a:", True, False)
 
     def test_scan_is_unambiguous(self) -> None:
         """Different keys print differently, and each line has one tab."""

@@ -56,7 +56,7 @@ class StopTests(OnceCase):
             client, batches = self.new_client(), self.calls("batch")
             jobs = client.queue("q")
             taking = jobs.take()
-            waiting = jobs.work(self.fail) if is_work else taking.take()
+            waiting = jobs.work(self.fail, grace_seconds=0) if is_work else taking.take()
             while not batches:
                 await self.sleep(0.0001)
             waiting.addErrback(lambda _: None).cancel()

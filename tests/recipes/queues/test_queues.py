@@ -180,8 +180,29 @@ class QueueTests(QueueCase):
         for _ in range(50):
             await gatherResults([self.jobs.put("") for _ in range(3)])
             await self.sleep(0.02)
+        await self.sleep(1)
         await self.stop(*working)
+        self.assertEqual(await self.jobs.count(), 0)
         self.assertLess(len(claims), 5 * 150)
+
+    @simulated
+    async def test_bursts_start_at_once(self):
+        """Also those that come due, and long after earlier collisions."""
+        began = []
+
+        def handle(_):
+            began.append(self.now)
+            return self.sleep(3)
+
+        working = [self.new_client().queue("q").work(handle, concurrency=8) for _ in range(3)]
+        for delay in (0, 5, 0, 5):
+            await self.sleep(20)
+            due, began[:] = self.now + delay, []
+            await gatherResults([self.jobs.put("", delay_seconds=delay) for _ in range(23)])
+            await self.sleep(delay + 2.5)
+            self.assertEqual(len(began), 23)
+            self.assertLess(began[-1] - due, 0.3)
+        await self.stop(*working)
 
     @simulated
     async def test_more_workers_do_more(self):
@@ -243,11 +264,12 @@ class QueueTests(QueueCase):
     @simulated
     async def test_slow_jobs_keep_their_runs(self):
         await gatherResults([self.jobs.put("") for _ in range(600)])
-        scans, seen = self.scans(), []
+        claims, scans, seen = self.spied(taking, "_claim"), self.scans(), []
         queues = [self.new_client().queue("q") for _ in range(8)]
         working = [each.work(lambda _: seen.append(1) or self.sleep(0.3)) for each in queues]
         await self.sleep(15)
         await self.stop(*working)
+        self.assertLess(len(claims), 1.5 * len(seen))
         self.assertLess(len(scans), 0.7 * len(seen))
 
     @simulated

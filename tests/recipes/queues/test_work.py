@@ -1,6 +1,6 @@
 """The loop of ``work``."""
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.logger import capturedLogs, formatEvent
 
 from kvtwist.client import Condition, Increment
@@ -110,13 +110,15 @@ class WorkTests(QueueCase):
 
     @simulated
     async def test_the_end_of_an_outage_is_logged_without_a_job(self):
-        working = self.jobs.work(print, concurrency=2)
+        working = self.jobs.work(print, concurrency=100)
         await self.sleep(1)
+        scans = self.scans()
         with self.cut_off(self.kv):
             await self.sleep(20)
         await self.sleep(10)
         await self.stop(working)
         self.assertEqual([each.split()[-1] == "again" for each in self.logged()], [False, True])
+        self.assertLess(len(scans), 20)
 
     @simulated
     async def test_a_done_that_has_failed_is_logged(self):
@@ -168,6 +170,18 @@ class WorkTests(QueueCase):
         await self.stop(working)
         self.assertEqual([each.attempts for each in await self.jobs.list()], [0])
         self.assertIn("ZeroDivisionError", self.logged()[0])
+
+    @simulated
+    async def test_an_error_that_is_false(self):
+        class Errors(Exception):
+            def __len__(self):
+                return 0
+
+        await self.jobs.put("")
+        working = self.jobs.work(lambda _: fail(Errors()))
+        await self.sleep(1)
+        await self.stop(working)
+        self.assertEqual((await self.jobs.count(), len(self.flushLoggedErrors(Errors))), (1, 1))
 
     @simulated
     async def test_a_generator_does_no_job(self):
