@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -91,10 +92,14 @@ class Finder:
         if entry := self._next(context):
             return entry
         if context.seconds() < end_seconds and await self._has_turn(context, end_seconds):
+            release = self._turns.release
             try:
                 entry = await self._wait(where, end_seconds)
+            except CancelledError:  # the others may be next, and need not each send a request
+                release = partial(context.reactor.callLater, 0, release)
+                raise
             finally:
-                self._turns.release()
+                release()
         if entry := entry or self._next(context):
             return entry
         if not (is_patient and self._is_idle):
