@@ -142,7 +142,7 @@ def _restore_handlers() -> None:
         signal.signal(*_replaced.popitem())
 
 
-if sys.platform != "win32":  # a handler's child must be able to die
+if sys.platform != "win32":  # so that `terminate` ends a handler's child
     _forking = threading.local()
 
     def _hold_signals() -> None:
