@@ -166,16 +166,6 @@ class Renewal:
         setting = shielded(self._turns.run(self._set_value, value))
         return setting.addTimeout(context.timeout_seconds, context.reactor, late)
 
-    async def end_with(self, deleting: Deferred[_Result], reason: str) -> _Result:
-        """Wait for a write of the holder that deletes the key. If it fails, renewals go on."""
-        self._changes += 1
-        try:
-            result = await deleting
-        finally:
-            self._changes -= 1
-        self.stop(reason)
-        return result
-
     async def give_back(self) -> None:
         """Delete the key. If no node can be reached, it is left to expire.
 
