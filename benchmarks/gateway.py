@@ -15,10 +15,11 @@ from statistics import median
 from typing import Any
 
 from harness.machine import facts
+from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds
-from kvtwist.testing.processes import KVCLI, Processes, environment
+from kvtwist.testing.processes import KVCLI, environment
 from peers import etcd
-from tests.processes.databases import EtcdMembers, Gateways
+from tests.processes.databases import EtcdMembers
 from tests.processes.postgresql import PostgresqlServer
 
 KEYS = 1000
@@ -31,7 +32,7 @@ Measure = Callable[[str, int, float], float]
 """Takes an operation, the requests in flight and the length in seconds. Returns the rate."""
 
 
-def gateway_load(gateways: Gateways, number: int = 0) -> Measure:
+def gateway_load(gateways: Nodes, number: int = 0) -> Measure:
     """``kvcli bench`` through one gateway."""
 
     def measure(operation: str, in_flight: int, length_seconds: float) -> float:
@@ -46,7 +47,7 @@ def gateway_load(gateways: Gateways, number: int = 0) -> Measure:
         words = (f"--{name}={value}" for name, value in options.items())
         command = (
             *KVCLI,
-            f"--peers={gateways.peers[number]}",
+            f"--peers={gateways.addresses[number]}",
             "--timeout=60",
             "--json",
             "bench",
@@ -99,25 +100,20 @@ def pgbench(database: PostgresqlServer, stack: ExitStack) -> Measure:
     return measure
 
 
-DATABASES: dict[str, tuple[Any, Callable[[Any, ExitStack], Measure]]] = {
-    "etcd": (EtcdMembers, etcd_client),
-    "PostgreSQL": (PostgresqlServer, pgbench),
+OWN_CLIENTS: dict[str, Callable[[Any, ExitStack], Measure]] = {
+    "etcd": etcd_client,
+    "PostgreSQL": pgbench,
 }
 
 
 def measure_all(options: argparse.Namespace) -> list[str]:
     """The lines of the table."""
     lines = [f"{'operations per second':<32}{'gateway':>10}{'own client':>12}{'ratio':>8}"]
-    for title, (database, own_client) in DATABASES.items():
-        if why := database.missing():
-            lines.append(f"without {title}: {why}")
-            continue
+    for title, own_client in OWN_CLIENTS.items():
         with ExitStack() as stack:
-            processes = Processes(nodes=0)
-            stack.callback(processes.close)
             try:
-                running = database(processes)
-                loads = gateway_load(Gateways(processes, running.url)), own_client(running, stack)
+                gateways = stack.enter_context(Nodes.running(engine=title.lower()))
+                loads = gateway_load(gateways), own_client(gateways.database, stack)
                 lines += measure_database(title, loads, options)
             except Failed as reason:
                 lines.append(f"without {title}: {reason}")
@@ -142,15 +138,9 @@ def measure_database(
 
 def measure_scaling(options: argparse.Namespace) -> list[str]:
     """One writer at one gateway, and one at each of four, while each commit takes longer."""
-    if why := PostgresqlServer.missing():
-        return [why]
-    with ExitStack() as stack:
-        processes = Processes(nodes=0)
-        stack.callback(processes.close)
-        server = PostgresqlServer(processes)
-        gateways = Gateways(processes, server.url, count=4)
-        server.delay_commits(COMMIT_SECONDS)
-        threads = stack.enter_context(ThreadPoolExecutor(4))
+    with Nodes.running(4, engine="postgresql") as gateways, ThreadPoolExecutor(4) as threads:
+        assert isinstance(gateways.database, PostgresqlServer)
+        gateways.database.delay_commits(COMMIT_SECONDS)
 
         def put(number: int) -> float:
             return gateway_load(gateways, number)("put", 1, options.seconds)
@@ -169,7 +159,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="(5)")
     parser.add_argument("--scaling", action="store_true", help="compare four gateways with one")
     options = parser.parse_args()
-    about = facts("etcd")
+    about = facts("etcd", "postgresql")
     with script():
         print(*(measure_scaling if options.scaling else measure_all)(options), about, sep="\n")
 

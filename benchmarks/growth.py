@@ -12,8 +12,8 @@ from twisted.internet.threads import deferToThread
 from harness.cluster import Cluster, fill
 from harness.generator import Sample
 from harness.machine import facts
-from harness.nodes import Nodes, react
-from harness.script import Failed, progress, script, seconds
+from harness.nodes import Nodes
+from harness.script import Failed, progress, react, script, seconds
 from kvtwist.cli.cluster.members import survey_and_map
 from kvtwist.client import Client
 from kvtwist.core.cluster.groups import group_of

@@ -16,8 +16,8 @@ from twisted.internet.task import deferLater
 
 from harness.cluster import Cluster
 from harness.machine import cpu_seconds, facts
-from harness.nodes import Nodes, react
-from harness.script import Failed, progress, script
+from harness.nodes import Nodes
+from harness.script import Failed, progress, react, script
 from kvtwist.client import Client
 from kvtwist.core.address import parse_address
 from kvtwist.core.events import Event

@@ -15,8 +15,8 @@ from twisted.internet.task import deferLater
 from harness.cluster import Cluster
 from harness.generator import quantile_ms
 from harness.machine import facts
-from harness.nodes import Nodes, react
-from harness.script import Failed, progress, script
+from harness.nodes import Nodes
+from harness.script import Failed, progress, react, script
 from harness.writers import Writers
 from kvtwist.client import Client
 

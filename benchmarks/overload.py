@@ -12,9 +12,9 @@ from twisted.internet.threads import deferToThread
 from harness.cluster import Cluster
 from harness.generator import Generator
 from harness.machine import facts
-from harness.nodes import Nodes, react
+from harness.nodes import Nodes
 from harness.overload_client import Outcomes
-from harness.script import Failed, progress, script, seconds
+from harness.script import Failed, progress, react, script, seconds
 from kvtwist.client import Client
 
 PEAK_IN_FLIGHT = 500

@@ -21,7 +21,6 @@ from pathlib import Path
 
 from twisted.internet.testing import StringTransport
 
-import peers  # noqa: F401 - it makes `tests` importable
 from harness.script import Failed, script
 from kvtwist.blocking import Client
 from kvtwist.redis.resp import Parser

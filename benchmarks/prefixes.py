@@ -1,6 +1,6 @@
-"""Measures reads of prefixes that are large, busy or many, on three nodes with default settings.
+"""Measures reads of prefixes that are large, busy or many, on three nodes or through gateways.
 
-scan      the nodes' CPU for a scan of 100 keys, with 1 and 64 in flight
+scan      the servers' CPU for a scan of 100 keys, with 1 and 64 in flight
 snapshot  snapshots of 100,000 keys while 1, 8 and 256 writers put one of them
 folders   each level of Vault's leases through the HTTP proxy, with 260,000 of them
 busy      ?recurse and its blocking query on 5,000 keys, under 200 writes a second
@@ -15,13 +15,15 @@ import hashlib
 import json
 import re
 import resource
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from statistics import median
 from time import monotonic
 from typing import NamedTuple, TypeVar
 from urllib.request import urlopen
 
+from harness.cluster import put_all
+from harness.databases import add_engine_option
 from harness.generator import KEY_FORMAT
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
@@ -32,6 +34,7 @@ from peers import consul
 from tests.interop.servers import Server
 
 VALUE = b"v" * 100
+SNAPSHOT_KEYS = 100_000
 LEASES = 260_000
 LEASE_FOLDER = "vault/sys/expire/id/auth/approle/login/"
 BUSY_KEYS, WRITES_PER_SECOND = 5000, 200
@@ -72,12 +75,17 @@ async def http(proxy: Server) -> AsyncIterator[Http]:
         writer.close()
 
 
-async def fill(nodes: Nodes, values: Mapping[str, bytes]) -> None:
-    keys = [*values]
+async def fill(nodes: Nodes, keys: Iterable[str]) -> None:
+    names, is_gateway = [each.encode() for each in keys], nodes.database is not None
     async with aio.Client(nodes.peers, timeout_seconds=60) as client:
-        for at in range(0, len(keys), 5000):
-            progress(f"{at:,} of {len(keys):,} keys")
-            await client.put_many({key: values[key] for key in keys[at : at + 5000]})
+        for at in range(0, len(names), 5000):
+            progress(f"{at:,} of {len(names):,} keys")
+            parts = (dict.fromkeys(names[at + n : at + 5000 : 4], VALUE) for n in range(4))
+            await asyncio.gather(*(put_all(client, each, is_gateway) for each in parts))
+
+
+def scaled(number: int, options: argparse.Namespace) -> int:
+    return int(number * options.percent // 100)
 
 
 async def timed(work: Awaitable[object]) -> float:
@@ -104,14 +112,13 @@ def times(all_seconds: list[float]) -> str:
     return f"p50 {median(all_seconds) * 1000:,.0f} ms, slowest {max(all_seconds) * 1000:,.0f} ms"
 
 
-def pids(nodes: Nodes) -> list[int]:
-    return [each.pid for each in nodes.nodes.values()]
-
-
 def scan(options: argparse.Namespace) -> Iterator[str]:
     with ExitStack() as stack:
         commits = ["", *filter(None, [options.beside])]
-        clusters = [stack.enter_context(Nodes.running(commit=each)) for each in commits]
+        clusters = [
+            stack.enter_context(Nodes.running(commit=each, engine=options.engine))
+            for each in commits
+        ]
         loads = [each.load() for each in clusters]
         for load in loads:
             load.fill(len(VALUE))
@@ -119,23 +126,24 @@ def scan(options: argparse.Namespace) -> Iterator[str]:
             costs: list[list[float]] = [[] for _ in clusters]
             for _ in range(options.rounds):
                 for nodes, load, own in zip(clusters, loads, costs, strict=True):
-                    before = cpu_seconds(pids(nodes))
+                    before = nodes.cpu_seconds()
                     count = len(load.measure("scan", 0, in_flight, options.seconds).latencies)
-                    own.append((cpu_seconds(pids(nodes)) - before) * 1000 / count)
+                    own.append((nodes.cpu_seconds() - before) * 1000 / count)
             here, *beside = map(median, costs)
             rest = "".join(f"; {options.beside} {e:.2f} ms, ratio {here / e:.2f}" for e in beside)
-            yield f"scan, {in_flight} in flight: {here:.2f} ms of the nodes' CPU{rest}"
+            yield f"scan, {in_flight} in flight: {here:.2f} ms of the servers' CPU{rest}"
 
 
 async def snapshot(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
     """The writers are in another process."""
-    await fill(nodes, {(KEY_FORMAT % at).decode(): VALUE for at in range(100_000)})
+    keys = scaled(SNAPSHOT_KEYS, options)
+    await fill(nodes, ((KEY_FORMAT % at).decode() for at in range(keys)))
     load, length = nodes.load(keys=1), options.rounds * options.seconds
     load.fill(len(VALUE))
-    async with aio.Client(nodes.peers) as reader:
+    async with aio.Client(nodes.peers, timeout_seconds=60) as reader:
 
         async def read() -> None:
-            if len([item async for item in reader.scan("key:", snapshot=True)]) != 100_000:
+            if len([item async for item in reader.scan("key:", snapshot=True)]) != keys:
                 raise Failed("a snapshot has other keys")
 
         for writers in (0, 1, 8, 256):
@@ -149,8 +157,8 @@ async def snapshot(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[s
 
 
 async def folders(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
-    names = (hashlib.sha256(b"%d" % at).hexdigest() for at in range(LEASES))
-    await fill(nodes, {f"{LEASE_FOLDER}h{name}": VALUE for name in names})
+    names = (hashlib.sha256(b"%d" % at).hexdigest() for at in range(scaled(LEASES, options)))
+    await fill(nodes, (f"{LEASE_FOLDER}h{name}" for name in names))
     proxy = start_proxy(nodes)
     async with http(proxy) as connection:
         for cut in [0, *(at + 1 for at, each in enumerate(LEASE_FOLDER) if each == "/")]:
@@ -164,7 +172,8 @@ async def folders(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[st
 
 async def busy(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
     """Every other write makes a new key. A write is timed from when it was due."""
-    await fill(nodes, {f"b/{at:06}": VALUE for at in range(BUSY_KEYS)})
+    keys = scaled(BUSY_KEYS, options)
+    await fill(nodes, (f"b/{at:06}" for at in range(keys)))
     proxy, length = start_proxy(nodes), float(options.rounds * options.seconds)
     began, writers = monotonic(), 20
 
@@ -177,7 +186,7 @@ async def busy(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
             for at in range(first, int(length * WRITES_PER_SECOND), writers):
                 due = began + at / WRITES_PER_SECOND
                 await asyncio.sleep(due - monotonic())
-                key = f"b/{at % BUSY_KEYS:06}" + f"-{at}" * (at % 2)
+                key = f"b/{at % keys:06}" + f"-{at}" * (at % 2)
                 reply = await connection.call("PUT", key, b"%d" % at)
                 replies.append(reply._replace(seconds=monotonic() - due))
         return replies
@@ -204,10 +213,11 @@ async def busy(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
 
 async def herd(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
     """The other client lists a new prefix each time, so the proxy has kept nothing for it."""
-    prefixes = [*(f"w/{at}/" for at in range(WATCHERS)), *(f"o/{at}/" for at in range(WATCHERS))]
-    await fill(nodes, {f"{prefix}{at}": VALUE for prefix in prefixes for at in range(3)})
+    watchers = scaled(WATCHERS, options)
+    prefixes = [*(f"w/{at}/" for at in range(watchers)), *(f"o/{at}/" for at in range(WATCHERS))]
+    await fill(nodes, (f"{prefix}{at}" for prefix in prefixes for at in range(3)))
     proxy, first, later, idle = start_proxy(nodes), list[Reply](), list[Reply](), asyncio.Event()
-    others = iter(prefixes[WATCHERS:])
+    others = iter(prefixes[watchers:])
 
     async def watch(prefix: str) -> None:
         async with http(proxy) as connection:
@@ -220,12 +230,12 @@ async def herd(nodes: Nodes, options: argparse.Namespace) -> AsyncIterator[str]:
         await asyncio.sleep(0.1)
         return await connection.call("GET", f"{next(others)}?recurse")
 
-    watching = asyncio.gather(*map(watch, prefixes[:WATCHERS]))
+    watching = asyncio.gather(*map(watch, prefixes[:watchers]))
     async with http(proxy) as connection:
-        listed = await repeat(list_other, lambda: len(later) < WATCHERS)
-    before = cpu_seconds([proxy.program.pid, *pids(nodes)]), scans(nodes), len(later)
+        listed = await repeat(list_other, lambda: len(later) < watchers)
+    before = cpu_seconds([proxy.program.pid]) + nodes.cpu_seconds(), scans(nodes), len(later)
     await asyncio.sleep(2 * WATCH_SECONDS)
-    cpu = cpu_seconds([proxy.program.pid, *pids(nodes)]) - before[0]
+    cpu = cpu_seconds([proxy.program.pid]) + nodes.cpu_seconds() - before[0]
     scanned, ended = scans(nodes) - before[1], len(later) - before[2]
     idle.set()
     await watching
@@ -277,7 +287,17 @@ def main() -> None:
     parser.add_argument("--beside", metavar="COMMIT", help="measure the row scan of this one, too")
     parser.add_argument("--seconds", type=seconds, default=3.0, help="for each measurement (3)")
     parser.add_argument("--rounds", type=int, default=5, choices=range(1, 100), metavar="N")
-    options, about = parser.parse_args(), facts()
+    parser.add_argument(
+        "--percent",
+        type=int,
+        default=100,
+        choices=range(1, 101),
+        metavar="N",
+        help="of the keys and watchers, except in scan (100)",
+    )
+    add_engine_option(parser)
+    options = parser.parse_args()
+    about = facts(options.engine)
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with script():
@@ -285,7 +305,7 @@ def main() -> None:
             if row == "scan":
                 print(*scan(options), sep="\n", flush=True)
                 continue
-            with Measured.running() as nodes:
+            with Measured.running(engine=options.engine) as nodes:
                 asyncio.run(show(ROWS[row](nodes, options)))
     print(about)
 

@@ -1,4 +1,4 @@
-"""Measures a queue on three durable nodes, beside plain puts from the same processes.
+"""Measures a queue on three durable nodes or through gateways, beside plain puts.
 
 Each worker is a process with an asyncio client and one request in flight. A job is taken and done;
 it was put before. The rows take turns, and the table has the medians. At the end the workers drain
@@ -16,6 +16,7 @@ from contextlib import suppress
 from random import randrange
 from statistics import median
 
+from harness.databases import add_engine_option
 from harness.generator import KEY_FORMAT, KEYS
 from harness.machine import facts
 from harness.nodes import Nodes
@@ -27,12 +28,13 @@ SHORT = 3000
 AT_ONCE = 200
 START_SECONDS = 0.5
 DRAIN_SECONDS_MAX = 900.0
+OTHER_TAG = "job with Increment, other tag"
 ROWS = {
     "put": ("", ""),
     "job": ("short", ""),
     "job, long backlog": ("long", ""),
     "job with Increment, same tag": ("short", "{short}:count"),
-    "job with Increment, other tag": ("short", "count"),
+    OTHER_TAG: ("short", "count"),
 }
 """The queue, and the counter of ``done``."""
 
@@ -73,11 +75,21 @@ def main() -> None:
     add("--backlog", type=int, default=100_000, metavar="N", help="of the long queue (100000)")
     add("--rounds", type=int, default=5, choices=range(1, 100), metavar="N", help="(5)")
     add("--seconds", type=seconds, default=2.0, metavar="S", help="for each row and round (2)")
-    options, about = parser.parse_args(), facts()
+    add_engine_option(parser)
+    options = parser.parse_args()
+    about = facts(options.engine)
+    rows = dict(ROWS)
+    if options.engine:
+        del rows[OTHER_TAG]
+        print(f"without '{OTHER_TAG}': a gateway has one partition")
     rates: dict[str, list[float]] = {}
     peaks: list[int] = []
     context = multiprocessing.get_context("spawn")
-    with script(), context.Pool(options.workers) as pool, Nodes.running() as nodes:
+    with (
+        script(),
+        context.Pool(options.workers) as pool,
+        Nodes.running(engine=options.engine) as nodes,
+    ):
 
         def measure(row: str, name: str, counter: str, length: float) -> None:
             if name:
@@ -89,7 +101,7 @@ def main() -> None:
 
         asyncio.run(fill(nodes.peers, "long", options.backlog))
         for _ in range(options.rounds):
-            for row, (name, counter) in ROWS.items():
+            for row, (name, counter) in rows.items():
                 measure(row, name, counter, options.seconds)
         measure("job, whole long backlog", "long", "", DRAIN_SECONDS_MAX)
     print(f"{'':<32}{'done/s':>8}{'ratio':>7}{'lowest':>8}{'highest':>8}")

@@ -1,23 +1,29 @@
 """Measures how three durable nodes grow with their data: restore, rates, memory, restart, backup.
 
 The keys come from a generated backup of 64 partitions, which is restored into 16. Values are 100
-random bytes. Each figure is of one run.
+random bytes. A scan reads 100 keys. Each figure is of one run.
+
+With --engine, a gateway puts the keys, each with a TTL of two weeks, so they share a few leases.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import sys
-import time
-from collections.abc import Iterator
-from contextlib import closing
+from collections import abc
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from time import monotonic
 
-from harness.generator import KEY_FORMAT
-from harness.machine import facts, take_peak_rss_bytes
+from harness.databases import add_engine_option
+from harness.generator import KEY_FORMAT, Generator
+from harness.machine import cpu_seconds, facts, family_cpu_seconds, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, script, seconds
+from kvtwist.blocking import Client
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.partition_state import StateView
 from kvtwist.core.state.snapshot import Snapshot
@@ -26,6 +32,11 @@ from kvtwist.testing.processes import KVCLI
 
 PARTITIONS = 64
 VALUE_BYTES = 100
+LONG_TTL_SECONDS = 14 * 24 * 3600
+SHORT_TTL_SECONDS = 2
+EXPIRY_SECONDS_MAX = 30
+
+Figures = abc.Generator[tuple[str, float], None, None]
 
 
 def write_backup(path: Path, count: int) -> None:
@@ -42,7 +53,7 @@ def write_backup(path: Path, count: int) -> None:
 
 def kvcli(nodes: Nodes, *commands: str) -> tuple[float, float]:
     """Run them at once. Returns the seconds, and the highest peak RSS in MB."""
-    began, peak_bytes = time.monotonic(), 0
+    began, peak_bytes = monotonic(), 0
     programs = [
         nodes.run((*KVCLI, f"--peers={nodes.peers}", *each.split()), f"kvcli-{number}")
         for number, each in enumerate(commands)
@@ -52,28 +63,75 @@ def kvcli(nodes: Nodes, *commands: str) -> tuple[float, float]:
             peak_bytes = max(peak_bytes, take_peak_rss_bytes(program.pid))
         if program.status:
             raise Failed(program.output)
-    return time.monotonic() - began, peak_bytes / 1e6
+    return monotonic() - began, peak_bytes / 1e6
 
 
-def measure(nodes: Nodes, keys: int, length: float) -> Iterator[tuple[str, float]]:
-    write_backup(nodes.directory / "given", keys)
-    first, *others = (f"restore given --id=node-{n} --partitions=16" for n in (1, 2, 3))
-    yield from zip(("restore, s", "its RSS, MB"), kvcli(nodes, first), strict=True)
-    kvcli(nodes, *others)
-    files = (nodes.directory / "node-1.kvtwist").iterdir()
-    yield "directory, MB", sum(each.stat().st_size for each in files) / 1e6
-    nodes.found()
-    kvcli(nodes, "status --wait")
-    load = nodes.load(keys)
+def costs(nodes: Nodes, load: Generator, length: float) -> Figures:
+    """The rate of each kind of request, its CPU time, and the delay of an expiry."""
     load.measure("mix", VALUE_BYTES, 64, length)
-    for operation in ("put", "get"):
-        yield f"{operation}s/s", load.measure(operation, VALUE_BYTES, 64, length).per_second
-    yield from zip(("backup, s", "its RSS, MB"), kvcli(nodes, "backup taken"), strict=True)
-    yield "largest node, MB", max(take_peak_rss_bytes(n.pid) for n in nodes.nodes.values()) / 1e6
-    for number in (1, 2, 3):
-        nodes.nodes[number].kill()
-        nodes.start(number)
-    yield "restart of all, s", kvcli(nodes, "status --wait")[0]
+    servers = {"nodes": partial(cpu_seconds, nodes.node_pids)}
+    if nodes.database:
+        servers["database"] = partial(family_cpu_seconds, nodes.database_pids)
+    for operation in ("put", "get", "scan"):
+        before = {name: used() for name, used in servers.items()}
+        sample = load.measure(operation, VALUE_BYTES, 64, length)
+        spent = {name: used() - before[name] for name, used in servers.items()}
+        yield f"{operation}s/s", sample.per_second
+        for name, spent_seconds in spent.items():
+            yield f"  CPU of {name}, µs", spent_seconds * 1e6 / len(sample.latencies)
+    yield f"TTL of {SHORT_TTL_SECONDS} s seen to end, s", expiry_seconds(nodes)
+
+
+def expiry_seconds(nodes: Nodes) -> float:
+    """From a put until a watcher sees its key expire; infinite if it does not."""
+    with Client(nodes.peers) as client:
+        changes, began = client.watch("short", timeout_seconds=EXPIRY_SECONDS_MAX), monotonic()
+        client.put("short", b"", ttl_seconds=SHORT_TTL_SECONDS)
+        with suppress(TimeoutError):
+            next(each for each in changes if each.kind == "expired")
+            return monotonic() - began
+    return math.inf
+
+
+def largest_mb(nodes: Nodes) -> float:
+    return max(map(take_peak_rss_bytes, nodes.node_pids)) / 1e6
+
+
+def of_nodes(keys: int, options: argparse.Namespace) -> Figures:
+    with closing(Nodes(3, (*options.node_option,), sys.executable, False)) as nodes:
+        write_backup(nodes.directory / "given", keys)
+        first, *others = (f"restore given --id=node-{n} --partitions=16" for n in (1, 2, 3))
+        yield from zip(("restore, s", "its RSS, MB"), kvcli(nodes, first), strict=True)
+        kvcli(nodes, *others)
+        files = (nodes.directory / "node-1.kvtwist").iterdir()
+        yield "directory, MB", sum(each.stat().st_size for each in files) / 1e6
+        nodes.found()
+        kvcli(nodes, "status --wait")
+        yield from costs(nodes, nodes.load(keys), options.seconds)
+        yield from zip(("backup, s", "its RSS, MB"), kvcli(nodes, "backup taken"), strict=True)
+        yield "largest node, MB", largest_mb(nodes)
+        for number in (1, 2, 3):
+            nodes.nodes[number].kill()
+            nodes.start(number)
+        yield "restart of all, s", kvcli(nodes, "status --wait")[0]
+
+
+def of_gateways(keys: int, options: argparse.Namespace) -> Figures:
+    running = Nodes.running(0, *options.node_option, commit=options.commit, engine=options.engine)
+    with running as nodes:
+        load = nodes.generator("load", nodes.peers, str(keys), str(LONG_TTL_SECONDS))
+        began = monotonic()
+        load.fill(VALUE_BYTES)
+        yield "fill, s", monotonic() - began
+        yield from costs(nodes, load, options.seconds)
+        yield "largest gateway, MB", largest_mb(nodes)
+
+
+def millions(text: str) -> int:
+    """Parse a number of keys. A scan expects full hundreds."""
+    if not 0.001 <= float(text) <= 100:
+        raise argparse.ArgumentTypeError(f"0.001 to 100, not {text}")
+    return round(float(text) * 10**4) * 100
 
 
 def main() -> None:
@@ -81,20 +139,28 @@ def main() -> None:
     add = parser.add_argument
     add(
         "--millions",
-        type=int,
+        dest="keys",
+        type=millions,
         nargs="+",
-        default=[1],
-        choices=range(1, 101),
+        default=[10**6],
         metavar="N",
         help="(1)",
     )
     add("--seconds", type=seconds, default=10.0, metavar="S", help="for each rate (10)")
     add("--node-option", action="append", default=[], metavar="FLAG", help="for each node")
-    options, about = parser.parse_args(), facts()
-    for millions in options.millions:
-        with script(), closing(Nodes(3, (*options.node_option,), sys.executable, False)) as nodes:
-            for name, figure in measure(nodes, millions * 10**6, options.seconds):
-                print(f"{millions:>3} million  {name:<20}{figure:>10,.1f}", flush=True)
+    add("--commit", default="", help="with --engine: run the gateways of that commit")
+    add_engine_option(parser)
+    options = parser.parse_args()
+    about = facts(options.engine)
+    if options.commit and not options.engine:
+        parser.error("--commit needs --engine")
+    measure = of_gateways if options.engine else of_nodes
+    if options.engine:
+        print("without restore, backup and restart: the database has the data")
+    for keys in options.keys:
+        with script(), closing(measure(keys, options)) as figures:
+            for name, figure in figures:
+                print(f"{keys:>11,} keys  {name:<28}{figure:>10,.1f}", flush=True)
     print(about)
 
 

@@ -14,8 +14,8 @@ from twisted.internet.threads import deferToThread
 from harness.cluster import Cluster, fill
 from harness.generator import Sample
 from harness.machine import facts
-from harness.nodes import Nodes, react
-from harness.script import progress, script, seconds
+from harness.nodes import Nodes
+from harness.script import progress, react, script, seconds
 from kvtwist.client import Client
 
 PREFIX = "scan:"

@@ -1,8 +1,9 @@
-"""Measures atomic reads, and transactions that contend for keys, on three durable nodes.
+"""Measures atomic reads, and writes that contend for keys, on three durable nodes or gateways.
 
-Each client has its own connections, the default timeout, and one request in flight. Only the
-callers of update-1-client share a client, and the writers under a lock, which it holds. To measure
-the compiled build or another release, run this with its Python.
+Each caller has its own client with the default timeout, and one request in flight. Only the
+callers of increment and update-1-client share a client, and the writers under a lock, which it
+holds. Those of increment-2 share two, which are given different peers. To measure the compiled
+build or another release, run this with its Python.
 """
 
 from __future__ import annotations
@@ -25,16 +26,19 @@ from twisted.internet.task import deferLater
 from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
 
-from harness.cluster import Cluster
+from harness.cluster import Cluster, put_all
+from harness.databases import add_engine_option
 from harness.generator import ANSWER_SECONDS_MAX, KEY_FORMAT, quantile_ms
 from harness.machine import facts
-from harness.nodes import Nodes, react
-from harness.script import Failed, script, seconds
+from harness.nodes import Nodes
+from harness.script import Failed, react, script, seconds
 from kvtwist.client import Client, Get, Increment, Put
-from kvtwist.errors import KvtwistError
+from kvtwist.errors import KvtwistError, NotDone
 
 ROWS = (
     "read",
+    "increment",
+    "increment-2",
     "stock",
     "two-counters",
     "update",
@@ -49,16 +53,18 @@ AT_ONCE = 500
 KEYS = [KEY_FORMAT % number for number in range(1000)]
 VALUE = b"v" * 100
 WARM_UP_SECONDS = 0.3
+BYSTANDER_PAUSE_SECONDS = 0.05
 AFTERMATH_SECONDS = 1.0
 """Entries that are committed so long after the last answer still count."""
 
 HEAD = (
-    f"{'':<16}{'clients':>8}{'done/s':>9}{'ratio':>7}{'p99 ms':>9}{'entries':>9}"
+    f"{'':<16}{'callers':>8}{'done/s':>9}{'ratio':>7}{'p99 ms':>9}{'entries':>9}"
     f"{'most/least':>12}{'failed':>8}"
 )
 LEGEND = """
-ratio: to the rate of one client; for read-10, to that of get. entries: of all partitions' logs, for
-each request that was done. most/least: requests that one client got done."""
+ratio: to the rate of one caller; for read-10, to that of get. entries: of all partitions' logs, for
+each request that was done; gateways have none. most/least: requests that one caller got done.
+other key: the puts of another client meanwhile, through the first peer."""
 
 Call = Callable[[], Awaitable[object]]
 
@@ -110,10 +116,17 @@ class Result(NamedTuple):
     shares: list[int]
     failures: Counter[str]
 
-    def line(self, name: str, base: float, entries: int) -> str:
+    def as_bystander(self) -> str:
+        ordered = sorted(self.latencies)
+        times = (
+            f"p50 {quantile_ms(ordered, 0.5):,.0f} ms, slowest {quantile_ms(ordered, 1):,.0f} ms"
+        )
+        return f"  other key: {times if ordered else 'none done'}, {self.failures.total()} failed"
+
+    def line(self, name: str, base: float, entries: int | None) -> str:
         done = len(self.latencies)
         ratio = f"{self.per_second / base:.2f}" if base else "-"
-        cost = f"{entries / done:.2f}" if done else "-"
+        cost = f"{entries / done:.2f}" if done and entries is not None else "-"
         kinds = "".join(f"  {number} {kind}" for kind, number in self.failures.most_common())
         return (
             f"{name:<16}{len(self.shares):>8}{self.per_second:>9,.0f}{ratio:>7}"
@@ -122,7 +135,9 @@ class Result(NamedTuple):
         )
 
 
-async def repeat(reactor: Any, calls: Sequence[Call], length_seconds: float) -> Result:
+async def repeat(
+    reactor: Any, calls: Sequence[Call], length_seconds: float, pause_seconds: float = 0
+) -> Result:
     """Repeat all calls side by side, each at least once. The time ends with the last answer."""
     clock, shares = time.monotonic, [0] * len(calls)
     latencies: list[float] = []
@@ -140,6 +155,8 @@ async def repeat(reactor: Any, calls: Sequence[Call], length_seconds: float) -> 
                 shares[number] += 1
             if clock() >= started + length_seconds:
                 return
+            if pause_seconds:
+                await deferLater(reactor, pause_seconds)
 
     started = clock()
     callers = [Deferred.fromCoroutine(caller(number)) for number in range(len(calls))]
@@ -161,9 +178,11 @@ class Bench:
 
     async def run(self, proxies: Sequence[int]) -> None:
         await self._cluster.settled()
-        await self._client.put_many(dict.fromkeys(KEYS, VALUE))
+        await put_all(self._client, dict.fromkeys(KEYS, VALUE), self._nodes.database is not None)
         rows: dict[str, tuple[Callable[[str, int], Awaitable[None]], Sequence[int]]] = {
             "read": (self._read, (1, 64)),
+            "increment": (partial(self._increments, 1), CLIENTS),
+            "increment-2": (partial(self._increments, 2), (64,)),
             "stock": (partial(self._orders, 1), CLIENTS),
             "two-counters": (partial(self._orders, 2), CLIENTS),
             "update": (partial(self._updates, False), CLIENTS),
@@ -181,26 +200,46 @@ class Bench:
             if name == "held":
                 await self._held("held, at once", AT_ONCE, is_once=True)
 
-    async def _measure(self, name: str, calls: Sequence[Call], is_once: bool = False) -> None:
+    async def _measure(
+        self,
+        name: str,
+        calls: Sequence[Call],
+        is_once: bool = False,
+        bystander: Call | None = None,
+    ) -> None:
+        """:param bystander: a write that is timed meanwhile. It takes one log entry."""
         if self._base is None:
             await repeat(self._reactor, calls, WARM_UP_SECONDS)
             await deferLater(self._reactor, AFTERMATH_SECONDS)
-        before = await self._cluster.entries()
-        result = await repeat(self._reactor, calls, 0 if is_once else self._options.seconds)
+        before, length_seconds = await self._entries(), 0 if is_once else self._options.seconds
+        beside = None
+        if bystander is not None:
+            paced = repeat(self._reactor, [bystander], length_seconds, BYSTANDER_PAUSE_SECONDS)
+            beside = Deferred.fromCoroutine(paced)
+        result, rest = await repeat(self._reactor, calls, length_seconds), ""
+        if beside is not None:
+            other = await beside
+            before, rest = before + len(other.latencies), other.as_bystander()
         await deferLater(self._reactor, AFTERMATH_SECONDS)
         if self._base is None:
             self._base = result.per_second
-        print(result.line(name, self._base, await self._cluster.entries() - before), flush=True)
+        entries = None if self._nodes.database else await self._entries() - before
+        print(result.line(name, self._base, entries) + rest, flush=True)
+
+    async def _entries(self) -> int:
+        return 0 if self._nodes.database else await self._cluster.entries()
 
     def _key(self, prefix: str) -> str:
         return f"{prefix}:{next(self._numbers)}"
 
     async def _clients(self, stack: ExitStack, number: int) -> list[Client]:
-        clients = [Client(self._reactor, self._nodes.peers) for _ in range(number)]
-        for client in clients:
-            stack.callback(client.close)
-            await client.get_many(KEYS[:10])  # it connects
-        return clients
+        return [await self._connected(stack, self._nodes.peers) for _ in range(number)]
+
+    async def _connected(self, stack: ExitStack, peers: str) -> Client:
+        client = Client(self._reactor, peers)
+        stack.callback(client.close)
+        await client.get_many(KEYS[:10])
+        return client
 
     async def _read(self, _: str, number: int) -> None:
         def get(client: Client) -> Awaitable[object]:
@@ -215,12 +254,37 @@ class Bench:
             await self._measure("get", [partial(get, each) for each in clients])
             await self._measure("read-10", [partial(read, each) for each in clients])
 
+    async def _increments(self, peers: int, name: str, number: int) -> None:
+        """A client of nodes finds the counter's leader, whichever peer it is given."""
+        key, other_key, done, unknown = self._key("counter"), self._key("other"), 0, 0
+
+        async def increment(client: Client) -> None:
+            nonlocal done, unknown
+            try:
+                await client.increment(key)
+            except KvtwistError as error:
+                unknown += not isinstance(error, NotDone)
+                raise
+            done += 1
+
+        with ExitStack() as stack:
+            addresses = self._nodes.addresses[:peers]
+            clients = [await self._connected(stack, each) for each in addresses]
+            other = await self._connected(stack, addresses[0])
+            await other.put(other_key, VALUE)  # it opens its session
+            calls = [partial(increment, clients[at % peers]) for at in range(number)]
+            await self._measure(name, calls, bystander=partial(other.put, other_key, VALUE))
+        record = await self._client.with_timeout(ANSWER_SECONDS_MAX).get(key)
+        if not done <= (value := int(record.value) if record else 0) <= done + unknown:
+            raise Failed(f"the counter is {value} after {done} increments and {unknown} unknown")
+
     async def _orders(self, counters: int, name: str, number: int) -> None:
+        """The counters are in different partitions, but a gateway has only one."""
         partition_of = (await self._client.topology()).partition_of
         hot: dict[int, bytes] = {}
         while len(hot) < counters:
             key = self._key("stock").encode()
-            hot[partition_of(key)] = key
+            hot[len(hot) if self._nodes.database else partition_of(key)] = key
 
         def order(client: Client) -> Awaitable[object]:
             return client.transaction(Put(self._key("order"), VALUE), *map(Increment, hot.values()))
@@ -268,12 +332,14 @@ def main() -> None:
     add("--clients", nargs="+", type=int, metavar="N", help="these and 1, instead of the sweep")
     add("--seconds", type=seconds, default=2.0, metavar="S", help="for each line (2)")
     add("--commit", default="", help="run the nodes of that commit")
-    options, about = parser.parse_args(), facts()
+    add_engine_option(parser)
+    options = parser.parse_args()
+    about = facts(options.engine)
     if options.clients and min(options.clients) < 1:
         parser.error("--clients must be positive")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with script(), Nodes.running(commit=options.commit) as nodes:
+    with script(), Nodes.running(commit=options.commit, engine=options.engine) as nodes:
         has_proxies = any(name.startswith("multi") for name in options.rows)
         proxies = [nodes.proxy()[1] for _ in range(2 * has_proxies)]
         react(lambda reactor: Bench(reactor, nodes, options).run(proxies))

@@ -1,10 +1,10 @@
-"""Measures what more workers of a queue cost, on three durable nodes.
+"""Measures what more workers of a queue cost, on three durable nodes or through gateways.
 
 Each worker has a client of its own, and all share one process. The rows take turns, and the table
 has the medians.
 
 idle  five jobs a second, which 4 or 100 workers wait for
-busy  a backlog for 8 or 64 workers, whose `done` increments a counter in another partition
+busy  a backlog for 8 or 64 workers, whose `done` increments a counter with another hash tag
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ import argparse
 from contextlib import ExitStack
 from statistics import median
 
+from harness.databases import add_engine_option
 from harness.generator import Generator
-from harness.machine import cpu_seconds, facts
+from harness.machine import facts
 from harness.nodes import Nodes
 from harness.script import Failed, script, seconds
 
@@ -26,18 +27,18 @@ BUSY_PER_SECOND_MAX = 600
 def measure(
     nodes: Nodes, load: Generator, kind: str, workers: int, length: float
 ) -> tuple[float, float]:
-    """The jobs a second, and the nodes' CPU for each in ms."""
+    """The jobs a second, and the CPU of the nodes and their database for each in ms."""
 
     def ask(line: str) -> int:
         load.ask(line)
         return int(load.answer(2 * length))
 
-    pids, is_idle = [each.pid for each in nodes.nodes.values()], kind == "idle"
+    is_idle = kind == "idle"
     ask(f"fill {0 if is_idle else int(BUSY_PER_SECOND_MAX * (length + 2))}")
     ask(f"start {workers} {'' if is_idle else 'count'}")
-    before, jobs = cpu_seconds(pids), max(2, int(length * IDLE_PER_SECOND))
+    before, jobs = nodes.cpu_seconds(), max(2, int(length * IDLE_PER_SECOND))
     done = ask(f"put {jobs} {IDLE_PER_SECOND}" if is_idle else f"run {length}")
-    cpu = cpu_seconds(pids) - before
+    cpu = nodes.cpu_seconds() - before
     ask("stop")
     if not done:
         raise Failed(f"{workers} {kind} workers have done no job")
@@ -49,11 +50,16 @@ def main() -> None:
     parser.add_argument("--beside", metavar="COMMIT", help="measure this one, too")
     parser.add_argument("--seconds", type=seconds, default=5.0, help="for each row and round (5)")
     parser.add_argument("--rounds", type=int, default=3, choices=range(1, 100), metavar="N")
-    options, about = parser.parse_args(), facts()
+    add_engine_option(parser)
+    options = parser.parse_args()
+    about = facts(options.engine)
     results: dict[tuple[str, str, int], list[tuple[float, float]]] = {}
     with script(), ExitStack() as stack:
         commits = ["", *filter(None, [options.beside])]
-        clusters = {each: stack.enter_context(Nodes.running(commit=each)) for each in commits}
+        clusters = {
+            each: stack.enter_context(Nodes.running(commit=each, engine=options.engine))
+            for each in commits
+        }
         loads = {c: nodes.generator("queue_load", nodes.peers) for c, nodes in clusters.items()}
         for _ in range(options.rounds):
             for kind, workers in ROWS:

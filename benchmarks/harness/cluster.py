@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from twisted.internet.task import deferLater
 
 from harness.script import Failed, progress
-from kvtwist.client import Client
+from kvtwist import aio
+from kvtwist.client import Client, Put
 from kvtwist.core.address import parse_address
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError
@@ -23,6 +24,8 @@ QUIET_SECONDS = 1.0
 """The leaders must not change during this time."""
 _REPLICAS_PER_ANSWER = 256
 _KEYS_PER_PUT = 1000
+_KEYS_PER_TRANSACTION = 125
+"""etcd allows 126."""
 
 
 async def fill(client: Client, prefix: str, count: int, value_bytes: int) -> None:
@@ -31,6 +34,22 @@ async def fill(client: Client, prefix: str, count: int, value_bytes: int) -> Non
         progress(f"{first:,} of {count:,} keys")
         numbers = range(first, min(first + _KEYS_PER_PUT, count))
         await client.put_many({f"{prefix}{number:09}": b"v" * value_bytes for number in numbers})
+
+
+async def put_all(
+    client: Client | aio.Client,
+    values: Mapping[bytes, bytes],
+    is_gateway: bool,
+    ttl_seconds: float | None = None,
+) -> int:
+    """Put *values* in the fastest way, and return their number. A gateway stores an answer for
+    each key of ``put_many``, but only one for a transaction."""
+    if not is_gateway:
+        return len(await client.put_many(values, ttl_seconds=ttl_seconds))
+    puts = [Put(key, value, ttl_seconds=ttl_seconds) for key, value in values.items()]
+    for at in range(0, len(puts), _KEYS_PER_TRANSACTION):
+        await client.transaction(*puts[at : at + _KEYS_PER_TRANSACTION])
+    return len(puts)
 
 
 class Cluster:
@@ -54,6 +73,8 @@ class Cluster:
         :returns: whether this happened in time. If not, every partition has a leader at least.
         :raises Failed: a partition has no leader for too long.
         """
+        if (await self._client.topology()).engine:  # a gateway has no leaders to wait for
+            return True
         now = self._reactor.seconds
         began = since = now()
         before: list[int] | None = None

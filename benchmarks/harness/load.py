@@ -1,6 +1,7 @@
-"""The load generator with the Twisted client: ``python -m harness.load PEERS KEYS``.
+"""The load generator with the Twisted client: ``python -m harness.load PEERS KEYS [TTL_SECONDS]``.
 
-`harness.generator` explains what it reads and answers.
+`harness.generator` explains what it reads and answers. The TTL is for puts of single keys,
+and for ``fill``.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from typing import Any
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 
-from harness.cluster import Cluster
+from harness.cluster import Cluster, put_all
 from harness.generator import KEY_FORMAT, MIX_PUT_SHARE, REQUEST_SECONDS_MAX
-from harness.nodes import react
+from harness.script import react
 from kvtwist.client import Client, Put
 from kvtwist.errors import KvtwistError
 
@@ -73,14 +74,17 @@ async def pair_writer(
     return call
 
 
-async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
+async def answer(
+    client: Client, keys: int, ttl_seconds: float | None, question: str
+) -> dict[str, object]:
     """Make the measurement that a line asks for."""
     operation, value_bytes, in_flight, seconds = question.split()
     value = b"v" * int(value_bytes)
 
     def fill(first: int) -> Awaitable[object]:
         numbers = range(first, min(first + KEYS_PER_FILL, keys))
-        return client.put_many({KEY_FORMAT % number: value for number in numbers})
+        values = {KEY_FORMAT % number: value for number in numbers}
+        return put_all(client, values, is_gateway, ttl_seconds)
 
     async def listing(number: int) -> object:
         prefix = (KEY_FORMAT % number)[:-2]
@@ -89,6 +93,7 @@ async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
     if operation == "scan":
         return await measure(listing, random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "fill":
+        is_gateway = bool((await client.topology()).engine)
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))
     if operation in ("batch", "local", "across"):
         pair = await pair_writer(client, operation, keys, value)
@@ -97,17 +102,20 @@ async def answer(client: Client, keys: int, question: str) -> dict[str, object]:
 
     def call(number: int) -> Awaitable[object]:
         key = KEY_FORMAT % number
-        return client.put(key, value) if random() < put_share else client.get(key)
+        if random() < put_share:
+            return client.put(key, value, ttl_seconds=ttl_seconds)
+        return client.get(key)
 
     return await measure(call, random_numbers(keys, float(seconds)), int(in_flight))
 
 
-async def main(reactor: Any, peers: str, keys: str) -> None:
+async def main(reactor: Any, peers: str, keys: str, ttl: str = "") -> None:
     """Wait until leadership is balanced, then answer until standard input closes."""
     client = Client(reactor, peers, timeout_seconds=REQUEST_SECONDS_MAX)
+    ttl_seconds = float(ttl) if ttl else None
     await Cluster(reactor, client, peers).settled()
     while question := await deferToThread(sys.stdin.readline):
-        print(json.dumps(await answer(client, int(keys), question)), flush=True)
+        print(json.dumps(await answer(client, int(keys), ttl_seconds, question)), flush=True)
 
 
 if __name__ == "__main__":

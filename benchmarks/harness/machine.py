@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -21,6 +22,7 @@ _CHECKOUT = Path(__file__).resolve().parents[2]
 _PROGRAMS = {
     "go": (r"go([\d.]+)", "go", "version"),
     "etcd": (r"etcd Version: ([\d.]+)", "etcd", "--version"),
+    "postgresql": (r"\) ([\d.]+)", "psql", "--version"),
     "redis": (r"v=([\d.]+)", "redis-server", "--version"),
 }
 
@@ -28,7 +30,8 @@ _PROGRAMS = {
 def facts(*programs: str) -> str:
     """Return the lines that end a report. Call it before the measurement, because of the load.
 
-    :param programs: other programs whose versions to add: ``go``, ``etcd``, ``redis``.
+    :param programs: other programs whose versions to add: ``go``, ``etcd``, ``postgresql``,
+        ``redis``. An empty name adds none.
     """
     found = {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
@@ -40,7 +43,7 @@ def facts(*programs: str) -> str:
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}, {_origin()}",
         "twisted": twisted.__version__,
-        **{name: _found(*_PROGRAMS[name]) for name in programs},
+        **{name: _found(*_PROGRAMS[name]) for name in programs if name},
     }
     return "".join(f"\n{fact}: {value}" for fact, value in found.items())
 
@@ -85,9 +88,25 @@ def _output(*command: str) -> str:
 
 def cpu_seconds(pids: Iterable[int]) -> float:
     """Return the total processor time of all threads of these processes."""
-    stats = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
-    ticks = sum(int(stat[11]) + int(stat[12]) for stat in stats)  # utime and stime, of proc(5)
-    return ticks / os.sysconf("SC_CLK_TCK")
+    return sum(_seconds(pid, slice(11, 13)) for pid in pids)  # utime and stime
+
+
+def family_cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the processor time of these processes and their children, also of those that have
+    ended. PostgreSQL has a child for each connection."""
+    total = 0.0
+    for pid in pids:
+        total += _seconds(pid, slice(11, 15))  # with cutime and cstime
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                total += cpu_seconds([int(child)])
+    return total
+
+
+def _seconds(pid: int, fields: slice) -> float:
+    """Add up *fields* of proc_pid_stat(5), which count from the state."""
+    stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, stat[fields])) / os.sysconf("SC_CLK_TCK")
 
 
 def take_peak_rss_bytes(pid: int) -> int:

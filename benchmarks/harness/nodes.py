@@ -3,30 +3,29 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
-from typing import Any, Self, TypeVar
-
-from twisted.internet import task
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
+from typing import Self
 
 from harness.commits import checkout
+from harness.databases import Database, servers_of, start_database
 from harness.generator import KEYS, Generator
-from harness.script import Failed
-from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports
-from kvtwist.wire.clock import make_monotonic
+from harness.machine import cpu_seconds, family_cpu_seconds
+from kvtwist.testing.processes import TWISTD, Processes, Program, free_ports, node_command
 
 _BENCHMARKS = Path(__file__).resolve().parents[1]
 _LOG_LINES = 5
 
-_Result = TypeVar("_Result")
-
 
 class Nodes(Processes):
     """Nodes and load generators, which use the kvtwist that is installed for *python*, or else
-    the one in *tree*."""
+    the one in *tree*.
+
+    :ivar database: if there is one, the nodes are its gateways.
+    """
+
+    database: Database | None = None
 
     def __init__(
         self,
@@ -53,18 +52,24 @@ class Nodes(Processes):
     @contextmanager
     def running(
         cls,
-        count: int = 3,
+        count: int = 0,
         *options: str,
         python: str = sys.executable,
         has_tls: bool = False,
         commit: str = "",
+        engine: str = "",
     ) -> Iterator[Self]:
         """Bootstrap a cluster. An exception gets the ends of the nodes' logs as notes.
 
+        :param count: by default three nodes, or two gateways.
         :param commit: run that one, and not the working tree.
+        :param engine: start this database, and gateways in place of nodes.
         """
+        count = count or (2 if engine else 3)
         files = checkout(commit) if commit else nullcontext()
         with files as tree, closing(cls(count, options, python, has_tls, tree)) as nodes:
+            if engine:
+                nodes.database = start_database(nodes, engine)
             nodes.found()
             try:
                 yield nodes
@@ -74,8 +79,33 @@ class Nodes(Processes):
                         error.add_note(f"node-{number}: {line}")
                 raise
 
+    @property
+    def addresses(self) -> list[str]:
+        return self.peers.split(",")
+
+    @property
+    def node_pids(self) -> list[int]:
+        return [each.pid for each in self.nodes.values()]
+
+    @property
+    def database_pids(self) -> list[int]:
+        return [each.pid for each in servers_of(self.database)] if self.database else []
+
+    def cpu_seconds(self) -> float:
+        """Of the nodes and their database."""
+        return cpu_seconds(self.node_pids) + family_cpu_seconds(self.database_pids)
+
     def command(self, number: int) -> tuple[str, ...]:
-        _, *arguments = super().command(number)
+        _, *arguments = (
+            node_command(
+                f"node-{number}",
+                self.addresses[number - 1],
+                *self.options,
+                f"--engine={self.database.url}",
+            )
+            if self.database
+            else super().command(number)
+        )
         return (*self._python, *arguments, *[f"--cert=node-{number}.pem"] * self._has_tls)
 
     def proxy(self) -> tuple[Program, int]:
@@ -98,22 +128,3 @@ class Nodes(Processes):
     def close(self) -> None:
         self._generators.close()
         super().close()
-
-
-def react(main: Callable[..., Coroutine[Any, Any, _Result]], *arguments: object) -> _Result:
-    """Run the reactor until ``main(reactor, *arguments)`` ends. Return its result, or raise its
-    error."""
-    outcome: list[Any] = []
-
-    def start(reactor: Any) -> Deferred[None]:
-        make_monotonic(reactor)
-        return Deferred.fromCoroutine(main(reactor, *arguments)).addBoth(outcome.append)
-
-    with suppress(SystemExit):  # `task.react` always ends with it
-        task.react(start)
-    if not outcome:
-        raise Failed("interrupted")
-    if isinstance(outcome[0], Failure):
-        outcome[0].raiseException()
-    result: _Result = outcome[0]
-    return result

@@ -1,16 +1,24 @@
-"""How a script parses lengths, shows progress, and fails."""
+"""How a script parses lengths, shows progress, runs the reactor, and fails."""
 
 from __future__ import annotations
 
 import argparse
 import signal
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, TypeVar
+
+from twisted.internet import task
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from kvtwist.errors import KvtwistError
+from kvtwist.wire.clock import make_monotonic
 
 SECONDS_MIN, SECONDS_MAX = 0.05, 60.0
+
+_Result = TypeVar("_Result")
 
 
 class Failed(Exception):
@@ -44,3 +52,22 @@ def progress(text: str) -> None:
     """Show the progress, if the output is a terminal."""
     if sys.stderr.isatty():
         print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+
+
+def react(main: Callable[..., Coroutine[Any, Any, _Result]], *arguments: object) -> _Result:
+    """Run the reactor until ``main(reactor, *arguments)`` ends. Return its result, or raise its
+    error."""
+    outcome: list[Any] = []
+
+    def start(reactor: Any) -> Deferred[None]:
+        make_monotonic(reactor)
+        return Deferred.fromCoroutine(main(reactor, *arguments)).addBoth(outcome.append)
+
+    with suppress(SystemExit):  # `task.react` always ends with it
+        task.react(start)
+    if not outcome:
+        raise Failed("interrupted")
+    if isinstance(outcome[0], Failure):
+        outcome[0].raiseException()
+    result: _Result = outcome[0]
+    return result

@@ -1,7 +1,1 @@
 """The stores that kvtwist is compared with."""
-
-import sys
-from pathlib import Path
-
-# For the servers of `tests.processes.databases`. It is last, so an installed kvtwist is preferred.
-sys.path.append(str(Path(__file__).resolve().parents[2]))

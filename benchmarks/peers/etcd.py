@@ -9,6 +9,7 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+from harness.databases import start_etcd
 from harness.generator import Generator
 from harness.script import Failed
 from kvtwist.testing.processes import Processes
@@ -16,13 +17,10 @@ from tests.processes.databases import EtcdMembers
 
 _GOCODE = Path("/usr/share/gocode")
 """The directory of Go libraries in Debian."""
-_QUOTA_BYTES = 8 << 30
-"""Nobody compacts the history, so large values would soon fill the default of 2 GB."""
 
 
 def start(stack: ExitStack) -> EtcdMembers:
-    os.environ["ETCD_QUOTA_BACKEND_BYTES"] = str(_QUOTA_BYTES)
-    return EtcdMembers(stack.enter_context(closing(Processes(nodes=0))))
+    return start_etcd(stack.enter_context(closing(Processes(nodes=0))))
 
 
 def build(stack: ExitStack) -> str:

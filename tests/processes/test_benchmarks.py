@@ -1,0 +1,47 @@
+"""The benchmarks' ``--engine`` starts what it names. Their figures are not judged."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.processes.databases import EtcdMembers
+from tests.processes.nodes import CHECKOUT, environment
+from tests.processes.postgresql import PostgresqlServer
+
+SECONDS_MAX = 180.0
+INCREMENTS = "transactions.py --rows increment-2 --clients 2 --seconds 0.05"
+
+
+class BenchmarkTests(SynchronousTestCase):
+    def output_of(self, command: str, missing: str = "") -> str:
+        if missing:
+            self.skipTest(missing)
+        script, *arguments = command.split()
+        done = subprocess.run(
+            (sys.executable, CHECKOUT / "benchmarks" / script, *arguments),
+            capture_output=True,
+            text=True,
+            timeout=SECONDS_MAX,
+            env=environment(),
+            check=False,
+        )
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def test_nodes_count_log_entries(self) -> None:
+        row = r"\nincrement-2 +2 +\S+ +\S+ +\S+ +\d\.\d\d +\d+/\d+ +0  other key: p50"
+        self.assertRegex(self.output_of(INCREMENTS), row)
+
+    def test_gateways_have_no_log_entries(self) -> None:
+        row = r"\nincrement-2 +2 +\S+ +\S+ +\S+ +- +\d+/\d+ +0  other key: p50"
+        self.assertRegex(self.output_of(f"{INCREMENTS} --engine etcd", EtcdMembers.missing()), row)
+
+    def test_sizes_count_the_cpu_of_backends(self) -> None:
+        """PostgreSQL's first process does none of the work."""
+        command = "scale.py --engine postgresql --millions 0.001 --seconds 0.2"
+        output = self.output_of(command, PostgresqlServer.missing())
+        self.assertRegex(output, r"scans/s.*\n.*\n.*CPU of database, µs +[1-9]")
+        self.assertRegex(output, r"seen to end, s +\d")
