@@ -326,7 +326,8 @@ class RocksEngine:
     def free_bytes(self) -> int:
         with _translated(self._directory):
             disk = os.statvfs(self._directory)
-        return (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
+        # Reserved blocks never count: root in a user namespace may not use them.
+        return disk.f_bavail * disk.f_frsize
 
     def capacity_bytes(self) -> int:
         with _translated(self._directory):

@@ -9,6 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 from shutil import rmtree
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -299,6 +300,14 @@ class SlowedTests(Directories):
 
 
 class DirectoryTests(Directories):
+    def test_reserved_blocks_are_not_free_for_root(self) -> None:
+        """Root in a user namespace may not use them."""
+        engine = self.opened(self.new_directory())
+        disk = SimpleNamespace(f_frsize=4096, f_bfree=30, f_bavail=10)
+        self.patch(os, "geteuid", lambda: 0)
+        self.patch(os, "statvfs", lambda _: disk)
+        self.assertEqual(engine.free_bytes(), 10 * 4096)
+
     def test_other_users_cannot_look_in(self) -> None:
         """Other users cannot read the directory."""
         directory = self.new_directory()
