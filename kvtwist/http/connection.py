@@ -55,6 +55,7 @@ class Owner(Interface):
     limits: Limits
     connections: Connections[Any]
     running: Any
+    date: bytes
 
     def admit(self, request: Incoming) -> int:
         """As for `Parser`."""
@@ -203,7 +204,7 @@ class Connection(Protocol):
         body = b"" if self._is_head else response.body
         self._state, self._answer, self._is_head = _SENDING, None, False
         self._request_bytes = self._reserved_bytes = 0
-        self._write(head_of(response, self._connection) + body[:SLICE_BYTES])
+        self._write(head_of(response, owner.date, self._connection) + body[:SLICE_BYTES])
         if len(body) > SLICE_BYTES:
             self._body, self._sent_bytes = body, SLICE_BYTES
             owner.share(body, 1)

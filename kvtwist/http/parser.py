@@ -6,6 +6,7 @@ Twisted's own requests are not used. They spool bodies to disk, parse them as fo
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 from urllib.parse import unquote_plus, unquote_to_bytes
@@ -19,6 +20,7 @@ HEADERS_MAX: Final = 64
 PARAMETERS_MAX: Final = 32
 
 _TLS_HANDSHAKE: Final = b"\x16\x03"
+_ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/?]*)/?(.*)", re.IGNORECASE)
 _MALFORMED: Final = (
     f"this is not HTTP/1.1, or it has over {HEAD_BYTES_MAX >> 10} KiB or {HEADERS_MAX} lines of "
     "headers. Percent-encode spaces and non-ASCII characters in a URL"
@@ -125,7 +127,12 @@ class Parser(HTTPChannel):
     def allHeadersReceived(self) -> None:
         request, is_old = self.requests[0], self._version == b"HTTP/1.0"
         request.method, request.announced_bytes = self._command, self.length or 0
-        request.path, request.query = parse_target(self._path)
+        target = self._path
+        if not target.startswith(b"/") and (found := _ABSOLUTE_FORM.fullmatch(target)):
+            if not found[1] or b"@" in found[1]:
+                raise Refused(400, "the URL must have a host, and no user name")
+            request.headers[b"host"], target = found[1], b"/" + found[2]  # RFC 9112, 3.2.2
+        request.path, request.query = parse_target(target)
         wish = request.headers.get(b"connection", b"").lower()
         if is_old:
             request.connection = (

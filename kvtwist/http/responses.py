@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
 
@@ -21,13 +22,21 @@ class Refused(Exception):
         self.response = Response(status, f"{text}\n".encode(), TEXT)
 
     def __bytes__(self) -> bytes:
-        return head_of(self.response, CLOSE) + self.response.body
+        """Without a date, so it can be kept."""
+        return head_of(self.response, b"", CLOSE) + self.response.body
 
 
-def head_of(response: Response, connection: bytes) -> bytes:
-    """:param connection: `CLOSE`, `KEEP_ALIVE` or empty."""
-    return b"%bContent-Length: %d\r\n%b%b\r\n" % (
+def date_header(wall_seconds: float) -> bytes:
+    return b"Date: %b\r\n" % formatdate(wall_seconds, usegmt=True).encode()
+
+
+def head_of(response: Response, date: bytes, connection: bytes) -> bytes:
+    """:param date: a `date_header`, or empty.
+    :param connection: `CLOSE`, `KEEP_ALIVE` or empty.
+    """
+    return b"%b%bContent-Length: %d\r\n%b%b\r\n" % (
         _beginning(response.status, response.content_type),
+        date,
         len(response.body),
         b"".join([b"%b: %b\r\n" % each for each in response.headers]),
         connection,

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -18,14 +19,14 @@ from kvtwist.http.consul.api import Api
 from kvtwist.http.guard import Guard
 from kvtwist.http.messages import Request, Response
 from kvtwist.http.parser import Incoming
-from kvtwist.http.responses import Refused
+from kvtwist.http.responses import Refused, date_header
 from kvtwist.proxy.connections import Connections
 from kvtwist.proxy.security import ServerTls
 from kvtwist.proxy.service import ProxyService
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 
 SWEEP_SECONDS: Final = 1.0
-"""Deadlines are checked so often. A timer for each request would cost more."""
+"""Deadlines are checked, and the date is formatted, so often: it is cheaper than per request."""
 
 _log = Logger(namespace="kvtwist.http")
 
@@ -42,6 +43,7 @@ class Server(ProxyService):
         client: Client,
         api: Api,
         tls: ServerTls | None = None,
+        wall_seconds: Callable[[], float] = time.time,
     ) -> None:
         connections = Connections(
             reactor,
@@ -55,6 +57,8 @@ class Server(ProxyService):
             reactor, client, connections, config.listen, config.http, config.timeout_seconds
         )
         self.limits = config.limits
+        self.date = b""
+        self._wall_seconds = wall_seconds
         self._config = config
         self._api = api
         self._has_tls = tls is not None
@@ -82,6 +86,7 @@ class Server(ProxyService):
             self._sweeps.stop()
 
     def _sweep(self) -> None:
+        self.date = date_header(self._wall_seconds())
         now = self.reactor.seconds()
         for connection in [each for each in self.connections.hosts if each.deadline <= now]:
             connection.expire()

@@ -47,7 +47,9 @@ class ServerCase(SynchronousTestCase):
             Mock(close=lambda: succeed(None)),
             ServerConfig(Address(host, 1), **settings),
         )
-        self.server = Server(self.clock, config, client, self.api)
+        self.server = Server(
+            self.clock, config, client, self.api, wall_seconds=lambda: 1e9 + self.clock.seconds()
+        )
         self.server.startService()
 
     def answer(self, request):
@@ -134,6 +136,20 @@ class ProtocolTests(ServerCase):
     def test_head_has_no_body(self):
         self.assertEqual(self.read(self.connect(head("HEAD /") + head())).value().count(b"done"), 1)
 
+    def test_a_target_in_absolute_form(self):
+        for target in ("http://localhost/a%2Fb?x=1", "HTTPS://[::1]:1?x=/", "/http://a/"):
+            self.connect(head(f"GET {target}"))
+        self.assertEqual(
+            [(each.path, each.query) for each in self.requests],
+            [(b"/a/b", {"x": "1"}), (b"/", {"x": "/"}), (b"/http://a/", {})],
+        )
+
+    def test_the_date_follows_the_wall_clock(self):
+        self.assertIn(b"\r\nDate: Sun, 09 Sep 2001 01:46:40 GMT\r\n", self.connect(head()).value())
+        self.clock.advance(61)
+        refusal = self.connect(b"?\r\n").value()
+        self.assertIn(b"\r\nDate: Sun, 09 Sep 2001 01:47:41 GMT\r\n", refusal)
+
     def test_continue(self):
         socket = self.connect(head("PUT /", "Expect: 100-continue", "Content-Length: 50000"))
         self.assertEqual(socket.statuses, [100])
@@ -147,6 +163,7 @@ class ProtocolTests(ServerCase):
             head("PUT /", "Content-Length: 1", "Content-Length: 2"),
             head("PUT /", CHUNKED) + b"x\r\n",
             head("GET /", "no colon", "A: b"),
+            *map(head, ("GET http:///a", "GET http://a.example@localhost/")),
             head("GET /", *["A: b"] * 65),
         ):
             self.assert_refused(data, 400)
@@ -250,6 +267,11 @@ class GuardTests(ServerCase):
         ):
             self.assert_refused(head("GET /", header), 403)
         self.assert_served("Sec-Fetch-Site: none", "Host: LOCALHOST:1", "Host: [::1]:1")
+
+    def test_the_authority_of_a_target_overrides_host(self):
+        self.assert_refused(head("GET http://a.example/", "Host: localhost"), 403)
+        socket = self.connect(head("GET http://localhost:1/", "Host: a.example"))
+        self.assertEqual(socket.statuses, [200])
 
     def test_hosts_of_an_insecure_proxy(self):
         self.start("0.0.0.0", hosts=("kv",))
