@@ -52,7 +52,7 @@ spec:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: DOMAIN, value: "kvtwist.$(NAMESPACE).svc" }
-            - { name: KVREDIS_ADDR, value: "0.0.0.0:6379" }
+            - { name: KVREDIS_ADDR, value: "0.0.0.0:6379" } # for IPv6 pods: [::], here and in the next line
             - { name: KVREDIS_HTTP, value: "0.0.0.0:8101" }
             - name: KVREDIS_PEERS
               value: kvtwist-0.$(DOMAIN):8001,kvtwist-1.$(DOMAIN):8001,kvtwist-2.$(DOMAIN):8001

@@ -78,7 +78,7 @@ spec:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: DOMAIN, value: "kvtwist.$(NAMESPACE).svc" }
-            - { name: KVNODE_ADDR, value: "0.0.0.0:8001" }
+            - { name: KVNODE_ADDR, value: "0.0.0.0:8001" } # for IPv6 pods: [::], here and in the next line
             - { name: KVNODE_HTTP, value: "0.0.0.0:8101" }
             - { name: KVNODE_ADVERTISE, value: "$(POD).$(DOMAIN):8001" }
             - name: KVNODE_PEERS # stays as it is when you scale
