@@ -2,7 +2,8 @@
 
 Many changes can have the same version here. A client's cursor is the version of the last change
 that its program has seen, so it may be in the middle of them: they are all sent again. The revision
-at the end of an answer is marked with `WHOLE`, and then they are not.
+at the end of an answer is marked with `WHOLE`, and then they are not. An answer has
+whole revisions, so one that does not fit into an answer counts as forgotten.
 """
 
 from __future__ import annotations
@@ -20,10 +21,13 @@ from kvtwist.node.requests.turns import Polled, Turns, takes_turns
 from kvtwist.node.requests.watches import NO_HISTORY
 from kvtwist.storage.external import Forgotten
 from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.wire.amp.arguments import BLOBS_MAX, NUMBERS_MAX
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
 from kvtwist.wire.watch_answers import watch_answer
 
 WHOLE: Final = 1 << 62
+CHANGES_MAX: Final = min(BLOBS_MAX, NUMBERS_MAX)
+"""No client reads an answer with more."""
 
 
 class GatewayWatches:
@@ -73,7 +77,7 @@ class _FeedSource:
     async def read(self, prefix: bytes, cursor: int, may_wait: bool) -> Polled:
         """A client that has waited gets no changes yet: it asks again, and the feed has them."""
         try:
-            revisions = await self._feed.read(cursor & ~WHOLE)
+            revisions = await self._feed.read(cursor & ~WHOLE, bool(cursor & WHOLE))
         except Forgotten:
             return Polled([], None, is_forgotten=True)
         changes, reached = _matching(revisions[bool(cursor & WHOLE) :], prefix, revisions[0][0])
@@ -93,6 +97,8 @@ class _FeedSource:
         return self._feed.checkpoint
 
     def answer(self, number: int, polled: Polled) -> Arguments:
+        if len(polled.changes) > CHANGES_MAX:
+            polled = Polled([], None, is_forgotten=True)
         reached = {} if polled.reached is None else {0: polled.reached | WHOLE}
         return watch_answer(polled.changes, reached, [0] if polled.is_forgotten else [])
 
@@ -105,6 +111,8 @@ def _matching(
     size_bytes = examined = 0
     for revision, changes in revisions:
         matching = [each for each in changes if each[2].startswith(prefix)]
+        if found and len(found) + len(matching) > CHANGES_MAX:
+            break
         found += matching
         size_bytes += sum(len(key) + len(value or b"") for _, _, key, value in matching)
         reached, examined = revision, examined + len(changes)
