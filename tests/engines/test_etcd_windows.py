@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.storage.external import DATA, EntryScan
-from kvtwist.storage.external.etcd import windows
+from kvtwist.storage.external.etcd import counting, windows
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import Timeline
 from kvtwist.storage.external.etcd.messages import key_of, text
@@ -22,10 +22,16 @@ class Index:
     def __init__(self, keys):
         self.keys = sorted({DATA + key for key in keys})
         self.walked = self.requests = self.most_sorted = 0
+        self.counts = []
 
     async def read(self, ranges, bytes_max=None):
         self.requests += 1
         return [*map(self.answer, ranges)], Timeline(), 1
+
+    async def ask(self, path, body, seconds):
+        found = [self.answer(each["request_range"]) for each in body["success"]]
+        self.counts += [int(each["count"]) for each in found]
+        return {"responses": [{"response_range": each} for each in found]}
 
     def answer(self, wanted):
         first = bisect_left(self.keys, key_of(wanted))
@@ -55,6 +61,17 @@ class WindowTests(SynchronousTestCase):
         self.assertLess(index.walked, 80 * len(found))
         self.assertLess(index.requests, 3 * len(found) / LIMIT)
         self.check_reverse(etcd, index)
+        self.check_count(index)
+
+    def check_count(self, index):
+        """Each count is exact. After some, etcd walks over few keys at once, in few pieces."""
+        self.patch(counting, "PIECE_KEYS_MAX", COUNT // 50)
+        counts = counting.KeyCounts(index)
+        for _ in range(10):
+            index.counts = []
+            self.assertEqual(self.successResultOf(counts.count(DATA, END)), len(index.keys))
+        self.assertLessEqual(max(index.counts), COUNT // 50)
+        self.assertLessEqual(len(index.counts), 100)
 
     def check_reverse(self, etcd, index):
         index.walked = index.requests = 0

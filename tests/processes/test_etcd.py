@@ -30,6 +30,7 @@ from kvtwist.errors import (
     VersionMismatch,
 )
 from kvtwist.storage.external import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
+from kvtwist.storage.external.etcd import watch_page
 from kvtwist.storage.external.etcd.connection import Response
 from kvtwist.storage.external.etcd.engine import Etcd
 from kvtwist.storage.external.etcd.epochs import FRESH_SECONDS
@@ -243,6 +244,7 @@ class ChangesTests(EtcdCase):
     @with_reactor
     async def test_pages(self):
         """Large revisions come whole, a few at a time, until they are compacted."""
+        self.patch(watch_page, "PAGE_BYTES_MAX", 3000)  # long values take no memory
         self.start()
         engine = self.engine()
         keys = [DATA + b"%d" % number for number in range(4)]

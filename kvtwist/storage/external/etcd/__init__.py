@@ -1,7 +1,7 @@
 """etcd as an external engine. It speaks to etcd's JSON gateway, so it needs no other package.
 
 From the bottom: `connection` (HTTP and TLS), `members` (failover and login), `epochs` (revisions
-that never repeat), `changes` (the watch) and `engine`.
+that never repeat), `keys`, `pages`, `counting` and `changes` (the watch), and `engine`.
 
 The engine's own keys begin with ``kvtwist/etcd/``, just behind the data, so one watch has both:
 

@@ -1,125 +1,121 @@
-"""Reads a page of changes with a watch that ends as soon as it has some."""
+"""Reads a page of changes with a watch that ends as soon as it has some.
+
+The end of a lease is one revision, and so is ``etcdctl del --prefix``. It may have any size:
+
+* The watch has no ``fragment``: etcd's time to cut an answer is quadratic in its events.
+* etcd is silent while it encodes an answer. A member that answers other requests gets more time.
+* A large revision is read once, although the next page begins with it.
+* One that is too large counts as compacted, with all before it.
+"""
 
 from __future__ import annotations
 
-import json
+from functools import partial
 from typing import Final
 
-from kvtwist.core.address import Address
-from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
-from kvtwist.errors import EngineUnavailable, KvtwistError
-from kvtwist.storage.external import DATA, ChangePage, EntryChange, Forgotten
-from kvtwist.storage.external.etcd.epochs import Epochs
-from kvtwist.storage.external.etcd.errors import Denied, error_of
-from kvtwist.storage.external.etcd.members import Members
-from kvtwist.storage.external.etcd.messages import (
-    DUE,
-    EXPIRY,
-    OWN_END,
-    Body,
-    key_of,
-    span,
-    value_of,
-)
+from twisted.logger import Logger
 
-PAGE_BYTES_MAX: Final = 4 << 20
-"""Of JSON. The revision that goes over it is the last one."""
-DATA_BYTES_MAX: Final = 8 << 10
-"""Longer data is left out."""
+from kvtwist.core.address import Address
+from kvtwist.core.state.changes import DELETED, EXPIRED
+from kvtwist.errors import EngineUnavailable
+from kvtwist.storage.external import DATA, ChangePage, EntryChange, Forgotten
+from kvtwist.storage.external.etcd.epochs import Epochs, Timeline
+from kvtwist.storage.external.etcd.errors import Denied
+from kvtwist.storage.external.etcd.members import Members
+from kvtwist.storage.external.etcd.messages import DUE, EXPIRY, OWN_END, PULSE, span, text
+from kvtwist.storage.external.etcd.watch_page import Unreadable, WatchPage
+
 REVISIONS_PER_ANSWER: Final = 1000
 """etcd sends at most so many at once."""
+LARGE_CHANGES: Final = 500
+"""A revision with more is *large*."""
+ENCODING_SECONDS: Final = 30.0
+"""For so long a member that works may owe an answer. A million events take about that."""
+
+_log = Logger(namespace="kvtwist.storage")
 
 
-async def read_changes(members: Members, epochs: Epochs, first: int) -> ChangePage:
+class Changes:
     """`kvtwist.storage.external.ExternalEngine.changes`. The heartbeats end the wait."""
-    for attempts_left in reversed(range(len(members.addresses))):
-        _, timeline, current = await epochs.read([])  # it also finds a member that works
-        raw = timeline.raw(first)
-        if raw is None or not 0 < raw <= current:
-            raise Forgotten(f"etcd has no revision {first}")
-        member = members.addresses[0]
-        try:
-            page = await _watch(members, member, raw)
-            break
-        except Denied:
-            raise
-        except EngineUnavailable:  # it has failed since the read
-            members.use_last(member)
-            if not attempts_left:
+
+    def __init__(self, members: Members, epochs: Epochs) -> None:
+        self._members = members
+        self._epochs = epochs
+        self._large: dict[int, list[EntryChange]] = {}  # at most one: a page has ended with it
+        self._unreadable = -1  # the latest revision from which no watch gets on
+
+    async def read(self, first: int) -> ChangePage:
+        known = self._large.get(first)
+        raw, page = await self._watch_any(first, known)
+        # A compaction at the start of a watch takes its deletions, and etcd does not say so.
+        kept = [] if known is None else [{"key": text(PULSE), "revision": str(raw)}]
+        _, timeline, _ = await self._epochs.read(kept)  # an epoch may have begun meanwhile
+        if timeline.raw(first) != raw:
+            raise Forgotten(f"etcd has lost revision {first}")
+        revisions = [
+            (timeline.revision(each), changes if changes is known else _of_data(changes))
+            for each, changes in page.revisions.items()
+        ]
+        self._large.pop(first, None)
+        if len(revisions[-1][1]) > LARGE_CHANGES:
+            self._large = dict(revisions[-1:])
+        return ChangePage(revisions, not page.is_cut and len(revisions) < REVISIONS_PER_ANSWER)
+
+    async def _watch_any(
+        self, first: int, known: list[EntryChange] | None
+    ) -> tuple[int, WatchPage]:
+        """The raw revision of *first*, and the page of a member that works."""
+        attempts_left = len(self._members.addresses)
+        while True:
+            if first <= self._unreadable:
+                raise Forgotten(f"the changes since revision {first} are too many for a watch")
+            _, timeline, current = await self._epochs.read([])  # it also finds a member that works
+            raw = timeline.raw(first)
+            if raw is None or not 0 < raw <= current:
+                raise Forgotten(f"etcd has no revision {first}")
+            member, page = self._members.addresses[0], WatchPage(raw, known)
+            try:
+                await self._watch(member, page, raw if known is None else raw + 1)
+                return raw, page
+            except Unreadable as error:
+                self._give_up(timeline, error)
                 raise
-    _, timeline, _ = await epochs.read([])  # an epoch may have begun meanwhile
-    if timeline.raw(first) != raw:
-        raise Forgotten(f"etcd has lost revision {first}")
-    return ChangePage(
-        [(timeline.revision(each), _of_data(changes)) for each, changes in page.revisions.items()],
-        not page.is_cut and len(page.revisions) < REVISIONS_PER_ANSWER,
-    )
+            except Denied:
+                raise
+            except EngineUnavailable:  # it has failed since the read
+                self._members.use_last(member)
+                if not (attempts_left := attempts_left - 1):
+                    raise
 
+    def _give_up(self, timeline: Timeline, error: Unreadable) -> None:
+        if (revision := timeline.revision(error.raw)) > self._unreadable:
+            self._unreadable = revision
+            _log.warn("{why}: watches from before that get Compacted", why=str(error))
 
-async def _watch(members: Members, member: Address, raw: int) -> _Page:
-    page = _Page(raw)
-    wanted = span(DATA, OWN_END, start_revision=str(raw), fragment=True)
-    try:
-        await members.stream(member, "watch", {"create_request": wanted}, page.take)
-    except EngineUnavailable:
-        if not page.is_whole:  # otherwise nothing was written after *raw*
-            raise
-    if page.error is not None:
-        raise page.error
-    if not page.is_whole:
-        raise EngineUnavailable("etcd has ended a watch")
-    return page
+    async def _watch(self, member: Address, page: WatchPage, start: int) -> None:
+        wanted = {"create_request": span(DATA, OWN_END, start_revision=str(start))}
+        is_busy = partial(self._is_encoding, member, page)
+        try:
+            await self._members.stream(member, "watch", wanted, page.take, is_busy)
+        except EngineUnavailable:
+            if not (page.is_whole or page.error):  # otherwise nothing later was written
+                raise
+        if page.error is not None:
+            raise page.error
+        if not page.is_whole:
+            raise EngineUnavailable("etcd has ended a watch")
 
-
-class _Page:
-    """Collects the answers of a watch.
-
-    :ivar is_whole: whether the last revision has all its changes.
-    :ivar is_cut: whether later ones were left out.
-    """
-
-    def __init__(self, first: int) -> None:
-        self.revisions: dict[int, list[EntryChange]] = {first: []}
-        self.is_whole = self.is_cut = False
-        self.error: KvtwistError | None = None
-        self._size_bytes = 0
-
-    def take(self, body: bytearray) -> bool:
-        """A `kvtwist.storage.external.etcd.connection.Reader`. Each line is an answer."""
-        while (end := body.find(b"\n")) >= 0:
-            answer = json.loads(body[:end])
-            del body[: end + 1]
-            self._add(answer)
-            self._size_bytes += end
-            if self.error or (self.is_whole and len(self.revisions) > 1):
-                return True
-        return False
-
-    def _add(self, answer: Body) -> None:
-        result = answer.get("result")
-        if result is None:
-            self.error = error_of(answer, False)
-        elif result.get("compact_revision"):
-            self.error = Forgotten("etcd has compacted these revisions")
-        elif result.get("canceled"):
-            self.error = EngineUnavailable(f"etcd has ended a watch: {result.get('cancel_reason')}")
-        elif "events" in result:
-            self.is_whole = not result.get("fragment")
-            for event in result["events"]:
-                revision = int(event["kv"]["mod_revision"])
-                is_full = self._size_bytes > PAGE_BYTES_MAX and len(self.revisions) > 1
-                if is_full and revision not in self.revisions:
-                    self.is_whole = self.is_cut = True
-                    return
-                self.revisions.setdefault(revision, []).append(_change(event))
-
-
-def _change(event: Body) -> EntryChange:
-    found = event["kv"]
-    if event.get("type") == "DELETE":
-        return EntryChange(DELETED, key_of(found), b"")
-    data = value_of(found)
-    return EntryChange(PUT, key_of(found), None if len(data) > DATA_BYTES_MAX else data)
+    async def _is_encoding(self, member: Address, page: WatchPage, silent_seconds: float) -> bool:
+        """Whether it works, and has a heartbeat that the watch has not brought yet. If that has
+        lasted too long, the page fails."""
+        # Not linearizable: writes wait while etcd collects the events, and such a read with them.
+        wanted = {"key": text(PULSE), "serializable": True}
+        pulses = (await self._members.ask_member(member, "kv/range", wanted)).get("kvs")
+        if not pulses or int(pulses[0]["mod_revision"]) <= page.last:
+            return False
+        if silent_seconds >= ENCODING_SECONDS:
+            page.error = Unreadable(page.last, "etcd takes too long to send its changes")
+        return page.error is None
 
 
 def _of_data(changes: list[EntryChange]) -> list[EntryChange]:
@@ -129,7 +125,7 @@ def _of_data(changes: list[EntryChange]) -> list[EntryChange]:
         key == EXPIRY or (kind == DELETED and key.startswith(DUE)) for kind, key, _ in changes
     )
     return [
-        each._replace(kind=EXPIRED) if has_ended else each
+        EntryChange(EXPIRED, each.key, each.data) if has_ended else each
         for each in changes
         if each.key.startswith(DATA)
     ]

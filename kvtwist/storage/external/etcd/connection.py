@@ -60,6 +60,7 @@ class HttpConnection(Protocol):
         self._response: Response | None = None
         self._reader: Reader | None = None
         self._bytes_left = inf
+        self._chunk_bytes_left: int | None = None  # None: a chunk's size comes next
 
     def request(
         self, data: bytes, reader: Reader | None = None, bytes_max: float = inf
@@ -136,18 +137,29 @@ class HttpConnection(Protocol):
         return Response(int(first.split()[1]), headers, bytearray())
 
     def _take_chunks(self, body: bytearray) -> bool:
-        """Move whole chunks to *body*. Return whether that was all."""
+        """Move what has come to *body*: a chunk may have any size. Return whether that was all."""
         buffer = self._buffer
-        while (line_end := buffer.find(b"\r\n")) >= 0:
+        while True:
+            if self._chunk_bytes_left is not None:
+                part = buffer[: self._chunk_bytes_left]
+                body += part
+                del buffer[: len(part)]
+                self._chunk_bytes_left -= len(part)
+                if len(buffer) < 2:
+                    return False
+                del buffer[:2]
+                self._chunk_bytes_left = None
+            if (line_end := buffer.find(b"\r\n")) < 0:
+                return False
             size = int(buffer[:line_end].partition(b";")[0], 16)
-            end = buffer.find(b"\r\n\r\n", line_end) + 2 if size == 0 else line_end + 2 + size
-            if end < line_end + 2 or len(buffer) < end + 2:
-                break
-            body += buffer[line_end + 2 : line_end + 2 + size]
-            del buffer[: end + 2]
-            if size == 0:  # with its trailers
-                return True
-        return False
+            if size < 0:
+                raise ValueError("a chunk has no size")
+            if size == 0:
+                if (end := buffer.find(b"\r\n\r\n", line_end)) >= 0:  # after its trailers
+                    del buffer[: end + 4]
+                return end >= 0
+            del buffer[: line_end + 2]
+            self._chunk_bytes_left = size
 
     def _abort(self) -> None:
         if self.is_open:

@@ -19,9 +19,11 @@ from kvtwist.storage.external import (
     LeaseEnded,
     Transaction,
 )
-from kvtwist.storage.external.etcd.changes import read_changes
+from kvtwist.storage.external.etcd.changes import Changes
+from kvtwist.storage.external.etcd.counting import KeyCounts
 from kvtwist.storage.external.etcd.epochs import Epochs, Timeline
 from kvtwist.storage.external.etcd.errors import Denied, NoSpace, unknown_outcome
+from kvtwist.storage.external.etcd.keys import KeyReads
 from kvtwist.storage.external.etcd.members import Members
 from kvtwist.storage.external.etcd.messages import (
     DUE,
@@ -32,7 +34,7 @@ from kvtwist.storage.external.etcd.messages import (
     span,
     text,
 )
-from kvtwist.storage.external.etcd.pages import entry_of, read_page
+from kvtwist.storage.external.etcd.pages import read_page
 from kvtwist.storage.external.etcd.settings import read_url
 from kvtwist.storage.external.etcd.windows import Windows
 
@@ -55,6 +57,9 @@ class Etcd:
         self._windows = Windows()
         self._members = Members(reactor, settings)
         self._epochs = Epochs(self._members, wall_seconds)
+        self._keys = KeyReads(self._epochs)
+        self._counts = KeyCounts(self._members)
+        self._changes = Changes(self._members, self._epochs)
         self._no_space = ""  # etcd's words, until a heartbeat works again
 
     async def prepare(self) -> None:
@@ -66,23 +71,20 @@ class Etcd:
     # -- reading ----------------------------------------------------------------------------------
 
     async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> list[Entry | None]:
-        options = {"serializable": True} if is_stale else {}
-        found, timeline, _ = await self._epochs.read([{"key": text(k), **options} for k in keys])
-        return [entry_of(each["kvs"][0], timeline) if each.get("kvs") else None for each in found]
+        return await self._keys.read(keys, is_stale)
 
     async def scan(self, wanted: EntryScan) -> EntryPage:
         return await read_page(self._reactor, self._epochs, self._windows, wanted)
 
     async def count(self, start: bytes, end: bytes) -> int:
-        answer = await self._members.ask("kv/range", span(start, end, count_only=True))
-        return int(answer.get("count", 0))
+        return await self._counts.count(start, end)
 
     async def revision(self) -> int:
         _, timeline, raw = await self._epochs.read([])
         return timeline.revision(raw)
 
     async def changes(self, first: int) -> ChangePage:
-        return await read_changes(self._members, self._epochs, first)
+        return await self._changes.read(first)
 
     # -- writing ----------------------------------------------------------------------------------
 

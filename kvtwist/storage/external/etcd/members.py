@@ -38,6 +38,7 @@ from kvtwist.storage.external.etcd.errors import (
 )
 from kvtwist.storage.external.etcd.messages import Body
 from kvtwist.storage.external.etcd.settings import EtcdSettings
+from kvtwist.storage.external.etcd.silence import IsBusy, Silence
 
 CONNECT_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 3.0
@@ -75,12 +76,15 @@ class Members:
         self._is_dismissed = False  # a proxy may announce that it closes each connection
         self.contact = 0
 
-    async def ask(self, path: str, body: Body, bytes_max: float = inf) -> Body:
+    async def ask(
+        self, path: str, body: Body, bytes_max: float = inf, seconds: float = ANSWER_SECONDS
+    ) -> Body:
         """Send a request that may be repeated.
 
+        :param seconds: for each member's answer.
         :raises LongAnswer: when the answer has more than *bytes_max*.
         """
-        return await self._as_user(lambda: self._ask_each(path, body, None, bytes_max))
+        return await self._as_user(lambda: self._ask_each(path, body, None, bytes_max, seconds))
 
     async def write(self, body: Body, contact: int) -> Body:
         """Send a transaction at most once.
@@ -98,16 +102,31 @@ class Members:
         self._members.remove(member)
         self._members.append(member)
 
-    async def stream(self, member: Address, path: str, body: Body, reader: Reader) -> None:
-        """Give the answer of one member to *reader*, until it has enough."""
+    async def ask_member(self, member: Address, path: str, body: Body) -> Body:
+        """`ask` this one only. It takes no turn: the caller has one, for its `stream`."""
+        try:
+            return answer_of(await self._post(member, path, body, None), is_write=False)
+        except Broken as error:
+            raise EngineUnavailable(f"etcd does not work ({member}: {error})") from None
+
+    async def stream(
+        self, member: Address, path: str, body: Body, reader: Reader, is_busy: IsBusy
+    ) -> None:
+        """Give the answer of one member to *reader*, until it has enough, or `Silence` ends it."""
+
+        def read(answer: bytearray) -> bool:
+            silence.hear()
+            return reader(answer)
+
         try:
             async with self._turns:
                 # A new one, because it is closed afterwards: the others keep up the contact.
                 connection = await self._connect(member)
+                silence = Silence(self._reactor, is_busy, connection.close)
                 try:
-                    asking = connection.request(self._request(member, path, body), reader)
-                    response = await self._in_time(asking, connection)
+                    response = await connection.request(self._request(member, path, body), read)
                 finally:
+                    silence.stop()
                     connection.close()
         except Broken as error:
             raise EngineUnavailable(f"etcd does not work ({member}: {error})") from None
@@ -161,14 +180,19 @@ class Members:
     # -- HTTP -------------------------------------------------------------------------------------
 
     async def _ask_each(
-        self, path: str, body: Body, contact: int | None = None, bytes_max: float = inf
+        self,
+        path: str,
+        body: Body,
+        contact: int | None = None,
+        bytes_max: float = inf,
+        seconds: float = ANSWER_SECONDS,
     ) -> Body:
         """:param contact: only of a write."""
         troubles, asked = [], [*self._members]
         for member in asked:
             try:
                 async with self._turns:
-                    response = await self._post(member, path, body, contact, bytes_max)
+                    response = await self._post(member, path, body, contact, bytes_max, seconds)
                 return answer_of(response, is_write=contact is not None)
             except Denied:
                 raise
@@ -183,14 +207,20 @@ class Members:
         raise EngineUnavailable(f"etcd does not work ({', '.join(troubles)})")
 
     async def _post(
-        self, member: Address, path: str, body: Body, contact: int | None, bytes_max: float
+        self,
+        member: Address,
+        path: str,
+        body: Body,
+        contact: int | None,
+        bytes_max: float = inf,
+        seconds: float = ANSWER_SECONDS,
     ) -> Response:
         connection = await self._connection(member)
         try:
             if contact not in (None, self.contact):
                 raise NewContact
             asking = connection.request(self._request(member, path, body), None, bytes_max)
-            response = await self._in_time(asking, connection)
+            response = await self._in_time(asking, connection, seconds)
         except Broken as error:
             if contact is None or isinstance(error, Rejected):
                 raise
@@ -210,8 +240,10 @@ class Members:
             f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n\r\n{data}"
         ).encode()
 
-    async def _in_time(self, waiting: Awaitable[_Result], connection: HttpConnection) -> _Result:
-        timer = self._reactor.callLater(ANSWER_SECONDS, connection.close)
+    async def _in_time(
+        self, waiting: Awaitable[_Result], connection: HttpConnection, seconds: float
+    ) -> _Result:
+        timer = self._reactor.callLater(seconds, connection.close)
         try:
             return await waiting
         finally:
@@ -243,7 +275,7 @@ class Members:
             raise Broken("DNS has no address of it yet") from None
         except (ConnectError, ConnectingCancelledError):
             raise Broken("it cannot be reached") from None
-        await self._in_time(connection.ready, connection)
+        await self._in_time(connection.ready, connection, ANSWER_SECONDS)
         return connection
 
     def _context(self) -> ssl.SSLContext | None:

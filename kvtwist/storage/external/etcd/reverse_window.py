@@ -64,7 +64,7 @@ class ReverseWindow:
         if size is not None and size <= SORTED_MAX:
             self._counting = []
             return [span(start, self._end, limit=limit, sort_order="DESCEND")]
-        self._counting = [start] if size is None else [start, *_cuts(lowest, self._end)]
+        self._counting = [start] if size is None else [start, *cuts_between(lowest, self._end)]
         bounds = pairwise([*self._counting, self._end])
         return [span(low, high, limit=1, keys_only=True) for low, high in bounds]
 
@@ -97,7 +97,7 @@ def _counted(start: bytes, answer: Body) -> _Piece:
     return _Piece(start, size, key_of(answer["kvs"][0]) if size else b"")
 
 
-def _cuts(lowest: bytes, end: bytes) -> list[bytes]:
+def cuts_between(lowest: bytes, end: bytes) -> list[bytes]:
     """Keys between the two: some evenly spread, and others ever closer to *lowest*, where keys
     with a long common prefix are. The first cuts off *lowest* alone, so the piece always shrinks.
     """
