@@ -25,6 +25,11 @@ class FeedCase(SynchronousTestCase):
         self.client = gateways.client(1)
         self.result(self.client.put("first", ""))
 
+    async def hang(self, first):
+        while self.changes != self.real_changes:
+            await deferLater(self.reactor, 0.5)
+        return await self.real_changes(first)
+
     def watch(self, prefix):
         """The changes and the errors that it has got so far."""
         changes, errors = [], []
@@ -63,11 +68,6 @@ class StallTests(FeedCase):
         self.network.run(12)
         self.assertEqual(([each.key for each in changes], errors), (keys, []))
         self.assertEqual((mirror.is_in_sync, {*mirror}), (True, {*keys}))
-
-    async def hang(self, first):
-        while self.changes != self.real_changes:
-            await deferLater(self.reactor, 0.5)
-        return await self.real_changes(first)
 
     def test_hanging(self):
         self.check(self.hang)
@@ -133,15 +133,13 @@ class HugeRevisionTests(FeedCase):
         self.network.run(1)
         return keys
 
-    async def cursor(self):
-        async with self.client.watch() as watch:
-            return watch.cursor
-
     def test_larger_than_the_memory(self):
         """The feed does not keep it. Only a watcher of its keys reads it from the engine."""
         self.start(watch_bytes_max=20_000)
         (mass, _), (others, errors) = self.watch("mass/"), self.watch("other")
-        before, cursor = self.gateways.run(self.engine.revision()), self.gateways.run(self.cursor())
+        one_by_one = self.client.watch("mass/")
+        taking = Deferred.fromCoroutine(anext(one_by_one))
+        self.network.run(0.5)
         keys = self.expire(500)
         self.assertEqual([each[:2] for each in mass], [("expired", key) for key in keys])
         polls = []
@@ -150,8 +148,13 @@ class HugeRevisionTests(FeedCase):
             Deferred.fromCoroutine(anext(self.client.watch(f"new-{number}")))
             self.network.run(0.01)
         self.assertLess(len(polls), 10)
-        self.gateways.run(anext(self.client.watch("mass/", after=cursor)))
-        self.assertIn(before, polls)
+        self.successResultOf(taking)
+        self.changes = self.hang
+        again = Deferred.fromCoroutine(anext(self.client.watch("mass/", after=one_by_one.cursor)))
+        self.network.run(1)
+        self.assertNoResult(again)
+        self.changes = self.real_changes
+        self.assertEqual(self.result(again).key, keys[0])
         self.result(self.client.put("other", ""))
         self.network.run(1)
         self.assertEqual((len(others), errors), (1, []))

@@ -93,7 +93,7 @@ class WatchPage:
         if not is_last and (at := body.rfind(_EVENT_END, self._searched_bytes)) >= 0:
             end = at + len(_EVENT_END) - 1
         if end >= 0:
-            self._add(json.loads(b"[%b]" % body[:end]))
+            self._add(json.loads(b"[" + body[:end] + b"]"))
             del body[: end + 1]
         self._searched_bytes = 0 if is_last else max(0, len(body) - len(_EVENT_END))
         if is_last:
