@@ -101,7 +101,7 @@ class StallTests(FeedCase):
             await deferLater(self.reactor, 4)
             return await self.real_changes(first)
 
-        self.changes = slow
+        self.changes, self.client = slow, self.gateways.client(1, timeout_seconds=0.5)
         changes, errors = self.watch("key-")
         self.network.run(20)
         self.result(self.client.put("key-1", ""))

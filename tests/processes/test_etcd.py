@@ -246,7 +246,8 @@ class ChangesTests(EtcdCase):
         """Large revisions come whole, a few at a time, until they are compacted."""
         self.patch(watch_page, "PAGE_BYTES_MAX", 3000)  # long values take no memory
         self.start()
-        engine = self.engine()
+        now = time.time()  # without heartbeats, slow writes would begin an epoch
+        engine = self.engine(clock=lambda: now)
         keys = [DATA + b"%d" % number for number in range(4)]
         large = Transaction({}, dict.fromkeys(keys, NewEntry(bytes(250_000))))
         written = [await engine.write(large) for _ in range(10)]
