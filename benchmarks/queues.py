@@ -17,7 +17,7 @@ from random import randrange
 from statistics import median
 
 from harness.databases import add_engine_option
-from harness.generator import KEY_FORMAT, KEYS
+from harness.generator import KEY_FORMAT, KEYS, REQUEST_SECONDS_MAX
 from harness.machine import facts
 from harness.nodes import Nodes
 from harness.script import script, seconds
@@ -40,7 +40,7 @@ ROWS = {
 
 
 async def fill(peers: str, name: str, wanted: int) -> None:
-    async with Client(peers) as kv:
+    async with Client(peers, timeout_seconds=REQUEST_SECONDS_MAX) as kv:
         jobs = kv.queue(name)
         for _ in range(await jobs.count(), wanted, AT_ONCE):
             await asyncio.gather(*(jobs.put(VALUE) for _ in range(AT_ONCE)))

@@ -22,6 +22,8 @@ from harness.script import Failed, script, seconds
 ROWS = (("idle", 4), ("idle", 100), ("busy", 8), ("busy", 64))
 IDLE_PER_SECOND = 5
 BUSY_PER_SECOND_MAX = 600
+GATEWAY_START_SECONDS = 4
+"""Through etcd, 100 workers take so much longer to open their sessions and scan the queue."""
 
 
 def measure(
@@ -36,6 +38,8 @@ def measure(
     is_idle = kind == "idle"
     ask(f"fill {0 if is_idle else int(BUSY_PER_SECOND_MAX * (length + 2))}")
     ask(f"start {workers} {'' if is_idle else 'count'}")
+    if is_idle and nodes.database:
+        ask(f"run {GATEWAY_START_SECONDS}")
     before, jobs = nodes.cpu_seconds(), max(2, int(length * IDLE_PER_SECOND))
     done = ask(f"put {jobs} {IDLE_PER_SECOND}" if is_idle else f"run {length}")
     cpu = nodes.cpu_seconds() - before

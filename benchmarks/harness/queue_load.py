@@ -28,8 +28,9 @@ class Load:
         return self._kv.queue(self._name)
 
     async def fill(self, number: str) -> None:
+        jobs = self._kv.with_timeout(20).queue(self._name)
         for _ in range(0, int(number), AT_ONCE):
-            await asyncio.gather(*(self._jobs.put(b"v" * 100) for _ in range(AT_ONCE)))
+            await asyncio.gather(*(jobs.put(b"v" * 100) for _ in range(AT_ONCE)))
 
     async def start(self, number: str, counter: str = "") -> None:
         self._workers = [asyncio.create_task(self._work(counter)) for _ in range(int(number))]
