@@ -1,5 +1,5 @@
 """PostgreSQL as an external engine. It needs ``pip install 'kvtwist[sql]'``.
 
-`engine` has the requests, `schema` the tables and the rules of a write, `pool` the connections, and
-`change_log` the bytes of the changes that watchers get.
+`engine` has the requests, `schema` the tables and the rules of a write, `sweep` the expiry, `pool`
+the connections, `hosts` their servers, and `change_log` the bytes of the changes that watchers get.
 """

@@ -9,13 +9,17 @@ from collections.abc import Iterator, Mapping
 from struct import Struct
 from typing import Final
 
-from kvtwist.core.state.changes import PUT
+from kvtwist.core.state.changes import EXPIRED, PUT
 from kvtwist.storage.external import DATA, EntryChange, NewEntry
 
 DATA_BYTES_MAX: Final = 1024
 """Longer data is left out, so that the database does not write it twice."""
 
 _HEAD: Final = Struct(">BIi")
+EXPIRY_OF_KEY: Final = f"""CASE WHEN substring(key FOR {len(DATA)}) = '{DATA.decode()}'
+    THEN decode('{EXPIRED:02x}', 'hex') || int4send(length(key)) || int4send(0) || key
+    ELSE '' END"""
+"""`write_changes` in SQL, for the expiry of a row of ``kvtwist_entry``."""
 
 
 def write_changes(changes: Mapping[bytes, NewEntry | None], deletion: int) -> bytes:

@@ -29,7 +29,7 @@ from kvtwist.storage.external import (
     LeaseEnded,
     Transaction,
 )
-from kvtwist.storage.external.postgresql import schema
+from kvtwist.storage.external.postgresql import schema, sweep
 from kvtwist.storage.external.postgresql.change_log import read_changes, write_changes
 from kvtwist.storage.external.postgresql.pool import (
     SILENT_SECONDS,
@@ -46,33 +46,25 @@ from kvtwist.storage.external.shared_work import SharedWork
 ATTEMPTS_MAX: Final = 5
 """For statements that met another one."""
 LONG_SECONDS: Final = 60.0
-"""For counting all keys, and for the migration."""
-HISTORY_SECONDS: Final = 300
-WRITER_SECONDS: Final = 60
-"""The row of a gateway that has not written for so long is deleted. It makes a new one."""
+"""For the migration."""
 WRITES_PER_ID: Final = 500
 """While any snapshot is open, as that of ``pg_dump``, the old versions of a gateway's row stay, and
 each write passes all that have its id. So after so many, a heartbeat gives the row a new id."""
-SWEPT_TOGETHER: Final = 500
+COUNTED_MAX: Final = 100_000
+"""More keys are estimated."""
+FEW_KEYS: Final = 8
+"""For so many, the planner reads a whole table only if that is small."""
 CHANGE_ROWS_MAX: Final = 1000
 CHANGE_BYTES_MAX: Final = 1 << 20
 
-# What may be lost in a crash waits for no disk or standby. The next write makes it durable.
-_NO_SYNC: Final = "RETURNING set_config('synchronous_commit', 'off', true)::bytea"
-_NO_WAIT: Final = "FOR UPDATE SKIP LOCKED"
+_NO_SYNC: Final = f"RETURNING {schema.NO_SYNC}"
 _ON_STANDBY: Final = "UNION ALL SELECT NULL, NULL, NULL WHERE NOT kvtwist_is_confirmed()"
 """A pooler can lead to a standby, although it was the primary when the connection was made. And a
 primary that has restarted can show commits that its standby does not have."""
 _RANGE: Final = "FROM kvtwist_entry WHERE key >= $1 AND key < $2"
-_ENDED: Final = "SELECT lease FROM kvtwist_expiry WHERE ends_at < now() AND seconds = 0"
 
 _READ: Final = f"SELECT key, data, revision FROM kvtwist_entry WHERE key = ANY($1) {_ON_STANDBY}"
-_WRITE: Final = """
-SELECT kvtwist_write($1, $2, $3, $4, $5, $6, $7, $8)
-WHERE CASE WHEN current_setting('synchronous_commit') = 'off'
-    THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END
-"""
-"""Not in the function, because a database may keep that of an older gateway."""
+_WRITE: Final = f"SELECT kvtwist_write($1, $2, $3, $4, $5, $6, $7, $8) WHERE {schema.SYNC}"
 _SPAN: Final = """(
     SELECT key, data, revision FROM kvtwist_entry WHERE key >= ${start} AND key < ${end}
     ORDER BY key {order} LIMIT $1
@@ -99,30 +91,13 @@ _NEW_WRITER: Final = f"""
 INSERT INTO kvtwist_writer SELECT $1, coalesce(max(revision), 0) FROM kvtwist_writer {_NO_SYNC}
 """
 _NEW_ID: Final = f"UPDATE kvtwist_writer SET id = $1 WHERE id = $2 {_NO_SYNC}"
-_OLDER_THAN: Final = "revision < (SELECT max(revision) FROM kvtwist_writer) - 1000000::bigint *"
-_TIDY: Final = f"""
-SET LOCAL synchronous_commit = off;
-SET LOCAL lock_timeout = '1s';
-UPDATE kvtwist_expiry SET seconds = 0 WHERE lease IN (
-    SELECT lease FROM kvtwist_expiry WHERE ends_at < now() AND seconds > 0 LIMIT 1000 {_NO_WAIT}
-);
-DELETE FROM kvtwist_expiry WHERE lease IN (
-    SELECT lease FROM kvtwist_expiry x WHERE ends_at < now() - interval '1 minute' AND seconds = 0
-    AND NOT EXISTS (SELECT 1 FROM kvtwist_entry e WHERE e.lease = x.lease) LIMIT 1000 {_NO_WAIT}
-);
-DELETE FROM kvtwist_writer WHERE id IN (
-    SELECT id FROM kvtwist_writer WHERE {_OLDER_THAN} {WRITER_SECONDS} {_NO_WAIT}
-);
-DELETE FROM kvtwist_change WHERE revision <= (SELECT max(revision) FROM (
-    SELECT revision FROM kvtwist_change WHERE {_OLDER_THAN} {HISTORY_SECONDS}
-    ORDER BY revision LIMIT 10000
-) AS old);
+_COUNT: Final = f"""
+SELECT CASE WHEN count(*) <= {COUNTED_MAX} THEN count(*) ELSE greatest(count(*), (
+    SELECT greatest(pg_stat_get_live_tuples(oid), reltuples::bigint) FROM pg_class
+    WHERE oid = 'kvtwist_entry'::regclass
+)) END FROM (SELECT 1 {_RANGE} ORDER BY key LIMIT {COUNTED_MAX + 1}) AS counted
 """
-_EXPIRED: Final = f"""
-SELECT e.key, e.revision FROM ({_ENDED}) AS x, LATERAL (
-    SELECT key, revision FROM kvtwist_entry WHERE lease = x.lease LIMIT {SWEPT_TOGETHER}
-) AS e LIMIT {SWEPT_TOGETHER}
-"""
+"""The first estimate is lost in a crash or promotion, and the second is that of the last vacuum."""
 
 _MET_ANOTHER: Final = ("40001", "40P01")
 _READ_ONLY: Final = "25006"
@@ -144,7 +119,6 @@ class Postgresql:
         self._pool = pool
         self._writer = _random_id()
         self._write_count = 0  # with this id
-        self._has_read_failed = False
         self._changing_id = SharedWork[None]()
 
     async def prepare(self) -> None:
@@ -166,16 +140,7 @@ class Postgresql:
                 raise _meaning(error) from error
 
     async def read(self, keys: Sequence[bytes], is_stale: bool = False) -> list[Entry | None]:
-        """A limit on lock waits would make each get a fifth slower, so only a read after a failed
-        one has it. A table lock thus keeps the backends of the reads that first meet it."""
-        try:
-            rows = await self._of_primary(
-                _READ, byteas(keys), limits_lock_waits=self._has_read_failed
-            )
-        except EngineUnavailable:
-            self._has_read_failed = True
-            raise
-        self._has_read_failed = False
+        rows = await self._of_primary(_READ, byteas(keys), is_plain=len(keys) <= FEW_KEYS)
         found = {key: Entry(data, revision) for key, data, revision in rows}
         return [found.get(key) for key in keys]
 
@@ -201,12 +166,14 @@ class Postgresql:
             write_changes(changes, EXPIRED if transaction.is_expiry else DELETED),
         )
         seconds = SILENT_SECONDS + len(arguments[3].data) / (4 << 20)
+        return await self._write(_WRITE, *arguments, is_write=True, is_plain=True, seconds=seconds)
+
+    async def _write(self, sql: str, *arguments: Argument, **options: Any) -> int | None:
+        """Run a call of ``kvtwist_write``, with this gateway's id as its first argument."""
         self._write_count += 1
         for _ in range(ATTEMPTS_MAX):
             writer = self._writer
-            [[outcome]] = await self._run(
-                _WRITE, writer, *arguments, is_write=True, limits_lock_waits=False, seconds=seconds
-            )  # the function has its own limit
+            [[outcome]] = await self._run(sql, writer, *arguments, **options)
             if outcome == schema.LEASE_ENDED:
                 raise LeaseEnded("there is no such lease")
             if outcome != schema.NO_WRITER:
@@ -243,15 +210,16 @@ class Postgresql:
         return EntryPage(entries, is_complete, revision)
 
     async def count(self, start: bytes, end: bytes) -> int:
-        [[count]] = await self._run(f"SELECT count(*) {_RANGE}", start, end, seconds=LONG_SECONDS)
+        """Above `COUNTED_MAX` it is the server's estimate of the whole table."""
+        [[count]] = await self._run(_COUNT, start, end)
         return int(count)
 
     async def delete(self, start: bytes, end: bytes) -> None:
         sql = f"""
         WITH gone AS (
-            DELETE FROM kvtwist_entry WHERE key = ANY(ARRAY(SELECT key {_RANGE} {_NO_WAIT}))
-            RETURNING 1
-        ) SELECT set_config('synchronous_commit', 'off', true)::bytea
+            DELETE FROM kvtwist_entry
+            WHERE key = ANY(ARRAY(SELECT key {_RANGE} FOR UPDATE SKIP LOCKED))
+        ) SELECT {schema.NO_SYNC}
         """
         await self._run(sql, start, end)
 
@@ -297,24 +265,33 @@ class Postgresql:
         await self._run(sql, lease)
 
     async def sweep(self) -> bool:
+        """One round. If it gets nowhere, others have locked what is left, so nothing waits."""
         try:
-            await self._pool.run(_TIDY, None)
-        except (NoAnswer, StatementFailed) as error:
+            await self._pool.run(sweep.TIDY, None)
+        except NoAnswer as error:
             raise _unavailable(error) from error
-        revisions = {row[0]: row[1] for row in await self._run(_EXPIRED)}
-        if not revisions:
+        except StatementFailed as error:
+            raise _meaning(error) from error
+        leases = [row[0] for row in await self._run(sweep.END_LEASES)]
+        if not leases:
             return False
-        written = await self.write(Transaction(revisions, dict.fromkeys(revisions), is_expiry=True))
-        return written is not None and len(revisions) == SWEPT_TOGETHER
+        rows = await self._run(
+            sweep.FIND_KEYS, bigints(leases), sweep.KEYS_PER_ROUND // len(leases)
+        )
+        has_deleted = False
+        for at in range(0, len(rows), sweep.KEYS_PER_WRITE):
+            keys = byteas([key for (key,) in rows[at : at + sweep.KEYS_PER_WRITE]])
+            has_deleted |= await self._write(sweep.DELETE_KEYS, keys) is not None
+        [[empty_count, _]] = await self._run(sweep.PUT_BACK, bigints(leases))
+        is_finished = empty_count == len(leases) < sweep.LEASES_PER_ROUND
+        return not is_finished and (has_deleted or empty_count > 0)
 
     def close(self) -> None:
         self._pool.close()
 
-    async def _of_primary(
-        self, sql: str, *arguments: Argument, limits_lock_waits: bool = True
-    ) -> Rows:
+    async def _of_primary(self, sql: str, *arguments: Argument, is_plain: bool = False) -> Rows:
         """Run a statement that has `_ON_STANDBY`."""
-        rows = await self._run(sql, *arguments, limits_lock_waits=limits_lock_waits)
+        rows = await self._run(sql, *arguments, is_plain=is_plain)
         if any(row[0] is None for row in rows):
             self._pool.drop_idle()
             raise _unavailable("the server is a standby, or has confirmed no write since its start")
@@ -325,13 +302,13 @@ class Postgresql:
         sql: str,
         *arguments: Argument,
         is_write: bool = False,
-        limits_lock_waits: bool = True,
+        is_plain: bool = False,
         seconds: float = SILENT_SECONDS,
     ) -> Rows:
         """:param is_write: whether its outcome matters to a client."""
         for _ in range(ATTEMPTS_MAX):
             try:
-                return await self._pool.run(sql, arguments, seconds, limits_lock_waits)
+                return await self._pool.run(sql, arguments, seconds, is_plain)
             except NoAnswer as error:
                 if not is_write:
                     raise _unavailable(error) from error

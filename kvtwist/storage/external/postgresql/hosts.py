@@ -1,15 +1,22 @@
-"""Resolves the hosts of a connection with `kvtwist.names`, so that libpq never waits for DNS.
+"""The servers of a URL, and the order in which a gateway tries them.
 
-libpq connects to ``hostaddr``, and still uses ``host`` for certificates and ``~/.pgpass``.
+libpq gets one at a time, because it cannot find the primary behind poolers: it trusts what a server
+reports at the login, and PgBouncer repeats the first report that it has seen.
+
+Names are resolved with `kvtwist.names`, so that libpq never waits for DNS. It connects to
+``hostaddr``, and still uses ``host`` for certificates and ``~/.pgpass``.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from psycopg import pq
+from psycopg.conninfo import make_conninfo
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.threads import deferToThreadPool
 
 from kvtwist.endpoint import is_name
 from kvtwist.errors import EngineUnavailable
@@ -18,42 +25,89 @@ from kvtwist.names import Names, SlowLookup
 LOOKUP_SECONDS: Final = 1.0
 
 
-async def with_addresses(reactor: Any, options: Mapping[str, Any]) -> Mapping[str, Any]:
-    """*options*, with one entry of ``host``, ``hostaddr`` and ``port`` for each IP address.
+class Server(NamedTuple):
+    """Options of libpq. An empty one has its default."""
 
-    :raises EngineUnavailable: when no host has one yet.
-    """
+    host: str
+    hostaddr: str
+    port: str
 
-    def option(name: str) -> str:
-        return str(options.get(name, os.environ.get(f"PG{name.upper()}", "")))
-
-    hosts, ports = option("host").split(","), option("port").split(",")
-    if len(ports) == 1:
-        ports *= len(hosts)
-    is_for_libpq = option("hostaddr") or option("service") or len(ports) != len(hosts)
-    if is_for_libpq or not any(map(_needs_lookup, hosts)):
-        return options
-    found = await gatherResults([Deferred.fromCoroutine(_resolve(reactor, h)) for h in hosts])
-    servers = [
-        (host, address, port)
-        for host, addresses, port in zip(hosts, found, ports, strict=True)
-        for address in addresses
-    ]
-    if not servers:
-        raise EngineUnavailable(f"PostgreSQL does not work (DNS has no address of {hosts[0]} yet)")
-    lists = map(",".join, zip(*servers, strict=True))
-    return {**options, **dict(zip(("host", "hostaddr", "port"), lists, strict=True))}
+    def __str__(self) -> str:
+        return f"{self.host or self.hostaddr}:{self.port}".removesuffix(":") or "the local server"
 
 
-def _needs_lookup(host: str) -> bool:
-    """Unix sockets do not: a directory, an abstract name, or nothing for the default."""
-    return host[:1] not in ("/", "@", "") and is_name(host)
+class Servers:
+    """:param options: of libpq."""
+
+    def __init__(self, reactor: Any, options: Mapping[str, Any]) -> None:
+        self._reactor = reactor
+        self._options = options
+        self._failed: list[Server] = []  # the latest is the last
+
+    async def in_order(self) -> list[Server]:
+        """One for each IP address or unix socket. Those that have failed come last.
+
+        :raises EngineUnavailable: when there is none.
+        """
+        listed = _listed(await self._lists())
+        found = await gatherResults([Deferred.fromCoroutine(self._resolve(s)) for s in listed])
+        servers = [server for some in found for server in some]
+        if not servers:
+            raise EngineUnavailable(
+                f"PostgreSQL does not work (DNS has no address of {listed[0].host} yet)"
+            )
+        self._failed = [server for server in self._failed if server in servers]
+        return [server for server in servers if server not in self._failed] + self._failed
+
+    def note_success(self, server: Server) -> None:
+        if server in self._failed:
+            self._failed.remove(server)
+
+    def note_failure(self, server: Server) -> None:
+        self._failed = [*(other for other in self._failed if other != server), server]
+
+    async def _lists(self) -> list[str]:
+        """The text of each field of `Server`, with commas."""
+        options, reactor = self._options, self._reactor
+        if "service" in options or "PGSERVICE" in os.environ:  # its file can lead to LDAP
+            options = await deferToThreadPool(reactor, reactor.getThreadPool(), _complete, options)
+        return [
+            str(options.get(name, os.environ.get(f"PG{name.upper()}", "")))
+            for name in Server._fields
+        ]
+
+    async def _resolve(self, server: Server) -> list[Server]:
+        host, reactor = server.host, self._reactor
+        is_socket = host[:1] in ("/", "@", "")  # a directory, an abstract name, or the default
+        if server.hostaddr or is_socket or not is_name(host):
+            return [server]
+        try:
+            addresses = await Names.of(reactor).resolve(reactor, host, LOOKUP_SECONDS)
+        except SlowLookup:
+            return []
+        return [server._replace(hostaddr=address) for address in addresses]
 
 
-async def _resolve(reactor: Any, host: str) -> list[str]:
-    if not _needs_lookup(host):
-        return [""]
+def _listed(lists: list[str]) -> list[Server]:
+    hosts, addresses, ports = (text.split(",") if text else [] for text in lists)
+    count = len(addresses or hosts) or 1
+    hosts, addresses = hosts or [""] * count, addresses or [""] * count
+    if len(ports) <= 1:
+        ports = (ports or [""]) * count
+    if not len(hosts) == len(ports) == count:
+        raise EngineUnavailable(
+            "PostgreSQL does not work (host, hostaddr and port are lists of different lengths)"
+        )
+    return [*map(Server, hosts, addresses, ports)]
+
+
+def _complete(options: Mapping[str, Any]) -> dict[str, str]:
+    """*options*, with those of the service file. libpq reads that only for a connection, which a
+    wrong ``sslmode`` ends before it has begun."""
+    connection = pq.PGconn.connect_start(make_conninfo(**{**options, "sslmode": "-"}).encode())
     try:
-        return await Names.of(reactor).resolve(reactor, host, LOOKUP_SECONDS)
-    except SlowLookup:
-        return []
+        return {
+            each.keyword.decode(): os.fsdecode(each.val) for each in connection.info if each.val
+        }
+    finally:
+        connection.finish()

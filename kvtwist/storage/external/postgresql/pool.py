@@ -3,9 +3,10 @@
 Only connecting runs on a thread. Each statement is a transaction of its own, and none is prepared
 by name, so a pooler may give each to another backend. Values are in PostgreSQL's binary format.
 
-A backend that waits for a lock does not notice that its connection was closed. So statements
-need a ``lock_timeout`` below `SILENT_SECONDS`, or new connections would fill the server. Nothing is
-cancelled: a write that waits for a synchronous standby would then look committed.
+Each statement comes with settings for its own transaction. They make the planner use indexes,
+whatever its statistics say. And they end a backend that the gateway has given up: by default, one
+that works or waits for a lock does not notice, and new connections would fill the server. Nothing
+is cancelled: a write that waits for a synchronous standby would then look committed.
 """
 
 from __future__ import annotations
@@ -29,11 +30,13 @@ from zope.interface import implementer
 
 from kvtwist.errors import ConfigurationError, EngineUnavailable
 from kvtwist.semaphore import Semaphore
-from kvtwist.storage.external.postgresql.hosts import with_addresses
+from kvtwist.storage.external.postgresql.hosts import Server, Servers
 
 CONNECTIONS_MAX: Final = 8
 SILENT_SECONDS: Final = 3.0
 """A connection is closed when no byte has moved for so long during a statement."""
+WARY_SECONDS: Final = 60.0
+"""For so long after a failure, plain statements have the settings, too."""
 ROWS_PER_TURN: Final = 2000
 
 _DEFAULTS: Final = {
@@ -48,11 +51,25 @@ _UNSURE: Final = ("08", "40003", "XX")
 """Connection exceptions, statement_completion_unknown, and internal errors."""
 _Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 _NULL: Final = b"\xff" * 4
-_LIMIT_LOCK_WAITS: Final = b"SELECT set_config('lock_timeout', '2s', true)"
-"""A statement of its own, because tables are locked at parsing. A pipeline makes one transaction of
-it and the next."""
-_IS_LIBPQ_14: Final = pq.version() >= 140000
-"""It has pipelines, and ``target_session_attrs=primary``, which allows a read-only primary."""
+_SETTINGS: Final = {
+    "lock_timeout": "2s",
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",  # it finds all matches before a LIMIT, and marks none as dead
+    "enable_sort": "off",
+    "jit": "off",  # a plan that needs one of the above looks costly
+}
+_SET: Final = "SELECT " + ", ".join(f"set_config('{n}', '{v}', true)" for n, v in _SETTINGS.items())
+"""A statement of its own, because the next is planned, and its tables are locked, before it runs. A
+pipeline makes one transaction of both."""
+_CHECK_CLIENT: Final = ", set_config('client_connection_check_interval', '500ms', true)"
+"""Unlike ``statement_timeout``, it spares a long answer that is on its way."""
+_ASK_SERVER: Final = """
+SELECT pg_is_in_recovery()::int::bigint,
+    (current_setting('transaction_read_only') = 'on')::int::bigint,
+    (current_setting('server_version_num')::int >= 140000 AND version() ~ 'linux')::int::bigint
+"""
+"""Whether it is a standby, is read-only, and takes `_CHECK_CLIENT`."""
+_HAS_PIPELINES: Final = pq.version() >= 140000
 
 
 class Array(NamedTuple):
@@ -91,6 +108,10 @@ class NoAnswer(Exception):
     """The statement was sent, and may have been committed."""
 
 
+class _NoPrimary(Exception):
+    """The server answers, but is not the one to use."""
+
+
 class Pool:
     """The connections of one gateway.
 
@@ -104,9 +125,11 @@ class Pool:
             why = _line(error).partition('"')[0].rstrip(": ")  # the rest can repeat the whole URL
             raise ConfigurationError(f"--engine is no URL of PostgreSQL: {why}") from None
         defaults = {name: text for name, (env, text) in _DEFAULTS.items() if env not in os.environ}
-        self._options: dict[str, Any] = {**defaults, **given}
-        if given.get("target_session_attrs") != "read-write":  # a standby's reads would be stale
-            self._options["target_session_attrs"] = "primary" if _IS_LIBPQ_14 else "read-write"
+        self._options: dict[str, Any] = {**defaults, **given, "target_session_attrs": "any"}
+        # Any other wish means the primary, too: a standby's reads would be stale.
+        self._needs_writable = given.get("target_session_attrs") == "read-write"
+        self._servers = Servers(reactor, self._options)
+        self._wary_until_seconds = 0.0
         self._reactor = reactor
         self._idle: list[_Session] = []
         self._busy: set[_Session] = set()
@@ -118,23 +141,28 @@ class Pool:
         sql: str,
         arguments: Sequence[Argument] | None,
         seconds: float = SILENT_SECONDS,
-        limits_lock_waits: bool = False,
+        is_plain: bool = False,
     ) -> Rows:
         """Run a statement whose columns are ``bigint`` or ``bytea``.
 
         :param arguments: ``None`` for several statements in one transaction.
-        :param limits_lock_waits: whether to set a ``lock_timeout`` for this single statement.
+        :param is_plain: it is frequent, and its plan needs no settings. They would make it slower,
+            so it has them only after a failure.
         :raises EngineUnavailable: when it was not sent.
         :raises StatementFailed, NoAnswer: otherwise.
         """
         await self._turns.acquire().addTimeout(SILENT_SECONDS, self._reactor, _no_turn)
         try:
             session = self._take_idle() or await self._connect()
+            has_settings = not is_plain or self._reactor.seconds() < self._wary_until_seconds
             self._busy.add(session)
             try:
-                result = await session.run(sql, arguments, seconds, limits_lock_waits)
-            except NoAnswer:
-                self.drop_idle()  # they are lost or frozen, too
+                result = await session.run(sql, arguments, seconds, has_settings)
+            except (NoAnswer, StatementFailed) as error:
+                self._wary_until_seconds = self._reactor.seconds() + WARY_SECONDS
+                if isinstance(error, NoAnswer):
+                    self._servers.note_failure(session.server)
+                    self.drop_idle()  # they are lost or frozen, too
                 raise
             finally:
                 self._busy.discard(session)
@@ -172,20 +200,43 @@ class Pool:
         return None
 
     async def _connect(self) -> _Session:
-        reactor = self._reactor
+        """A new connection to the primary."""
         self._check_open()
-        options = await with_addresses(reactor, self._options)
+        reasons = []
+        for server in await self._servers.in_order():
+            try:
+                session = await self._connect_to(server)
+            except Exception as error:
+                self._servers.note_failure(server)  # also if the caller has lost its patience
+                if not isinstance(error, (psycopg.Error, NoAnswer, StatementFailed, _NoPrimary)):
+                    raise
+                reasons.append(f"{server}: {_line(error)}")
+            else:
+                self._servers.note_success(server)
+                return session
+        raise EngineUnavailable(f"PostgreSQL does not work ({'; '.join(reasons)})")
+
+    async def _connect_to(self, server: Server) -> _Session:
+        """Only an answer shows that a server is there: a pooler takes logins without one."""
+        reactor, options = self._reactor, {**self._options, **server._asdict()}
         self._check_open()
+        connection = await deferToThreadPool(
+            reactor, reactor.getThreadPool(), psycopg.connect, **options
+        )
+        session = _Session(reactor, connection, server)
+        self._busy.add(session)
         try:
-            connection = await deferToThreadPool(
-                reactor, reactor.getThreadPool(), psycopg.connect, **options
-            )
-        except psycopg.Error as error:
-            raise EngineUnavailable(f"PostgreSQL does not work ({_line(error)})") from error
-        if self._is_closed:
-            connection.close()
-        self._check_open()
-        return _Session(reactor, connection)
+            self._check_open()
+            answer = await session.run(_ASK_SERVER, (), SILENT_SECONDS, has_settings=False)
+            [[is_standby, is_read_only, session.checks_client]] = _rows(answer, range(1))
+            if is_standby or (is_read_only and self._needs_writable):
+                raise _NoPrimary("it is a standby" if is_standby else "it is read-only")
+        except Exception:
+            session.close()
+            raise
+        finally:
+            self._busy.discard(session)
+        return session
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -202,8 +253,10 @@ def _no_turn(result: object, _: float) -> object:
 class _Session:
     """One connection. It runs one statement at a time."""
 
-    def __init__(self, reactor: Any, connection: psycopg.Connection[Any]) -> None:
+    def __init__(self, reactor: Any, connection: psycopg.Connection[Any], server: Server) -> None:
+        self.server = server
         self.is_open = True
+        self.checks_client = False
         self._reactor = reactor
         self._connection = connection
         self._pq = connection.pgconn
@@ -226,19 +279,20 @@ class _Session:
         sql: str,
         arguments: Sequence[Argument] | None,
         seconds: float,
-        limits_lock_waits: bool,
+        has_settings: bool,
     ) -> Deferred[PGresult]:
         answer: Deferred[PGresult] = Deferred(lambda _: self.close())
         self._answer, self._result, self._seconds = answer, None, seconds
         self._timer = self._reactor.callLater(seconds, self.lose, "it does not answer")
         self._reactor.addReader(self)
-        self._is_piped = _IS_LIBPQ_14 and limits_lock_waits
+        self._is_piped = _HAS_PIPELINES and has_settings and arguments is not None
+        settings = _SET + _CHECK_CLIENT if self.checks_client else _SET
         try:
             if self._is_piped:
                 self._pq.enter_pipeline_mode()
-                self._pq.send_query_params(_LIMIT_LOCK_WAITS, None)
+                self._pq.send_query_params(settings.encode(), None)
             if arguments is None:
-                self._pq.send_query(sql.encode())
+                self._pq.send_query(f"{settings};{sql}".encode())
             else:
                 values = [*map(_binary, arguments)]
                 self._pq.send_query_params(

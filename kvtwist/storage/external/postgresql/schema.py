@@ -21,10 +21,11 @@ recovery from the crash of one backend empties it, and keeps the start time.
 
 **A lease** ends in two steps. First its ``seconds`` become 0, and no write may use it. Only then
 its entries are deleted, so no write sees a session that has lost some of its answers.
+`kvtwist.storage.external.postgresql.sweep` has the rest.
 
 **Tables are locked in the order** writer, expiry, entry, change, confirmed, so that the restore of
 docs/gateways.md cannot deadlock. A statement may deviate only if it first locks ``kvtwist_writer``,
-as a write does, or first changes ``kvtwist_expiry``, as a sweep does.
+as a write does, or first changes ``kvtwist_expiry``, as the sweep of older gateways does.
 
 **Gateways of format 1** begin each write with an update of ``kvtwist_revision``, where a constraint
 now refuses all rows. Their reads stay right.
@@ -49,6 +50,12 @@ DELETE: Final = -2
 """In the place of a lease, for a key that gets no new data."""
 
 NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+NO_SYNC: Final = "set_config('synchronous_commit', 'off', true)::bytea"
+"""What may be lost in a crash waits for no disk or standby. The next write makes it durable."""
+SYNC: Final = """CASE WHEN current_setting('synchronous_commit') = 'off'
+    THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END"""
+"""A condition of each call of ``kvtwist_write``. It is not in the function, because a database may
+keep that of an older gateway."""
 
 IS_CURRENT: Final = """
 SELECT 1::bigint WHERE to_regclass('kvtwist_writer') IS NOT NULL
@@ -89,7 +96,10 @@ BEGIN
     ) THEN
         outcome := {LEASE_ENDED};
     ELSE
-        SELECT greatest({NOW}, outcome + 1, max(revision) + 1) INTO outcome FROM kvtwist_change;
+        -- Not max(), whose plan for a table of one row reads the whole index.
+        outcome := greatest({NOW}, outcome + 1, 1 + (
+            SELECT revision FROM kvtwist_change ORDER BY revision DESC LIMIT 1
+        ));
         INSERT INTO kvtwist_entry (key, data, revision, lease)
             SELECT key, data, CASE WHEN lease = {DELETE} THEN 0 ELSE outcome END, nullif(lease, 0)
             FROM unnest(keys, datas, leases) AS c (key, data, lease) WHERE lease <> {KEEP}
@@ -110,9 +120,10 @@ END $$;
 
 HAS_SLOW_WRITE: Final = """
 SELECT 1::bigint FROM pg_proc WHERE oid = to_regproc('kvtwist_write')
-AND prosrc LIKE '%WHERE id >= 0%' AND pg_has_role(proowner, 'USAGE')
+AND prosrc LIKE '%max(revision)%' AND pg_has_role(proowner, 'USAGE')
 """
-"""The function of 0.2.0 has the same results. But it reads all versions of all writers' rows."""
+"""The functions of 0.2.0 and 0.3.0 have the same results. But the first reads all versions of all
+writers' rows, and the second can read all changes."""
 REPLACE_WRITE: Final = f"SET LOCAL lock_timeout = '2s'; SET LOCAL synchronous_commit = off;{_WRITE}"
 
 # One transaction. It makes the tables of format 1 if they are missing, and migrates them.
