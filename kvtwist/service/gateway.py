@@ -26,7 +26,9 @@ def assemble(environment: Environment, engine: GroupedEngine) -> Assembly:
     shared = Shared(environment, cluster)
     peers = shared.peers(shared.handshakes.own, shared.handshakes.check_peer)
     records = ExternalRecords(reactor, engine, environment.wall_seconds, environment.random)
-    partitions = ExternalPartitions(reactor, config.name, engine, records, limits.watch_bytes_max)
+    partitions = ExternalPartitions(
+        reactor, config.name, engine, records, limits.watch_bytes_max, shared.timeouts.seconds
+    )
     router = shared.router(partitions, peers)
     so = f"{config.name} keeps its data in {engine.name}, so"
     return Assembly(

@@ -88,6 +88,28 @@ class Contract(SynchronousTestCase if TYPE_CHECKING else object):  # type: ignor
 
         self.run_test(test)
 
+    def test_writes_that_wait_for_one_key(self) -> None:
+        """Each has a version of its own, and only the last one's is current."""
+
+        async def test(place: Place) -> None:
+            one, _ = place.clients
+            first = await one.increment("hits")
+            counting = [client.increment("hits") for client in place.clients * 60]
+            counted = sorted([first, *await gatherResults(counting)], key=lambda each: each.number)
+            self.assertEqual([each.number for each in counted], [*range(1, 122)])
+            versions = [each.version for each in counted]
+            self.assertEqual(versions, sorted({*versions}))
+            self.assertEqual(await one.get("hits"), (b"121", versions[-1], None))
+            values = [b"%d" % number for number in range(40)]
+            puts = await gatherResults([one.put("hits", value) for value in values])
+            self.assertEqual(len({*puts}), 40)
+            self.assertGreater(min(puts), versions[-1])
+            self.assertEqual(
+                await one.get("hits"), (values[puts.index(max(puts))], max(puts), None)
+            )
+
+        self.run_test(test)
+
     def test_not_a_number(self) -> None:
         """An increment changes only an int64."""
 

@@ -123,6 +123,12 @@ class DictionaryEngine:
             raise OutcomeUnknown("the answer was lost")
         return self._revision
 
+    async def advance(self, count):
+        await self.heartbeat()
+        for _ in range(count):
+            self._apply({}, DELETED)
+        return self._revision
+
     async def scan(self, wanted: EntryScan) -> EntryPage:
         found: list[tuple[bytes, Entry]] = []
         size_bytes, keys = 0, self.all_keys()

@@ -8,6 +8,7 @@ from io import StringIO
 from typing import Any
 
 from twisted.internet.task import deferLater
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.cluster.status import status
@@ -17,8 +18,8 @@ from kvtwist.core.state.answers import BelowWindow, UnknownSession, Written
 from kvtwist.core.state.commands import OpenSession, Write
 from kvtwist.core.state.operations import Increment
 from kvtwist.core.status.view import ClusterView
-from kvtwist.errors import ConfigurationError, Refused, Unavailable
-from kvtwist.node.external.records import FORGET_EVERY
+from kvtwist.errors import ConfigurationError, EngineUnavailable, Refused, Unavailable
+from kvtwist.node.external.sessions import FORGET_EVERY
 from kvtwist.service import NodeConfig
 from kvtwist.web.source import ClusterSource
 from kvtwist.wire.commands import OpenBackup, ReadTopology
@@ -112,6 +113,32 @@ class StatusTests(SynchronousTestCase):
         network.run(2)
         self.assertEqual(self.gateways.nodes[1].trouble(), "the dictionary is read-only")
         self.assertEqual(network.result_of(client.get("fig")).value, b"green")
+
+    def test_sweep_fails(self):
+        """The gateway stays ready, and says so once in its log, in its status and in a metric."""
+
+        async def sweep():
+            if is_failing:
+                raise EngineUnavailable("the statement takes too long")
+            return False
+
+        def metric():
+            return partitions_of(node).figures().is_sweep_failing
+
+        network, node, is_failing = self.gateways.network, self.gateways.nodes[1], True
+        self.patch(partitions_of(node)._engine, "sweep", sweep)
+        with capturedLogs() as events:
+            network.run(10)
+            summary = self.status()["summary"]
+            self.assertEqual((summary["level"], node.trouble(), metric()), ("warn", "", True))
+            self.assertRegex(summary["text"], "expired keys are not deleted.*takes too long")
+            self.assertEqual(self.page_summary(), tuple(summary.values()))
+            is_failing = False
+            network.run(2)
+        self.assertEqual((self.status()["summary"]["level"], metric()), ("good", False))
+        failing, working = (line for line in map(formatEvent, events) if "expired" in line)
+        self.assertIn("takes too long", failing)
+        self.assertIn("deleted again", working)
 
     def test_other_gateway(self) -> None:
         """`kvcli status` shows each gateway that it has asked."""
@@ -207,12 +234,12 @@ class SessionTests(SynchronousTestCase):
         assert records is not None
 
         async def test() -> None:
-            opened = await records.open_session(OpenSession(0, 1, 60_000))
+            opened = await records.sessions.open(OpenSession(0, 1, 60_000))
             late = Write(0, 1, opened.session, 5, 0, (Increment(b"hits"),))
-            self.assertIsInstance(await records.write(late), Written)
-            await records.forget_answers(replace(late, seq=63, lowest_unanswered=60))
-            self.assertEqual(await records.write(late), BelowWindow(5, 60))
-            unknown = await records.write(replace(late, session=12345))
+            self.assertIsInstance(await records.writes.write(late), Written)
+            await records.sessions.forget_answers(replace(late, seq=63, lowest_unanswered=60))
+            self.assertEqual(await records.writes.write(late), BelowWindow(5, 60))
+            unknown = await records.writes.write(replace(late, session=12345))
             self.assertEqual(unknown, UnknownSession(12345))
             (record,) = await records.get([b"hits"])
             assert record is not None

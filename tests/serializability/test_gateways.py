@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.errors import EngineUnavailable, OutcomeUnknown
-from kvtwist.node.external import records
+from kvtwist.node.external import writes
 from kvtwist.node.external.ranges import RangeReads
 from kvtwist.storage.external import DATA, LeaseEnded
 from kvtwist.testing.garbage import uncollected
@@ -35,6 +35,9 @@ class RemoteEngine:
 
     async def scan(self, *arguments):
         return await self._slowly(self._engine.scan, *arguments)
+
+    async def advance(self, count):
+        return await self._slowly(self._engine.advance, self._random.randint(0, count))
 
     async def write(self, transaction):
         if self._random.random() < 0.03:
@@ -129,14 +132,13 @@ class GatewayTests(HistoryCase):
         """The engine does not compare the keys that a write only checks or reads."""
 
         def made(before):
-            def _transaction(*arguments):
-                whole = before(*arguments)
+            def _send(owner, whole, *arguments):
                 compared = {k: at for k, at in whole.revisions.items() if k in whole.changes}
-                return replace(whole, revisions=compared)
+                return before(owner, replace(whole, revisions=compared), *arguments)
 
-            return _transaction
+            return _send
 
-        self.assert_found(lambda patch: patch.replace(records, "_transaction", made))
+        self.assert_found(lambda patch: patch.replace(writes.ExternalWrites, "_send", made))
 
     def test_a_repeated_write_is_found(self):
         """The engine gets no answers to keep."""
@@ -149,7 +151,7 @@ class GatewayTests(HistoryCase):
 
             return _transaction
 
-        self.assert_found(lambda patch: patch.replace(records, "_transaction", made))
+        self.assert_found(lambda patch: patch.replace(writes, "_transaction", made))
 
     def test_a_torn_snapshot_is_found(self):
         """It is made of two reads of the engine."""

@@ -295,7 +295,8 @@ class ClusterStatus:
         settings, engine = self.partition_map.settings, self.partition_map.engine
         if engine and not self.silent():
             trouble = next(iter(self.disks().values()), "")
-            return summarize_gateway(engine, trouble, slowest_seconds)
+            warning = next((each["trouble"] or "" for each in self.by_name().values()), "")
+            return summarize_gateway(engine, trouble, slowest_seconds, warning)
         if diverged := self.divergence():
             return diverged
         states = states or self.states()

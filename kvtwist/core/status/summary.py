@@ -101,15 +101,20 @@ def summarize(
     return Summary("good", "Everything works.", _healthy(verdicts, members, copies, is_durable))
 
 
-def summarize_gateway(engine: str, trouble: str = "", slowest_seconds: float = 0.0) -> Summary:
+def summarize_gateway(
+    engine: str, trouble: str = "", slowest_seconds: float = 0.0, warning: str = ""
+) -> Summary:
     """The state of a gateway that answers.
 
     :param engine: the external engine, which has the data.
     :param trouble: why it does not work; empty if it does.
+    :param warning: what is wrong besides.
     """
     if trouble:
         return Summary("bad", "Nothing can be read or written.", f"{trouble}.")
     where = f"This is a gateway: the data is in {engine}."
+    if warning:
+        return Summary("warn", f"Everything can be read and written, but {warning}.", where)
     if slowest_seconds > SLOW_SECONDS:
         text = "Everything can be read and written, but requests are slow."
         return Summary("warn", text, f"{_slow(slowest_seconds)} {where}")

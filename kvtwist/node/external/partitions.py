@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -21,6 +22,7 @@ from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.errors import KvtwistError, NodeFault, Unavailable
 from kvtwist.node.external.feed import ChangeFeed
 from kvtwist.node.external.records import ExternalRecords
+from kvtwist.node.external.upkeep import Upkeep
 from kvtwist.node.external.watches import GatewayWatches
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
@@ -29,19 +31,13 @@ from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.semaphore import Semaphore
-from kvtwist.storage.external.grouping import GroupedEngine
+from kvtwist.storage.external.grouping import GroupedEngine, IsLate, never
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
 
 POLL_SECONDS: Final = 0.25
 """How often a gateway reads the keys that clients wait for."""
 KEYS_PER_READ: Final = 100
 """etcd allows 128."""
-CHECK_SECONDS: Final = 1.0
-"""How often a gateway checks that the engine takes writes, and deletes what has expired."""
-SILENT_SECONDS: Final = 3.0
-"""An engine that does not answer for so long does not work."""
-COUNT_PART: Final = 0.01
-"""To count the keys may take this part of the time."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -50,8 +46,7 @@ class ExternalPartitions:
     """`kvtwist.node.partitions.interface.Partitions` in an external engine. There is one partition.
 
     :param name: of this node.
-
-    :ivar key_count: the number of keys when they were counted last.
+    :param seconds: the clock of the requests' deadlines.
     """
 
     def __init__(
@@ -61,8 +56,9 @@ class ExternalPartitions:
         engine: GroupedEngine,
         records: ExternalRecords,
         watch_bytes_max: int,
+        seconds: Callable[[], float],
     ) -> None:
-        self._reactor = reactor
+        self._seconds = seconds
         self._name = name
         self._engine = engine
         self._records = records
@@ -71,28 +67,21 @@ class ExternalPartitions:
         self._feed = ChangeFeed(reactor, engine, watch_bytes_max)
         self._watches = GatewayWatches(reactor, engine, self._feed, bool(watch_bytes_max))
         self._is_running = False
-        self._trouble = self._untried = f"{name} has not written to {engine.name} yet"
-        self._next_count_seconds = 0.0
-        self.key_count = 0
-        self._loops = [
-            (LoopingCall(self._check), CHECK_SECONDS),
-            (LoopingCall(self._count), CHECK_SECONDS),
-            (LoopingCall(self._sweep), CHECK_SECONDS),
-            (LoopingCall(self._poll), POLL_SECONDS),
-        ]
+        self._upkeep = Upkeep(reactor, name, engine, records)
+        self._polling = LoopingCall(self._poll)
+        self._polling.clock = reactor
 
     def start(self, topology: Topology) -> None:
         self._is_running = True
-        for loop, seconds in self._loops:
-            loop.clock = self._reactor
-            loop.start(seconds)
+        self._upkeep.start()
+        self._polling.start(POLL_SECONDS)
 
     def stop(self) -> None:
         self._is_running = False
         self._feed.stop()
-        for loop, _ in self._loops:
-            if loop.running:
-                loop.stop()
+        self._upkeep.stop()
+        if self._polling.running:
+            self._polling.stop()
         self._engine.close()
 
     def leads(self, number: int) -> bool:
@@ -105,20 +94,23 @@ class ExternalPartitions:
     # -- requests ---------------------------------------------------------------------------------
 
     def submit(self, number: int, request: SubmittedRequest) -> None:
+        def is_late() -> bool:
+            return self._seconds() >= request.deadline
+
         if request.is_read:
-            self._read(request)
+            self._read(request, is_late)
             return
         command = request.entry(0, GENERATION)
         if isinstance(command, Commit):  # it has no other part, because there is one partition
             whose = command.generation, command.session, command.seq, command.lowest_unanswered
             command = Write(0, *whose, command.part.operations, command.part.conditions)
         if isinstance(command, OpenSession):
-            opening = Deferred.fromCoroutine(self._records.open_session(command))
+            opening = Deferred.fromCoroutine(self._records.sessions.open(command))
             opening.addCallback(request.applied).addErrback(self._failed, request)
         else:
             assert isinstance(command, (Write, SinglePut)), command
-            writing = self._records.write(command).addCallback(self._written, request, command)
-            writing.addErrback(self._failed, request)
+            writing = self._records.writes.write(command, is_late)
+            writing.addCallback(self._written, request, command).addErrback(self._failed, request)
 
     def _failed(self, failure: Failure, request: ReadCallback | WriteCallback) -> None:
         request.lost(self._error_of(failure))
@@ -141,24 +133,24 @@ class ExternalPartitions:
             lambda failure: request.fail(request.positions[number], self._error_of(failure))
         )
 
-    def _read(self, request: ReadCallback) -> None:
-        Deferred.fromCoroutine(self._get(request)).addErrback(self._failed, request)
+    def _read(self, request: ReadCallback, is_late: IsLate = never) -> None:
+        Deferred.fromCoroutine(self._get(request, is_late)).addErrback(self._failed, request)
 
-    async def _get(self, request: ReadCallback) -> None:
-        (record,) = await self._records.get([request.key], request.is_stale)
+    async def _get(self, request: ReadCallback, is_late: IsLate) -> None:
+        (record,) = await self._records.get([request.key], request.is_stale, is_late)
         request.found(record)
 
     def _written(
         self, answer: Answer, request: WriteCallback, command: Write | SinglePut
     ) -> Deferred[None] | None:
         request.applied(answer)
-        if self._records.must_forget(command):
+        if self._records.sessions.must_forget(command):
             return Deferred.fromCoroutine(self._forget(command))
         return None
 
     async def _forget(self, command: Write | SinglePut) -> None:
         try:
-            await self._records.forget_answers(command)
+            await self._records.sessions.forget_answers(command)
         except KvtwistError as error:  # a later write does it
             _log.info("old answers stay in the engine: {error}", error=error)
 
@@ -185,46 +177,19 @@ class ExternalPartitions:
             raise Unavailable(f"{self._name} is starting or stopping")
         return self._watches.respond(connection, arguments)
 
-    async def _sweep(self) -> None:
-        with suppress(KvtwistError):  # `_check` reports it
-            while self._is_running and await self._engine.sweep():
-                pass
-
     # -- status -----------------------------------------------------------------------------------
 
-    async def _check(self) -> None:
-        """Find out whether the engine takes writes."""
-        writing = Deferred.fromCoroutine(self._engine.heartbeat())
-        try:
-            await writing.addTimeout(SILENT_SECONDS, self._reactor)
-            trouble = ""
-        except TimeoutError:
-            trouble = f"{self._engine.name} confirms no write"
-        except KvtwistError as error:
-            trouble = str(error)
-        had_trouble = self._trouble not in ("", self._untried)
-        if trouble and not had_trouble and self._is_running:
-            _log.warn("{trouble}", trouble=trouble)
-        elif had_trouble and not trouble:
-            _log.info("{engine} works again", engine=self._engine.name)
-        self._trouble = trouble
-        self._records.expired.takes_writes = not trouble
-
-    async def _count(self) -> None:
-        """Count the keys, unless that would take too much of the engine's time."""
-        began = self._reactor.seconds()
-        if began >= self._next_count_seconds:
-            with suppress(KvtwistError):
-                self.key_count = await self._records.count()
-            now = self._reactor.seconds()
-            self._next_count_seconds = now + (now - began) / COUNT_PART
+    @property
+    def key_count(self) -> int:
+        return self._upkeep.key_count
 
     def trouble(self) -> str:
-        return self._trouble
+        return self._upkeep.trouble
 
     def node_status(self) -> NodeStatus:
-        condition = "the engine does not work" if self._trouble else "open"
-        return NodeStatus(1, 1, condition, self._trouble)
+        trouble = self._upkeep.trouble
+        condition = "the engine does not work" if trouble else "open"
+        return NodeStatus(1, 1, condition, trouble or self._upkeep.sweep_trouble)
 
     def describe(self, first: int, count: int) -> StatusPage:
         """The partition looks like a replica without followers."""
@@ -235,4 +200,5 @@ class ExternalPartitions:
         return StatusPage([replica] if first <= group and count else [], 0)
 
     def figures(self) -> PartitionFigures:
-        return PartitionFigures(int(not self._trouble), 0, self.key_count)
+        works, is_failing = not self._upkeep.trouble, bool(self._upkeep.sweep_trouble)
+        return PartitionFigures(int(works), 0, self.key_count, is_sweep_failing=is_failing)

@@ -155,6 +155,8 @@ class NodeMetrics:
             ("replicas",),
         )
         yield gauge("kvtwist_keys", "Keys in the partitions that this node leads.", now.key_count)
+        meaning = "1 if a gateway cannot delete expired keys, although its database takes writes."
+        yield gauge("kvtwist_sweep_failing", meaning, int(now.is_sweep_failing))
         meaning = "Uncommitted log entries of the partitions led here."
         yield gauge("kvtwist_waiting_entries", meaning, now.waiting_entries)
         yield Metric(

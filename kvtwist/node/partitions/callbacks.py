@@ -38,6 +38,10 @@ class SubmittedRequest(Protocol):
     @property
     def key(self) -> bytes: ...
 
+    @property
+    def deadline(self) -> float:
+        """On the clock of the time limits."""
+
     def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
         """The log entry of a write."""
 

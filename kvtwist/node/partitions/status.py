@@ -43,6 +43,7 @@ class PartitionFigures(NamedTuple):
     :ivar applied_entries: the sum of the applied indexes of all replicas here.
     :ivar synced_entries: the sum of the last indexes of their logs.
     :ivar lags: how many entries each member lacks, in the led partition where it lacks the most.
+    :ivar is_sweep_failing: whether a gateway cannot delete expired keys.
     """
 
     complete: int = 0
@@ -52,3 +53,4 @@ class PartitionFigures(NamedTuple):
     applied_entries: int = 0
     synced_entries: int = 0
     lags: Mapping[str, int] = {}
+    is_sweep_failing: bool = False

@@ -71,9 +71,10 @@ class KeyResults:
     :ivar leaders: by position, the member that has answered a forwarded key.
     :ivar pending: positions of the keys that this node is working on.
     :ivar done: fires when no key is pending.
+    :ivar deadline: of the request.
     """
 
-    __slots__ = ("done", "errors", "leaders", "pending", "ttls", "values", "versions")
+    __slots__ = ("deadline", "done", "errors", "leaders", "pending", "ttls", "values", "versions")
 
     def __init__(self, count: int) -> None:
         self.versions = [0] * count
@@ -83,6 +84,7 @@ class KeyResults:
         self.leaders: dict[int, bytes] = {}
         self.pending: set[int] = set()
         self.done: Deferred[Arguments] = Deferred()
+        self.deadline = 0.0
 
     def succeed(self, position: int, version: int, value: bytes | None) -> None:
         if position in self.pending:
@@ -192,6 +194,10 @@ class KeyRequest:
         self.key = arguments["key"]
         self.is_read = command is Get
         self.is_stale = is_stale
+
+    @property
+    def deadline(self) -> float:
+        return self._results.deadline
 
     def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
         return self._command.entry(self._arguments, stamp_ms, generation)
@@ -309,7 +315,7 @@ class BulkRequests:
     ) -> Arguments:
         """Have all leaders work on their keys at the same time. Retry keys that were not carried
         out, until the deadline."""
-        deadline = self._router.deadline(arguments)
+        deadline = results.deadline = self._router.deadline(arguments)
         positions = [*range(len(arguments["keys"]))]
         if command is not GetMany and self._router.holds.by_id:
             await self._wait_for_holds(arguments["keys"], deadline)

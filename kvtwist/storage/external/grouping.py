@@ -7,6 +7,9 @@ often. A request that comes alone never waits.
 If a common transaction is not carried out because of one condition, each half of it is sent again.
 So is each half of a group that is over a limit of the engine. Expiries fail together instead:
 usually a sweep has deleted them all, and their callers read again anyway.
+Contended transactions have a queue of their own, so that their failures delay no others.
+
+A request that is late when its turn comes is not sent.
 """
 
 from __future__ import annotations
@@ -14,12 +17,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
-from kvtwist.errors import Refused
+from kvtwist.errors import EngineUnavailable, Refused
 from kvtwist.storage.external import Entry, ExternalEngine, LeaseEnded, Transaction
 
 PARTS_MAX: Final = 120
@@ -29,8 +32,29 @@ BYTES_MAX: Final = 256 << 10
 """A larger transaction goes alone."""
 
 _Item = TypeVar("_Item")
-_Waiting: TypeAlias = tuple[_Item, Deferred[Any]]
 _Keys: TypeAlias = Sequence[bytes]
+IsLate: TypeAlias = Callable[[], bool]
+"""Whether the deadline of a request has passed."""
+
+
+def never() -> bool:
+    """The `IsLate` of a request without a deadline."""
+    return False
+
+
+class TooLate(EngineUnavailable):
+    """A request was not sent, because its deadline had passed."""
+
+    code = ""
+
+    def __init__(self, engine: str) -> None:
+        super().__init__(f"the request waited for {engine} until its deadline")
+
+
+class _Waiting(NamedTuple, Generic[_Item]):
+    item: _Item
+    answer: Deferred[Any]
+    is_late: IsLate
 
 
 class GroupedEngine:
@@ -42,8 +66,10 @@ class GroupedEngine:
         self._reads = _Queue[_Keys](_take_keys, lambda group: self._read(group, False))
         self._stale_reads = _Queue[_Keys](_take_keys, lambda group: self._read(group, True))
         self._writes = _Queue[Transaction](_take_transactions, self._write)
+        self._contended = _Queue[Transaction](_take_transactions, self._write)
         self._expiries = _Queue[Transaction](_take_transactions, self._write)
         self.prepare = engine.prepare
+        self.advance = engine.advance
         self.scan = engine.scan
         self.count = engine.count
         self.delete = engine.delete
@@ -55,14 +81,29 @@ class GroupedEngine:
         self.renew = engine.renew
         self.close = engine.close
 
-    def read(self, keys: _Keys, is_stale: bool = False) -> Deferred[Sequence[Entry | None]]:
-        return (self._stale_reads if is_stale else self._reads).add(keys)
+    def read(
+        self, keys: _Keys, is_stale: bool = False, is_late: IsLate = never
+    ) -> Deferred[Sequence[Entry | None]]:
+        """:raises TooLate: instead of sending it late."""
+        return (self._stale_reads if is_stale else self._reads).add(keys, is_late)
 
-    def write(self, transaction: Transaction) -> Deferred[int | None]:
-        return (self._expiries if transaction.is_expiry else self._writes).add(transaction)
+    def write(
+        self, transaction: Transaction, is_late: IsLate = never, is_contended: bool = False
+    ) -> Deferred[int | None]:
+        """:raises TooLate: instead of sending it late."""
+        queue = self._contended if is_contended else self._writes
+        return (self._expiries if transaction.is_expiry else queue).add(transaction, is_late)
+
+    def _in_time(self, group: Sequence[_Waiting[_Item]]) -> list[_Waiting[_Item]]:
+        for each in group:
+            if each.is_late():
+                each.answer.errback(TooLate(self.name))
+        return [each for each in group if not each.answer.called]
 
     async def _read(self, group: Sequence[_Waiting[_Keys]], is_stale: bool) -> None:
-        wanted = [*dict.fromkeys(key for keys, _ in group for key in keys)]
+        if not (group := self._in_time(group)):
+            return
+        wanted = [*dict.fromkeys(key for each in group for key in each.item)]
         try:
             found = dict(zip(wanted, await self._engine.read(wanted, is_stale), strict=True))
         except Refused:
@@ -70,25 +111,26 @@ class GroupedEngine:
                 raise
             await _in_halves(group, lambda half: self._read(half, is_stale))
             return
-        for keys, waiting in group:
-            waiting.callback([found[key] for key in keys])
+        for keys, answer, _ in group:
+            answer.callback([found[key] for key in keys])
 
     async def _write(self, group: Sequence[_Waiting[Transaction]]) -> None:
+        if not (group := self._in_time(group)):
+            return
         if len(group) == 1:
-            ((transaction, waiting),) = group
-            writing = Deferred.fromCoroutine(self._engine.write(transaction))
-            await writing.addBoth(waiting.callback)
+            writing = Deferred.fromCoroutine(self._engine.write(group[0].item))
+            await writing.addBoth(group[0].answer.callback)
             return
         try:
-            revision = await self._engine.write(_joined([each for each, _ in group]))
-            is_split = revision is None and not group[0][0].is_expiry
+            revision = await self._engine.write(_joined([each.item for each in group]))
+            is_split = revision is None and not group[0].item.is_expiry
         except (LeaseEnded, Refused):  # one of them is the reason
             revision, is_split = None, True
         if is_split:
             await _in_halves(group, self._write)
             return
-        for _, waiting in group:
-            waiting.callback(revision)
+        for each in group:
+            each.answer.callback(revision)
 
 
 def _in_halves(
@@ -119,11 +161,11 @@ class _Queue(Generic[_Item]):
         self._is_sending = False
         self._is_draining = False
 
-    def add(self, item: _Item) -> Deferred[Any]:
-        waiting: Deferred[Any] = Deferred()
-        self._waiting.append((item, waiting))
+    def add(self, item: _Item, is_late: IsLate) -> Deferred[Any]:
+        answer: Deferred[Any] = Deferred()
+        self._waiting.append(_Waiting(item, answer, is_late))
         self._send_next()
-        return waiting
+        return answer
 
     def _send_next(self) -> None:
         """An engine may fail at once. The running loop then goes on: no recursion."""
@@ -146,15 +188,15 @@ class _Queue(Generic[_Item]):
 
 
 def _fail(group: Sequence[_Waiting[Any]], failure: Failure) -> None:
-    for _, waiting in group:
-        if not waiting.called:
-            waiting.errback(failure)
+    for each in group:
+        if not each.answer.called:
+            each.answer.errback(failure)
 
 
 def _take_keys(waiting: deque[_Waiting[_Keys]]) -> list[_Waiting[_Keys]]:
     group = [waiting.popleft()]
-    count = len(group[0][0])
-    while waiting and (count := count + len(waiting[0][0])) <= PARTS_MAX:
+    count = len(group[0].item)
+    while waiting and (count := count + len(waiting[0].item)) <= PARTS_MAX:
         group.append(waiting.popleft())
     return group
 
@@ -165,7 +207,7 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
     used: set[bytes] = set()
     parts = size_bytes = 0
     while waiting:
-        transaction, _ = waiting[0]
+        transaction = waiting[0].item
         revisions, changes = transaction.revisions, transaction.changes
         keys = {*revisions, *changes}
         parts += max(len(revisions) + len(transaction.at_most), len(changes))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Container, Iterable, Iterator, Sequence
 
 from kvtwist.client.watch import Change
@@ -15,11 +16,11 @@ def wrong_with_watch(
 
     :param changes: of one watch, with the names of their values.
     :param complete: the keys of which it must have all acknowledged changes. A watch may skip a
-        value, but a gateway never skips a short one. Each change is its key's last for a while, so
-        this finds what a comparison at the end would almost always miss.
+        value, but a gateway skips a short one only if the same commit has overwritten it. Each
+        change is its key's last for a while, so this finds what a comparison at the end would miss.
     """
     found = [[*_out_of_order(changes)], [*_never_made(changes, operations)]]
-    found.append([*_missed(changes, (each for each in operations if each.key in complete))])
+    found.append([*_missed(changes, [each for each in operations if each.key in complete])])
     return [f"a watch went wrong {len(those)} times, first: {those[0]}" for those in found if those]
 
 
@@ -32,11 +33,22 @@ def _out_of_order(changes: Iterable[Change]) -> Iterator[str]:
         latest[change.key] = change
 
 
-def _missed(changes: Iterable[Change], operations: Iterable[Operation]) -> Iterator[str]:
-    seen = {(change.key, change.version) for change in changes}
+def _missed(changes: Iterable[Change], operations: Sequence[Operation]) -> Iterator[str]:
+    """A change shares its commit with the next one that was seen only if that had begun before
+    this one's answer."""
+    seen = sorted({(change.key, change.version, change.value) for change in changes})
+    began = {(e.key, e.answer.version): e.invoked for e in operations if e.is_change and e.answer}
+    for each in reversed(operations):  # of an unknown increment, the first is the mildest guess
+        if each.may_change and not each.is_answered:
+            began[each.key, each.value] = each.invoked
     for each in operations:
-        if each.is_change and each.answer and (each.key, each.answer.version) not in seen:
-            yield f"it missed version {each.answer.version} of {each.key!r}"
+        if each.is_change and each.answer:
+            at = bisect_left(seen, (each.key, each.answer.version))
+            key, version, value = seen[at] if at < len(seen) else (None, 0, b"")
+            guesses = (began.get((key, what)) for what in (version, value, None))
+            invoked = next((guess for guess in guesses if guess is not None), None)
+            if key != each.key or invoked is None or invoked > each.returned:
+                yield f"it missed version {each.answer.version} of {each.key!r}"
 
 
 def _never_made(changes: Iterable[Change], operations: Sequence[Operation]) -> Iterator[str]:

@@ -37,6 +37,13 @@ class SightingsTests(SynchronousTestCase):
         (wrong,) = wrong_with_watch(changes[1:], HISTORY[:2], {KEY})
         self.assertIn("missed version 1", wrong)
 
+    def test_a_change_that_was_overwritten_in_its_commit(self) -> None:
+        for later in (put("b", (1.5, 4), b"two", 2), unknown("b", Kind.PUT, 1.5, value=b"two")):
+            history = [HISTORY[0], later]
+            self.assertEqual(wrong_with_watch([saw(b"two", 2)], history, {KEY}), [])
+            (wrong,) = wrong_with_watch([], history, {KEY})
+            self.assertIn("missed version 1", wrong)
+
     def test_out_of_order(self) -> None:
         self.assert_wrong("came after", saw(b"two", 2), saw(b"one", 1))
 

@@ -36,6 +36,7 @@ from kvtwist.storage.external.etcd.messages import (
 )
 from kvtwist.storage.external.etcd.pages import read_page
 from kvtwist.storage.external.etcd.settings import read_url
+from kvtwist.storage.external.etcd.spacers import Spacers
 from kvtwist.storage.external.etcd.windows import Windows
 
 SWEEP_LEASES_MAX: Final = 16
@@ -60,6 +61,7 @@ class Etcd:
         self._keys = KeyReads(self._epochs)
         self._counts = KeyCounts(self._members)
         self._changes = Changes(self._members, self._epochs)
+        self._spacers = Spacers(self._members, self._epochs)
         self._no_space = ""  # etcd's words, until a heartbeat works again
 
     async def prepare(self) -> None:
@@ -96,6 +98,9 @@ class Etcd:
         except NoSpace as error:
             self._no_space = str(error)
             raise unknown_outcome(error) from None
+
+    async def advance(self, count: int) -> int:
+        return await self._spacers.advance(count)
 
     async def delete(self, start: bytes, end: bytes) -> None:
         await self._epochs.write(lambda _: ([], [{"request_delete_range": span(start, end)}]))

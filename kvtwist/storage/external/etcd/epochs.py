@@ -184,6 +184,10 @@ class Epochs:
         if self._contact != self._members.contact:
             await self._entering.run(None, self._begin)
 
+    def at_least(self, answer: Body) -> int:
+        """The revision of an answer, or a lower one if this gateway has missed an epoch."""
+        return self._timeline.revision(revision_of(answer))
+
     async def _begin(self) -> None:
         for _ in range(ATTEMPTS_MAX):
             timeline, raw = await self._load()

@@ -182,6 +182,13 @@ class Postgresql:
                 await self._change_id(_NEW_WRITER)
         raise _unavailable("it loses the row of this gateway")
 
+    async def advance(self, count: int) -> int:
+        """Revisions are microseconds, so one write uses up hundreds, unless the clock is behind."""
+        try:
+            return await self.write(Transaction({}, {})) or 0
+        except OutcomeUnknown as error:
+            raise _unavailable(f"it confirms no write: {error.__cause__}") from error
+
     def _change_id(self, sql: str, *arguments: Argument) -> Deferred[None]:
         """Writes that miss their row meanwhile wait for the same change."""
 
@@ -244,10 +251,7 @@ class Postgresql:
         )
 
     async def heartbeat(self) -> None:
-        try:
-            await self.write(Transaction({}, {}))
-        except OutcomeUnknown as error:
-            raise _unavailable(f"it confirms no write: {error.__cause__}") from error
+        await self.advance(1)
         if self._write_count >= WRITES_PER_ID:
             await self._change_id(_NEW_ID, self._writer)
 

@@ -1,0 +1,296 @@
+"""Carries out writes in an external engine, in the rounds of `kvtwist.node.external.lines`.
+
+A round reads the records that it needs, and computes the new ones with the same function as the
+state machine. It commits them if none has changed meanwhile, together with the answers for their
+sessions. Otherwise its writes wait for the next round, up to their deadlines.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from typing import Any, Final, TypeAlias
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from kvtwist.core.backoff import backoff
+from kvtwist.core.state.answers import (
+    Answer,
+    BeyondWindow,
+    GenerationMismatch,
+    NotWritten,
+    WriteAnswer,
+    Written,
+    encode_answer,
+)
+from kvtwist.core.state.commands import NO_SESSION, SinglePut, Write
+from kvtwist.core.state.operations import Put
+from kvtwist.core.state.outcomes import without_large_values
+from kvtwist.core.state.records import KEEP_TTL, NEVER, StateRecord
+from kvtwist.core.state.sessions import ANSWERS_MAX
+from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused
+from kvtwist.node.external.claims import CLAIM, Claims
+from kvtwist.node.external.expiry import ExpiredEntries
+from kvtwist.node.external.leases import RecordLeases
+from kvtwist.node.external.lines import Lines, QueuedWrite, Round
+from kvtwist.node.external.merging import MergedWrites, room_wanted, with_revision
+from kvtwist.node.external.record_bytes import is_expired, write_record
+from kvtwist.node.external.sessions import ExternalSessions, known_answer, remember, session_keys
+from kvtwist.node.partitions.memory import GENERATION
+from kvtwist.storage.external import (
+    ABSENT,
+    DATA,
+    NO_LEASE,
+    Entry,
+    LeaseEnded,
+    NewEntry,
+    Transaction,
+)
+from kvtwist.storage.external.grouping import GroupedEngine, IsLate, TooLate, never
+
+PAUSE_SECONDS: Final = 0.002
+"""The longest pause after the first conflict. It doubles up to `PAUSE_SECONDS_MAX`, which is short
+because the rivals are few: one round at each gateway."""
+PAUSE_SECONDS_MAX: Final = 0.01
+CONFLICTS_MAX: Final = 2
+"""After so many, a lone write claims its keys, too."""
+
+Entries: TypeAlias = dict[bytes, Entry | None]
+
+
+class ExternalWrites:
+    """:param now_ms: the wall clock.
+    :param random: a new number from 0 to 1 at each call.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        engine: GroupedEngine,
+        sessions: ExternalSessions,
+        expired: ExpiredEntries,
+        now_ms: Callable[[], int],
+        random: Callable[[], float],
+    ) -> None:
+        self._reactor = reactor
+        self._engine = engine
+        self._sessions = sessions
+        self._expired = expired
+        self._now_ms = now_ms
+        self._random = random
+        self._leases = RecordLeases(engine)
+        self._claims = Claims(reactor, engine, now_ms, random())
+        self._lines = Lines()
+        self._by_seq: dict[tuple[int, int], QueuedWrite] = {}
+        self._unasked: deque[bytes] = deque()  # keys at which a round may begin
+        self._is_starting = False
+
+    def write(self, command: Write | SinglePut, is_late: IsLate = never) -> Deferred[Answer]:
+        """Carry out *command*, at most once if it is in a session."""
+        if command.generation != GENERATION:
+            return succeed(GenerationMismatch(command.generation, GENERATION))
+        session, seq = command.session, command.seq
+        if session != NO_SESSION and seq >= command.lowest_unanswered + ANSWERS_MAX:
+            return succeed(BeyondWindow(seq, command.lowest_unanswered))
+        answer: Deferred[Answer] = Deferred()
+        queued = self._by_seq.get((session, seq))
+        if queued is None:
+            queued = QueuedWrite(_as_write(command), self._sessions.is_retry(command))
+            self._lines.add(queued)
+            if session != NO_SESSION:
+                self._by_seq[session, seq] = queued
+        queued.requests.append((answer, is_late))
+        self._start(queued.keys[:1])
+        return answer
+
+    def _start(self, keys: Iterable[bytes]) -> None:
+        """A round may end at once. The running loop then goes on: no recursion."""
+        self._unasked.extend(keys)
+        if self._is_starting:
+            return
+        self._is_starting = True
+        try:
+            while self._unasked:
+                if (round_ := self._lines.take(self._unasked.popleft())) is not None:
+                    running = Deferred.fromCoroutine(self._run(round_))
+                    running.addBoth(self._ended, round_)
+        finally:
+            self._is_starting = False
+
+    def _ended(self, failure: Failure | None, round_: Round) -> None:
+        writes = [each for each in round_.writes if each.requests]
+        if failure is not None and len(writes) > 1 and failure.check(Refused):
+            for each in writes:  # one of them is the reason, or their number
+                each.company_max = (len(writes) + 1) // 2
+        elif failure is not None and not failure.check(TooLate):
+            for each in writes:
+                self._end(each, failure)
+        self._lines.release(round_.keys)
+        self._start(round_.keys)
+
+    def _end(self, queued: QueuedWrite, result: Answer | Failure) -> None:
+        self._lines.remove(queued)
+        self._by_seq.pop((queued.write.session, queued.write.seq), None)
+        requests, queued.requests = queued.requests, []
+        for answer, _ in requests:
+            answer.callback(result)  # a Failure, too: it becomes the error
+
+    def _in_time(self, writes: Sequence[QueuedWrite]) -> list[QueuedWrite]:
+        """End the writes whose deadlines have passed. Return those that have not ended."""
+        for each in writes:
+            if each.requests and each.is_late():
+                self._end(each, Failure(TooLate(self._engine.name)))
+        return [each for each in writes if each.requests]
+
+    # -- one round --------------------------------------------------------------------------------
+
+    async def _run(self, round_: Round) -> None:
+        if not (writes := self._in_time(round_.writes)):
+            return
+        claims, keys, is_late = self._claims, round_.keys, partial(_are_late, writes)
+        had_rivals, is_crowd = claims.has_rivals(keys), len(writes) > 1
+        # Without rivals it saves time to read meanwhile. With them, the read must come last.
+        advancing = None if had_rivals else Deferred.fromCoroutine(self._advance(writes))
+        if had_rivals or is_crowd or claims.is_time_to_look(keys):
+            await claims.give_way(keys, is_late)
+        has_claim = claims.has_rivals(keys) and (is_crowd or writes[0].conflicts >= CONFLICTS_MAX)
+        if has_claim:
+            await claims.claim(keys, is_late)
+        if advancing is None or has_claim:
+            advancing = succeed(await self._advance(self._in_time(writes)))
+        entries = await self._read(self._in_time(writes))
+        floor = await advancing
+        writes = self._in_time(writes)
+        if writes and not await self._commit(writes, entries, floor, has_claim):
+            claims.note_rivals(keys)
+            for each in writes:
+                each.conflicts, each.is_doubtful = each.conflicts + 1, True
+            longest = backoff(writes[0].conflicts - 1, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
+            await deferLater(self._reactor, longest * self._random())
+
+    async def _advance(self, writes: Sequence[QueuedWrite]) -> int:
+        """The floor for *writes*."""
+        if len(writes) > 1 and (count := room_wanted(each.write for each in writes)):
+            with suppress(KvtwistError):  # the commit reports it
+                return await self._engine.advance(count)
+        return 0
+
+    async def _read(self, writes: Sequence[QueuedWrite]) -> Entries:
+        """The entries that *writes* need. It ends those whose sessions know an answer."""
+        keys = _needed_keys(writes)
+        asking = [each for each in writes if each.is_doubtful or (keys and len(writes) == 1)]
+        own = (key for each in asking for key in session_keys(each.write))
+        names = [*(DATA + key for key in keys), *dict.fromkeys(own)]
+        if not names:
+            return {}
+        found = await self._engine.read(names, is_late=partial(_are_late, writes))
+        entries = dict(zip(names, found, strict=True))
+        for each in asking:
+            if (answer := known_answer(each.write, entries)) is not None:
+                self._end(each, answer)
+        return {key: entries[DATA + key] for key in keys}
+
+    async def _commit(
+        self, writes: Sequence[QueuedWrite], found: Entries, floor: int, has_claim: bool
+    ) -> bool:
+        """Carry out the first of *writes*. Return false if the entries have changed."""
+        now_ms, is_contended = self._now_ms(), len(writes) > 1 or writes[0].conflicts > 0
+        if (entries := await self._without_expired(found, now_ms)) is None:
+            return False
+        merged = MergedWrites(entries, floor, now_ms)
+        count = sum(1 for _ in takewhile(merged.add, (each.write for each in writes)))
+        self._claims.note_rivals(merged.overtaken)
+        writes, answers = writes[:count], merged.answers()
+        transaction = _transaction(writes, answers, entries)
+        if has_claim:
+            transaction.changes[CLAIM] = None
+        try:
+            for key, record in merged.changes.items():
+                transaction.changes[DATA + key] = record and await self._new_entry(record, now_ms)
+            revision = await self._send(transaction, partial(_are_late, writes), is_contended)
+        except OutcomeUnknown as error:  # not of the writes that were left for the next round
+            for each in writes:
+                self._end(each, Failure(error))
+            return True
+        if revision is not None:
+            for each, answer in zip(writes, answers, strict=True):
+                self._end(each, with_revision(answer, revision))
+        return revision is not None
+
+    async def _without_expired(self, entries: Entries, now_ms: int) -> Entries | None:
+        """Delete them. Return ``None`` if one was written meanwhile."""
+        found = [*entries.values()]
+        alive = [None if is_expired(entry, now_ms) else entry for entry in found]
+        if alive == found:
+            return entries
+        remaining = await self._expired.delete([DATA + key for key in entries], found, now_ms)
+        return dict(zip(entries, alive, strict=True)) if remaining == alive else None
+
+    async def _send(
+        self, transaction: Transaction, is_late: IsLate, is_contended: bool
+    ) -> int | None:
+        if not transaction.changes:  # the read was its moment
+            return max(transaction.revisions.values(), default=0) + 1
+        try:
+            return await self._engine.write(transaction, is_late, is_contended)
+        except LeaseEnded:
+            self._leases.forget()
+            return None
+
+    async def _new_entry(self, record: StateRecord, now_ms: int) -> NewEntry:
+        lease = NO_LEASE
+        if record.expires_at_ms != NEVER:
+            lease = await self._leases.until(record.expires_at_ms, now_ms)
+        return NewEntry(write_record(record), lease)
+
+
+def _transaction(
+    writes: Sequence[QueuedWrite], answers: Sequence[WriteAnswer], entries: Entries
+) -> Transaction:
+    """The conditions of a commit, and the answers that it stores."""
+    compared = ((key, entries[key]) for key in _needed_keys(writes))
+    revisions = {DATA + key: entry.revision if entry else ABSENT for key, entry in compared}
+    transaction = Transaction(revisions, {})
+    for each, answer in zip(writes, answers, strict=True):
+        if each.write.session != NO_SESSION:
+            remember(transaction, each.write, encode_answer(_to_remember(answer)))
+    return transaction
+
+
+def _needed_keys(writes: Sequence[QueuedWrite]) -> list[bytes]:
+    """The keys whose entries decide what *writes* do. An ordinary put alone needs none."""
+    if len(writes) == 1:
+        match writes[0].write:
+            case Write(operations=(Put(version=None, ttl_ms=ttl_ms),), conditions=()):
+                if ttl_ms != KEEP_TTL:
+                    return []
+    return [*dict.fromkeys(key for each in writes for key in each.keys)]
+
+
+def _are_late(writes: Sequence[QueuedWrite]) -> bool:
+    return all(each.is_late() for each in writes)
+
+
+def _as_write(command: Write | SinglePut) -> Write:
+    if isinstance(command, Write):
+        return command
+    return Write(
+        command.stamp_ms,
+        command.generation,
+        command.session,
+        command.seq,
+        command.lowest_unanswered,
+        (Put(command.key, command.value, command.ttl_ms),),
+    )
+
+
+def _to_remember(answer: WriteAnswer) -> WriteAnswer:
+    """What a session stores of *answer*: no large values of failed conditions."""
+    if isinstance(answer, Written):
+        return answer
+    return NotWritten(without_large_values(answer.failures))

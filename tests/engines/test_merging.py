@@ -1,0 +1,116 @@
+"""The pure parts of a gateway's rounds, with random writes."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.core.state.commands import Write
+from kvtwist.core.state.execution import execute
+from kvtwist.core.state.operations import Delete, Get, Increment, Put, Touch, VersionCondition
+from kvtwist.core.state.records import StateRecord
+from kvtwist.node.external.lines import Lines, QueuedWrite
+from kvtwist.node.external.merging import MergedWrites, room_wanted, with_revision
+from kvtwist.node.external.record_bytes import NEW, write_record
+from kvtwist.storage.external import Entry
+from kvtwist.storage.external.grouping import PARTS_MAX
+
+KEYS = (b"a", b"b", b"c")
+
+
+def random_write(random, keys=KEYS, session=0):
+    def operation(key):
+        version = random.choice((None, None, None, 0, 10))
+        value = b"%d" % random.randrange(100)
+        kinds = Put(key, value, 0, version), Delete(key, version), Touch(key, 50), Get(key)
+        return random.choice((*kinds, Increment(key), Increment(key)))
+
+    operations = tuple(map(operation, random.sample(keys, random.randint(1, 2))))
+    conditions = (VersionCondition(random.choice(keys), 10),) * (random.random() < 0.1)
+    return Write(0, 1, session, 0, 0, operations, conditions)
+
+
+class MergingTests(SynchronousTestCase):
+    def test_as_one_by_one(self):
+        """Some growing versions, one for each write and key, explain all answers."""
+        overwritten = 0
+        for seed in range(400):
+            random = Random(seed)
+            records = {key: random.choice((None, *[StateRecord(b"7", 10)] * 3)) for key in KEYS}
+            plain = Entry(write_record(StateRecord(b"7", NEW + 1)), 10)
+            entries = {key: record and plain for key, record in records.items()}
+            floor, writes = random.choice((0, 10, 12, 40)), []
+            merged = MergedWrites(entries, floor, 0)
+            while len(writes) < 12 and merged.add(write := random_write(random)):
+                writes.append(write)
+            revision = max(floor, 10) + 1
+            last = {key: 10 for key, record in records.items() if record}
+            for write, answer in zip(writes, merged.answers(), strict=True):
+                answer = with_revision(answer, revision)
+                expected, changes, noted = execute(write, records.get, NEW, 0)
+                for provisional, key, record in noted:
+                    at = [each.key for each in write.operations].index(key)
+                    version = answer.results[at].version
+                    self.assertGreater(version, last.get(key, revision - 1), seed)
+                    self.assertEqual(expected.results[at].version, provisional)
+                    last[key], changes[key] = version, record and record._replace(version=version)
+                    overwritten += version < revision
+                self.assertEqual(_without(answer, noted, write), _without(expected, noted, write))
+                records |= changes
+            for key, record in merged.changes.items():
+                if record is not None and record.version > NEW:
+                    record = record._replace(version=revision)
+                self.assertEqual(record, records[key], seed)
+        self.assertGreater(overwritten, 200)
+
+    def test_room_wanted(self):
+        def wanted(*operations):
+            return room_wanted(Write(0, 1, 0, 0, 0, (each,)) for each in operations)
+
+        self.assertEqual(wanted(*[Increment(b"a")] * 5, Put(b"b", b""), Get(b"a")), 4)
+        self.assertEqual(wanted(*[Put(b"a", b"", 0, 0)] * 5, Touch(b"a", 5)), 0)
+        self.assertEqual(wanted(*[Put(b"a", b"", 0, 0)] * 5, Delete(b"a")), 1)
+
+
+def _without(answer, noted, write):
+    """The outcomes, without the versions of the write's own changes."""
+    if not noted:
+        return answer
+    changed = {key for _, key, _ in noted}
+    return [
+        getattr(result, "number", None) if each.key in changed else result
+        for each, result in zip(write.operations, answer.results, strict=True)
+    ]
+
+
+class LinesTests(SynchronousTestCase):
+    def test_random_rounds(self):
+        """Rounds share no key and keep the limit. Each write ends, in the order of its keys."""
+        for seed in range(12):
+            random, lines, running, arrived, ended = Random(seed), Lines(), [], [], []
+            keys = [b"%d" % number for number in range(random.choice((2, 6, 300)))]
+            while len(arrived) < 300 or running:
+                if len(arrived) < 300 and (not running or random.random() < 0.9):
+                    write = random_write(random, keys, session=random.randrange(300))
+                    arrived.append(QueuedWrite(write, False))
+                    lines.add(arrived[-1])
+                    asked = arrived[-1].keys[:1]
+                elif (writes := random.choice(running).writes) and random.random() < 0.7:
+                    ended.append(writes.pop(0))
+                    lines.remove(ended[-1])
+                    continue
+                else:
+                    _, asked = running.pop(random.randrange(len(running)))
+                    lines.release(asked)
+                for round_ in filter(None, map(lines.take, asked)):
+                    self.assertFalse({*round_.keys} & {k for each in running for k in each.keys})
+                    sessions = [each.write.session for each in round_.writes if each.write.session]
+                    parts = len(round_.keys) + len(sessions) + len({*sessions})
+                    self.assertLessEqual(parts, PARTS_MAX)
+                    running.append(round_)
+            for key in keys:
+                in_order = [
+                    [each for each in some if key in each.keys] for some in (arrived, ended)
+                ]
+                self.assertEqual(*in_order, seed)
