@@ -177,6 +177,22 @@ tests:
               summary: "a has given up leadership, because its disk is slow."
               description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
 
+  - name: A gateway whose sweep keeps failing is named. One that recovers at once is not.
+    interval: 15s
+    input_series:
+      - series: 'kvtwist_sweep_failing{job="kvtwist", instance="a"}'
+        values: "1x12"
+      - series: 'kvtwist_sweep_failing{job="kvtwist", instance="b"}'
+        values: "0x10 1 1"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: SweepFails
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The gateway a cannot delete expired keys."
+              description: "Watches and mirrors miss expiries, and the database grows. `kvcli status` has the reason."
+
   - name: A disk that will be full in three hours is an alert. One that will be full in a day is none.
     interval: 1m
     input_series:

@@ -125,6 +125,15 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full in less than 4 hours."
           description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
 
+      - alert: SweepFails
+        expr: kvtwist_sweep_failing == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The gateway {{ $labels.instance }} cannot delete expired keys."
+          description: "Watches and mirrors miss expiries, and the database grows. `kvcli status` has the reason."
+
       # A node forgets the time when it restarts, so look back. Gateways and nodes in memory lack this metric.
       - alert: BackupTooOld
         expr: time() - max by (job) (max_over_time(kvtwist_backup_timestamp_seconds[26h])) > 26 * 3600

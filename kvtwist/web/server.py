@@ -58,6 +58,7 @@ _HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
+_ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/]*)/?(.*)", re.IGNORECASE)
 _SCRIPT = re.compile(rb"<script(?:\s[^>]*)?>(.*?)</script>", re.DOTALL | re.IGNORECASE)
 
 _log = Logger(namespace="kvtwist.web")
@@ -251,6 +252,10 @@ class Site(Factory):
         """Answer *request*, now or later."""
         for name, value in _HEADERS.items():
             request.setHeader(name, value)
+        request.setHeader("Date", http.datetimeToString())
+        if found := _ABSOLUTE_FORM.fullmatch(request.path):  # RFC 9112, 3.2.2
+            request.requestHeaders.setRawHeaders(b"Host", [found[1]])
+            request.path = b"/" + found[2]
         resource = self._for_all.get(request.path)
         if resource is None and request.path in self._for_this_machine:
             if not _is_from_here(request):

@@ -127,7 +127,7 @@ class DictionaryEngine:
         await self.heartbeat()
         for _ in range(count):
             self._apply({}, DELETED)
-        return self._revision
+        return range(self._revision - count + 1, self._revision + 1)
 
     async def scan(self, wanted: EntryScan) -> EntryPage:
         found: list[tuple[bytes, Entry]] = []

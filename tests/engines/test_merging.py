@@ -40,11 +40,11 @@ class MergingTests(SynchronousTestCase):
             records = {key: random.choice((None, *[StateRecord(b"7", 10)] * 3)) for key in KEYS}
             plain = Entry(write_record(StateRecord(b"7", NEW + 1)), 10)
             entries = {key: record and plain for key, record in records.items()}
-            floor, writes = random.choice((0, 10, 12, 40)), []
-            merged = MergedWrites(entries, floor, 0)
+            spare, writes = range(*random.choice(((0,), (5, 11), (8, 13), (30, 33), (9, 40)))), []
+            merged = MergedWrites(entries, spare, 0)
             while len(writes) < 12 and merged.add(write := random_write(random)):
                 writes.append(write)
-            revision = max(floor, 10) + 1
+            revision = max(spare.stop, 11)
             last = {key: 10 for key, record in records.items() if record}
             for write, answer in zip(writes, merged.answers(), strict=True):
                 answer = with_revision(answer, revision)
@@ -56,6 +56,7 @@ class MergingTests(SynchronousTestCase):
                     self.assertEqual(expected.results[at].version, provisional)
                     last[key], changes[key] = version, record and record._replace(version=version)
                     overwritten += version < revision
+                    self.assertIn(version, (*spare, revision), seed)
                 self.assertEqual(_without(answer, noted, write), _without(expected, noted, write))
                 records |= changes
             for key, record in merged.changes.items():

@@ -91,6 +91,16 @@ class SiteTests(SynchronousTestCase):
         self.assertIn("default-src 'none'", headers["content-security-policy"])
         self.assertEqual(headers["x-content-type-options"], "nosniff")
         self.assertNotIn("twisted", str(headers))
+        self.assertRegex(headers["date"], r"^\w{3}, \d\d \w{3} \d{4} [\d:]{8} gmt$")
+
+    def test_absolute_form(self):
+        """Its host counts, not the header."""
+        for target, host, status in (
+            ("http://node-1:8101/health?x=1", "node-1", 200),
+            ("HTTP://localhost:8101", "node-1", 200),
+            ("http://other.example/", "localhost", 403),
+        ):
+            self.assertEqual(Visitor(self.site).get(target, host), status, target)
 
     def test_head(self) -> None:
         """HEAD gets the headers of GET, and no body."""

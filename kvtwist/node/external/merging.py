@@ -2,11 +2,10 @@
 
 The engine stores only the last change of each key, and its version is the revision of the commit.
 But each change needs a version of its own: with a shared one, a client could overwrite the changes
-after its own by compare-and-set. So *overwritten* changes get the numbers up to a *floor*, a
-revision that the commit exceeds (`ExternalEngine.advance`). Those above the key's present revision
-are its *room*::
+after its own by compare-and-set. So *overwritten* changes get the highest of some *spare* revisions
+(`ExternalEngine.advance`). Those above the key's present revision are its *room*::
 
-    revision of the entry < overwritten changes <= floor < revision of the commit
+    revision of the entry < overwritten changes, all spare < revision of the commit
 
 An absent key has no room, because nobody knows its earlier versions.
 """
@@ -33,12 +32,12 @@ class MergedWrites:
     """:param entries: of all keys that decide what the writes do. None has expired.
 
     :ivar changes: the last record of each key; ``None`` deletes it.
-    :ivar overtaken: keys that have less room than they need, usually by another gateway's write.
+    :ivar overtaken: keys whose room another gateway's write has taken.
     """
 
-    def __init__(self, entries: Mapping[bytes, Entry | None], floor: int, now_ms: int) -> None:
+    def __init__(self, entries: Mapping[bytes, Entry | None], spare: range, now_ms: int) -> None:
         self._entries = entries
-        self._floor = floor
+        self._spare = spare
         self._now_ms = now_ms
         self._records = {key: entry and stored_record(entry) for key, entry in entries.items()}
         self._provisional = NEW  # the highest version so far
@@ -73,9 +72,9 @@ class MergedWrites:
         entry, earlier = self._entries.get(key), len(self._versions.get(key, ()))
         if not earlier:
             return True
-        if entry is None or self._records[key] is None:
+        if entry is None or self._records[key] is None or earlier > len(self._spare):
             return False
-        if earlier > self._floor - entry.revision:
+        if self._spare[-earlier] <= entry.revision:
             self.overtaken.append(key)
             return False
         return True
@@ -83,9 +82,9 @@ class MergedWrites:
     def answers(self) -> list[WriteAnswer]:
         """Of the added writes. Only the versions of the last changes still need `with_revision`."""
         real = {
-            version: self._floor - back
+            version: self._spare[-back]
             for writes in self._versions.values()
-            for back, versions in enumerate(reversed(writes[:-1]))
+            for back, versions in enumerate(reversed(writes[:-1]), 1)
             for version in versions
         }
         if not real:

@@ -164,21 +164,21 @@ class ExternalWrites:
         if advancing is None or has_claim:
             advancing = succeed(await self._advance(self._in_time(writes)))
         entries = await self._read(self._in_time(writes))
-        floor = await advancing
+        spare = await advancing
         writes = self._in_time(writes)
-        if writes and not await self._commit(writes, entries, floor, has_claim):
+        if writes and not await self._commit(writes, entries, spare, has_claim):
             claims.note_rivals(keys)
             for each in writes:
                 each.conflicts, each.is_doubtful = each.conflicts + 1, True
             longest = backoff(writes[0].conflicts - 1, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             await deferLater(self._reactor, longest * self._random())
 
-    async def _advance(self, writes: Sequence[QueuedWrite]) -> int:
-        """The floor for *writes*."""
+    async def _advance(self, writes: Sequence[QueuedWrite]) -> range:
+        """The spare revisions for *writes*."""
         if len(writes) > 1 and (count := room_wanted(each.write for each in writes)):
             with suppress(KvtwistError):  # the commit reports it
                 return await self._engine.advance(count)
-        return 0
+        return range(0)
 
     async def _read(self, writes: Sequence[QueuedWrite]) -> Entries:
         """The entries that *writes* need. It ends those whose sessions know an answer."""
@@ -196,13 +196,13 @@ class ExternalWrites:
         return {key: entries[DATA + key] for key in keys}
 
     async def _commit(
-        self, writes: Sequence[QueuedWrite], found: Entries, floor: int, has_claim: bool
+        self, writes: Sequence[QueuedWrite], found: Entries, spare: range, has_claim: bool
     ) -> bool:
         """Carry out the first of *writes*. Return false if the entries have changed."""
         now_ms, is_contended = self._now_ms(), len(writes) > 1 or writes[0].conflicts > 0
         if (entries := await self._without_expired(found, now_ms)) is None:
             return False
-        merged = MergedWrites(entries, floor, now_ms)
+        merged = MergedWrites(entries, spare, now_ms)
         count = sum(1 for _ in takewhile(merged.add, (each.write for each in writes)))
         self._claims.note_rivals(merged.overtaken)
         writes, answers = writes[:count], merged.answers()

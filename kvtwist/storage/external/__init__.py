@@ -163,9 +163,9 @@ class ExternalEngine(Protocol):
         :raises OutcomeUnknown: when nobody can say whether it was done.
         """
 
-    async def advance(self, count: int) -> int:
-        """Use up about *count* revisions, and return the last. It is higher than those of all
-        writes that were answered before, and lower than those of all that begin afterwards."""
+    async def advance(self, count: int) -> range:
+        """About *count* revisions, which are higher than those of all writes that were answered
+        before, and lower than those of all that begin afterwards. Others may have them, too."""
 
     async def scan(self, wanted: EntryScan) -> EntryPage:
         """The first entries of some ranges."""

@@ -99,7 +99,7 @@ class Etcd:
             self._no_space = str(error)
             raise unknown_outcome(error) from None
 
-    async def advance(self, count: int) -> int:
+    async def advance(self, count: int) -> range:
         return await self._spacers.advance(count)
 
     async def delete(self, start: bytes, end: bytes) -> None:

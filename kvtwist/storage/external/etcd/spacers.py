@@ -29,7 +29,7 @@ class Spacers:
         self._epochs = epochs
         self._turns = Semaphore(IN_FLIGHT_MAX)
 
-    async def advance(self, count: int) -> int:
+    async def advance(self, count: int) -> range:
         """`kvtwist.storage.external.ExternalEngine.advance`. Other writes meanwhile count, too."""
         await self._epochs.enter()
         reached: list[int] = []
@@ -46,7 +46,7 @@ class Spacers:
         await gatherResults([Deferred.fromCoroutine(send(number)) for number in range(count)])
         if errors:
             raise errors[0]
-        return max(reached)
+        return range(min(reached), max(reached) + 1)[-count:]
 
     async def _checked(self) -> int:
         """It notices a restore, and then has a revision far above the lost ones."""

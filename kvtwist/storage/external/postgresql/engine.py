@@ -182,8 +182,13 @@ class Postgresql:
                 await self._change_id(_NEW_WRITER)
         raise _unavailable("it loses the row of this gateway")
 
-    async def advance(self, count: int) -> int:
-        """Revisions are microseconds, so one write uses up hundreds, unless the clock is behind."""
+    async def advance(self, count: int) -> range:
+        """Revisions are microseconds, so one write passes them all, unless the clock is behind."""
+        sql = f"SELECT greatest({schema.NOW} - $1, max(revision)) FROM kvtwist_writer"
+        [[earlier]] = await self._run(sql, count)
+        return range(earlier + 1, await self._write_nothing() + 1)[-count:]
+
+    async def _write_nothing(self) -> int:
         try:
             return await self.write(Transaction({}, {})) or 0
         except OutcomeUnknown as error:
@@ -251,7 +256,7 @@ class Postgresql:
         )
 
     async def heartbeat(self) -> None:
-        await self.advance(1)
+        await self._write_nothing()
         if self._write_count >= WRITES_PER_ID:
             await self._change_id(_NEW_ID, self._writer)
 
