@@ -10,8 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Increment, Put
 from kvtwist.errors import KvtwistError, TooLarge, VersionMismatch
-from kvtwist.node.external.claims import CLAIM, CLAIM_MS, Claims
-from kvtwist.storage.external import DATA
+from kvtwist.node.external.claims import CLAIM_MS, Claims
+from kvtwist.storage.external import CLAIM, DATA, LeaseEnded
 from kvtwist.storage.external.grouping import GroupedEngine, never
 from tests.cluster import CLIENT_IP
 from tests.engines.gateways import Gateways
@@ -28,7 +28,7 @@ class Distant:
 
     def __init__(self, engine, host):
         self._engine, self._host, self._random = engine, host, Random(0)
-        self.sent, self.thawed = [], 0.0
+        self.sent, self.thawed, self.ended_lease, self.spare_count = [], 0.0, None, 0
 
     def __getattr__(self, name):
         return getattr(self._engine, name)
@@ -37,6 +37,7 @@ class Distant:
         return await self._slowly(len(keys), self._engine.read, keys, is_stale)
 
     async def advance(self, count):
+        self.spare_count += count
         return await self._slowly(count, self._engine.advance, count)
 
     async def write(self, transaction):
@@ -44,6 +45,8 @@ class Distant:
         self.sent += [self._host.seconds()] * bool(data)
         if any(new and new.data.startswith(b"refused") for new in data):
             raise TooLarge("not this one")
+        if any(new and new.lease == self.ended_lease for new in transaction.changes.values()):
+            raise LeaseEnded("its entries are not swept yet")
         return await self._slowly(len(transaction.changes), self._engine.write, transaction)
 
     async def _slowly(self, count, method, *arguments):
@@ -110,6 +113,37 @@ class RateTests(HotKeyCase):
 
         one = self.rate((1, 0), call)
         self.assertGreater(self.rate((64, 0), call), 4 * one)
+
+    def test_many_warm_keys(self):
+        """Puts have no conditions, so gateways need not take turns."""
+        random = Random(0)
+        cold, warm = (
+            self.rate((64, 64), lambda c, n=count: c.put(f"{random.randrange(n)}", ""))
+            for count in (10**6, 64)
+        )
+        self.assertGreater(warm, cold / 2)
+
+    def test_large_values(self):
+        one, many = (self.rate((n, 0), lambda c: c.put("hot", bytes(140_000))) for n in (1, 32))
+        self.assertGreater(many, one)
+
+    def test_deletions_waste_no_revisions(self):
+        async def call(client):
+            await client.put("hot", "")
+            await client.delete("hot")
+
+        self.wait(gatherResults([Deferred.fromCoroutine(call(self.clients[0])) for _ in range(64)]))
+        self.assertLess(self.engine.spare_count, 200)
+
+    def test_a_session_that_has_half_ended(self):
+        """PostgreSQL refuses its writes before it deletes its entries."""
+        stale = self.gateways.client(1)
+        self.wait(stale.increment("hot"))
+        self.engine.ended_lease = self.dictionary._lease_count
+        one = self.rate((1, 0), lambda client: client.increment("hot"))
+        failing = stale.increment("hot")
+        self.assertGreater(self.rate((16, 0), lambda client: client.increment("hot")), one)
+        self.assertRaises(KvtwistError, self.wait, failing)
 
     def test_other_keys_do_not_wait(self):
         crowd = [client.increment("hot") for client in self.clients * 100]

@@ -14,24 +14,25 @@ later claim replaces it, or that gateways of 0.3.0 ignore it. ::
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvtwist.errors import EngineUnavailable, OutcomeUnknown
-from kvtwist.storage.external import NewEntry, Transaction
+from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
+from kvtwist.storage.external import CLAIM, NewEntry, Transaction
 from kvtwist.storage.external.grouping import GroupedEngine, IsLate
 
-CLAIM: Final = b"kvtwist/claim"
 CLAIM_MS: Final = 1000
 POLL_SECONDS: Final = 0.01
 RIVAL_SECONDS: Final = 2.0
 """A key has rivals for so long after a sign of them."""
 LOOK_EVERY: Final = 4
 BUSY_SECONDS: Final = 0.5
-"""A blind put never loses, so it would notice no rival. Hence each `LOOK_EVERY`-th lone write of a
+"""A blind put never loses, so it would notice no rival. Hence each `LOOK_EVERY`-th round of a
 key within this time looks for a claim."""
 
 _HEAD: Final = Struct(">QQ")
@@ -62,13 +63,20 @@ class Claims:
             self._rivals_until = {k: end for k, end in self._rivals_until.items() if end > now}
         return any(key in self._rivals_until for key in keys)
 
-    def is_time_to_look(self, keys: Sequence[bytes]) -> bool:
-        """Count a lone write."""
+    def look_out(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+        """For a round without rivals, which does not wait for it."""
         is_time = False
         for key in keys:
             count = self._counts[key] = self._counts.get(key, 0) + 1
             is_time |= count % LOOK_EVERY == 0
-        return is_time
+        if is_time:
+            Deferred.fromCoroutine(self._look(keys, is_late))
+
+    async def _look(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+        with suppress(KvtwistError):
+            (entry,) = await self._engine.read([CLAIM], True, is_late)
+            if entry is not None and self._concerns(entry.data, keys):
+                self.note_rivals(keys)
 
     async def give_way(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """Wait for the end of another gateway's claim to one of *keys*, not for the next one."""

@@ -29,7 +29,15 @@ class QueuedWrite:
     :ivar company_max: the most writes in its round.
     """
 
-    __slots__ = ("company_max", "conflicts", "is_doubtful", "keys", "requests", "write")
+    __slots__ = (
+        "company_max",
+        "conflicts",
+        "has_lost_lease",
+        "is_doubtful",
+        "keys",
+        "requests",
+        "write",
+    )
 
     def __init__(self, write: Write, is_doubtful: bool) -> None:
         self.write = write
@@ -38,6 +46,7 @@ class QueuedWrite:
         self.requests: list[tuple[Deferred[Answer], Callable[[], bool]]] = []
         self.is_doubtful = is_doubtful
         self.conflicts = 0
+        self.has_lost_lease = False
         self.company_max = PARTS_MAX
 
     def is_late(self) -> bool:

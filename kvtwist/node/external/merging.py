@@ -55,8 +55,9 @@ class MergedWrites:
             versions.setdefault(key, []).append(version)
         outcomes = answer.results if isinstance(answer, Written) else answer.failures
         size_bytes = self._size_bytes + min(value_bytes(outcomes), FOUND_BYTES_MAX)
-        size_bytes += sum(len(record.value) for record in changes.values() if record)
-        if self._answers and (size_bytes > BYTES_MAX or not all(map(self._has_room, versions))):
+        size_bytes += _bytes_of(changes.values()) - _bytes_of(map(self.changes.get, changes))
+        is_full = size_bytes > max(BYTES_MAX, self._size_bytes)
+        if self._answers and (is_full or not all(map(self._has_room, versions))):
             return False
         for key, own in versions.items():
             self._versions.setdefault(key, []).append(own)
@@ -92,12 +93,19 @@ class MergedWrites:
         return [_with_versions(each, lambda new: real.get(new, new)) for each in self._answers]
 
 
+def _bytes_of(records: Iterable[StateRecord | None]) -> int:
+    return sum(len(record.value) for record in records if record)
+
+
 def room_wanted(writes: Iterable[Write]) -> int:
     """An estimate. Of the writes that expect a version of a key, one at most changes it."""
-    counts, expected = Counter[bytes](), set[bytes]()
+    counts, expected, deleted = Counter[bytes](), set[bytes](), set[bytes]()
     for write in writes:
         changing = [each for each in write.operations if isinstance(each, Put | Delete | Increment)]
         keys = {each.key for each in changing}
+        if keys & deleted:  # the commit ends before it
+            break
+        deleted |= {each.key for each in changing if isinstance(each, Delete)}
         checked = {each.key for each in write.conditions}
         checked |= {each.key for each in changing if getattr(each, "version", None) is not None}
         counts.update(keys - checked)

@@ -84,7 +84,9 @@ class Upkeep:
                 if self.sweep_trouble:
                     _log.info("expired keys are deleted again")
                 self._sweep_failures, self.sweep_trouble = 0, ""
-        except KvtwistError as error:
+        except Exception as error:  # a bug must not end the sweeps, or go unnoticed
+            if not isinstance(error, KvtwistError) and not self._sweep_failures:
+                _log.failure("a bug: a sweep has failed")
             self._sweep_failures = 0 if self.trouble else self._sweep_failures + 1
             if self._sweep_failures >= SWEEP_FAILURES_MIN and self._is_running:
                 trouble = f"expired keys are not deleted, so watchers miss their expiry: {error}"

@@ -34,7 +34,7 @@ from kvtwist.core.state.outcomes import without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, StateRecord
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused
-from kvtwist.node.external.claims import CLAIM, Claims
+from kvtwist.node.external.claims import Claims
 from kvtwist.node.external.expiry import ExpiredEntries
 from kvtwist.node.external.leases import RecordLeases
 from kvtwist.node.external.lines import Lines, QueuedWrite, Round
@@ -44,6 +44,7 @@ from kvtwist.node.external.sessions import ExternalSessions, known_answer, remem
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.storage.external import (
     ABSENT,
+    CLAIM,
     DATA,
     NO_LEASE,
     Entry,
@@ -57,8 +58,10 @@ PAUSE_SECONDS: Final = 0.002
 """The longest pause after the first conflict. It doubles up to `PAUSE_SECONDS_MAX`, which is short
 because the rivals are few: one round at each gateway."""
 PAUSE_SECONDS_MAX: Final = 0.01
+CROWD: Final = 8
+"""A round with so many writes claims its keys if they have rivals."""
 CONFLICTS_MAX: Final = 2
-"""After so many, a lone write claims its keys, too."""
+"""After so many, a smaller one does, too."""
 
 Entries: TypeAlias = dict[bytes, Entry | None]
 
@@ -124,14 +127,23 @@ class ExternalWrites:
 
     def _ended(self, failure: Failure | None, round_: Round) -> None:
         writes = [each for each in round_.writes if each.requests]
-        if failure is not None and len(writes) > 1 and failure.check(Refused):
-            for each in writes:  # one of them is the reason, or their number
-                each.company_max = (len(writes) + 1) // 2
-        elif failure is not None and not failure.check(TooLate):
-            for each in writes:
-                self._end(each, failure)
+        if failure is not None and not failure.check(TooLate):
+            self._fail(writes, failure)
         self._lines.release(round_.keys)
         self._start(round_.keys)
+
+    def _fail(self, writes: Sequence[QueuedWrite], failure: Failure) -> None:
+        """One write of many may be the reason, or their number. So smaller rounds try again."""
+        is_lease = bool(failure.check(LeaseEnded))
+        if is_lease:
+            self._leases.forget()
+        for each in writes:
+            if len(writes) > 1 and (is_lease or failure.check(Refused)):
+                each.company_max = (len(writes) + 1) // 2
+            elif is_lease and not each.has_lost_lease:  # of a record, or a session that is gone
+                each.has_lost_lease = each.is_doubtful = True
+            else:
+                self._end(each, failure)
 
     def _end(self, queued: QueuedWrite, result: Answer | Failure) -> None:
         self._lines.remove(queued)
@@ -152,17 +164,19 @@ class ExternalWrites:
     async def _run(self, round_: Round) -> None:
         if not (writes := self._in_time(round_.writes)):
             return
+        if len(writes) < CROWD and all(_is_blind(each.write) for each in writes):
+            writes = writes[:1]  # alone it needs no read, and cannot lose
         claims, keys, is_late = self._claims, round_.keys, partial(_are_late, writes)
-        had_rivals, is_crowd = claims.has_rivals(keys), len(writes) > 1
-        # Without rivals it saves time to read meanwhile. With them, the read must come last.
-        advancing = None if had_rivals else Deferred.fromCoroutine(self._advance(writes))
-        if had_rivals or is_crowd or claims.is_time_to_look(keys):
+        must_claim = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
+        if has_rivals := claims.has_rivals(keys):
             await claims.give_way(keys, is_late)
-        has_claim = claims.has_rivals(keys) and (is_crowd or writes[0].conflicts >= CONFLICTS_MAX)
-        if has_claim:
+        else:
+            claims.look_out(keys, is_late)
+        if has_claim := has_rivals and must_claim:
             await claims.claim(keys, is_late)
-        if advancing is None or has_claim:
-            advancing = succeed(await self._advance(self._in_time(writes)))
+        advancing = Deferred.fromCoroutine(self._advance(self._in_time(writes)))
+        if has_rivals:  # the shorter the time between read and commit, the better its chance
+            advancing = succeed(await advancing)
         entries = await self._read(self._in_time(writes))
         spare = await advancing
         writes = self._in_time(writes)
@@ -212,7 +226,7 @@ class ExternalWrites:
         try:
             for key, record in merged.changes.items():
                 transaction.changes[DATA + key] = record and await self._new_entry(record, now_ms)
-            revision = await self._send(transaction, partial(_are_late, writes), is_contended)
+            revision = await self._send(transaction, partial(_is_one_late, writes), is_contended)
         except OutcomeUnknown as error:  # not of the writes that were left for the next round
             for each in writes:
                 self._end(each, Failure(error))
@@ -236,11 +250,7 @@ class ExternalWrites:
     ) -> int | None:
         if not transaction.changes:  # the read was its moment
             return max(transaction.revisions.values(), default=0) + 1
-        try:
-            return await self._engine.write(transaction, is_late, is_contended)
-        except LeaseEnded:
-            self._leases.forget()
-            return None
+        return await self._engine.write(transaction, is_late, is_contended)
 
     async def _new_entry(self, record: StateRecord, now_ms: int) -> NewEntry:
         lease = NO_LEASE
@@ -264,16 +274,24 @@ def _transaction(
 
 def _needed_keys(writes: Sequence[QueuedWrite]) -> list[bytes]:
     """The keys whose entries decide what *writes* do. An ordinary put alone needs none."""
-    if len(writes) == 1:
-        match writes[0].write:
-            case Write(operations=(Put(version=None, ttl_ms=ttl_ms),), conditions=()):
-                if ttl_ms != KEEP_TTL:
-                    return []
+    if len(writes) == 1 and _is_blind(writes[0].write):
+        return []
     return [*dict.fromkeys(key for each in writes for key in each.keys)]
+
+
+def _is_blind(write: Write) -> bool:
+    match write:
+        case Write(operations=(Put(version=None, ttl_ms=ttl_ms),), conditions=()):
+            return ttl_ms != KEEP_TTL
+    return False
 
 
 def _are_late(writes: Sequence[QueuedWrite]) -> bool:
     return all(each.is_late() for each in writes)
+
+
+def _is_one_late(writes: Sequence[QueuedWrite]) -> bool:
+    return any(each.is_late() for each in writes)
 
 
 def _as_write(command: Write | SinglePut) -> Write:

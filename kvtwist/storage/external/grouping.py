@@ -23,7 +23,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.errors import EngineUnavailable, Refused
-from kvtwist.storage.external import Entry, ExternalEngine, LeaseEnded, Transaction
+from kvtwist.storage.external import CLAIM, Entry, ExternalEngine, LeaseEnded, Transaction
 
 PARTS_MAX: Final = 120
 """etcd allows 128 conditions, and as many changes or reads, in one transaction. The engine needs a
@@ -209,7 +209,7 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
     while waiting:
         transaction = waiting[0].item
         revisions, changes = transaction.revisions, transaction.changes
-        keys = {*revisions, *changes}
+        keys = {*revisions, *changes} - {CLAIM}
         parts += max(len(revisions) + len(transaction.at_most), len(changes))
         size_bytes += 2 * sum(map(len, keys))
         for each in changes.values():

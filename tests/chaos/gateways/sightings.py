@@ -35,7 +35,8 @@ def _out_of_order(changes: Iterable[Change]) -> Iterator[str]:
 
 def _missed(changes: Iterable[Change], operations: Sequence[Operation]) -> Iterator[str]:
     """A change shares its commit with the next one that was seen only if that had begun before
-    this one's answer."""
+    this one's answer, and no get has found this one."""
+    found = {(e.key, e.answer.version) for e in operations if e.kind is Kind.GET and e.answer}
     seen = sorted({(change.key, change.version, change.value) for change in changes})
     began = {(e.key, e.answer.version): e.invoked for e in operations if e.is_change and e.answer}
     for each in reversed(operations):  # of an unknown increment, the first is the mildest guess
@@ -47,7 +48,9 @@ def _missed(changes: Iterable[Change], operations: Sequence[Operation]) -> Itera
             key, version, value = seen[at] if at < len(seen) else (None, 0, b"")
             guesses = (began.get((key, what)) for what in (version, value, None))
             invoked = next((guess for guess in guesses if guess is not None), None)
-            if key != each.key or invoked is None or invoked > each.returned:
+            is_shared = key == each.key and invoked is not None and invoked <= each.returned
+            was_found = (key, each.answer.version) in found and version != each.answer.version
+            if was_found or not is_shared:
                 yield f"it missed version {each.answer.version} of {each.key!r}"
 
 

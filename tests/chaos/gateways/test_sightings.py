@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client.watch import Change
 from tests.chaos.gateways.sightings import wrong_with_watch
 from tests.linearizability.history import Kind, Outcome
-from tests.linearizability.written import KEY, ended, put, removed, unknown
+from tests.linearizability.written import KEY, ended, got, put, removed, unknown
 
 HISTORY = [
     put("a", (1, 2), b"one", 1),
@@ -42,6 +42,9 @@ class SightingsTests(SynchronousTestCase):
             history = [HISTORY[0], later]
             self.assertEqual(wrong_with_watch([saw(b"two", 2)], history, {KEY}), [])
             (wrong,) = wrong_with_watch([], history, {KEY})
+            self.assertIn("missed version 1", wrong)
+            history.append(got("c", (1, 2), 1, b"one"))
+            (wrong,) = wrong_with_watch([saw(b"two", 2)], history, {KEY})
             self.assertIn("missed version 1", wrong)
 
     def test_out_of_order(self) -> None:
