@@ -3,7 +3,7 @@
 The keys come from a generated backup of 64 partitions, which is restored into 16. Values are 100
 random bytes. A scan reads 100 keys. Each figure is of one run.
 
-With --engine, a gateway puts the keys, each with a TTL of two weeks, so they share a few leases.
+With --engine, a gateway puts the keys, each with a TTL of two weeks.
 """
 
 from __future__ import annotations

@@ -112,6 +112,9 @@ class Follower:
 
     async def _scan(self) -> bytes | None:
         """Replace the copy. Returns the cursor."""
+        if isinstance(self.error, Unavailable):  # scans can work while a gateway's watches do not
+            async with self._client.watch(self._prefix, after=None, helper_keys=True):
+                pass
         scan = self._client.scan(self._prefix, helper_keys=self._helper_keys)
         values, versions = {}, {}
         async for item in scan:

@@ -117,6 +117,39 @@ class ChangesTests(SynchronousTestCase):
         self.wait(3)
         self.failureResultOf(reading, EngineUnavailable)
 
+    def test_dead_connection(self):
+        """It brings nothing, although the member works."""
+        reading = Deferred.fromCoroutine(self.etcd.changes(1))
+        self.wait(3)
+        self.failureResultOf(reading, EngineUnavailable)
+
+    def test_a_failure_after_a_large_revision(self):
+        reading = self.watch(1)
+        self.send(events(put(1), *deletions(2, LARGE_CHANGES + 1)))
+        self.successResultOf(reading)
+        self.pulse, reading = None, self.watch(2)
+        self.wait(3)
+        self.failureResultOf(reading, EngineUnavailable)
+
+    def test_far_behind(self):
+        """It asks for fragments, unless etcd takes long to cut them."""
+
+        def has_fragments():
+            return b"fragment" in self.connections[-1].transport.write.call_args.args[0]
+
+        self.etcd._epochs.read = mock.AsyncMock(return_value=([], Timeline(), 900))
+        reading, (first, second) = self.watch(1), deletions(2, 2)
+        self.send(chunk({"result": {"fragment": True, "events": [put(1), first]}}))
+        self.assertNoResult(reading)
+        self.send(events(second))
+        self.assertEqual(len(self.successResultOf(reading).revisions[1][1]), 2)
+        reading = self.watch(1)
+        self.assertTrue(has_fragments())
+        self.wait(3)
+        self.assertFalse(has_fragments())
+        self.send(HEAD + events(put(1), put(2)))
+        self.assertEqual(len(self.successResultOf(reading).revisions), 2)
+
     def test_no_heartbeats(self):
         self.pulse, reading = 1, self.watch(1)
         self.send(events(put(1)))

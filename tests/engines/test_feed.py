@@ -55,13 +55,13 @@ class StallTests(FeedCase):
         """Reads and writes work all the time. Within 12 s, everybody knows; nothing is lost."""
         mirror = self.result(self.client.mirror("key-"))
         (changes, errors), (_, idle_errors) = self.watch("key-"), self.watch("idle")
-        self.changes, keys, in_sync = stalled, [b"key-%d" % n for n in range(60)], []
+        self.changes, keys, in_sync = stalled, [b"key-%d" % n for n in range(100)], []
         for key in keys:
             self.result(self.client.put(key, ""))
             self.network.run(0.2)
             in_sync.append(mirror.is_in_sync)
         self.assertEqual(({*errors}, {*idle_errors}), ({Unavailable}, {Unavailable}))
-        self.assertIn(False, in_sync)
+        self.assertEqual({*in_sync[60:]}, {False})
         self.changes = self.real_changes
         self.network.run(5)
         errors.clear()

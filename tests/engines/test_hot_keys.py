@@ -121,7 +121,7 @@ class RateTests(HotKeyCase):
             self.rate((64, 64), lambda c, n=count: c.put(f"{random.randrange(n)}", ""))
             for count in (10**6, 64)
         )
-        self.assertGreater(warm, cold / 2)
+        self.assertGreater(warm, 0.7 * cold)
 
     def test_large_values(self):
         one, many = (self.rate((n, 0), lambda c: c.put("hot", bytes(140_000))) for n in (1, 32))
@@ -132,8 +132,8 @@ class RateTests(HotKeyCase):
             await client.put("hot", "")
             await client.delete("hot")
 
-        self.wait(gatherResults([Deferred.fromCoroutine(call(self.clients[0])) for _ in range(64)]))
-        self.assertLess(self.engine.spare_count, 200)
+        self.rate((32, 0), call)
+        self.assertLess(self.engine.spare_count, 1.25 * len(self.results))
 
     def test_a_session_that_has_half_ended(self):
         """PostgreSQL refuses its writes before it deletes its entries."""

@@ -144,6 +144,7 @@ class WorkTests(EngineCase):
     async def check_requests(self, engine):
         async with self.at_most(50):
             await engine.heartbeat()
+            self.assertEqual(len(await engine.advance(50)), 50)
             await engine.renew(await engine.lease(3600, True))
         async with self.at_most(100):
             first = await self.write_some(engine, 1)

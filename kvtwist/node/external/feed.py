@@ -89,7 +89,7 @@ class ChangeFeed:
         :raises Forgotten: when they are gone.
         :raises Unavailable: when the feed is stalled.
         """
-        self._want()
+        self.want()
         if is_known and first == self._dropped:
             return [(first, ()), *self._known[:REVISIONS_PER_READ]]
         at = bisect_left(self._known, first, key=lambda each: each[0])
@@ -117,13 +117,16 @@ class ChangeFeed:
 
         :raises Unavailable: when it is stalled.
         """
-        self._want()
+        self.want()
         waiting: Deferred[int] = Deferred(self._wake)
         self._waiting[waiting] = prefix, revision
         return waiting
 
-    def _want(self) -> None:
-        """A watcher is here. Also one that is refused keeps the feed polling."""
+    def want(self) -> None:
+        """A watcher is here. Also one that is refused keeps the feed polling.
+
+        :raises Unavailable: when it is stalled.
+        """
         if self._is_stopped:
             raise Unavailable("this gateway is stopping")
         self._wanted_seconds = self._reactor.seconds()

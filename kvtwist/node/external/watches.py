@@ -39,6 +39,7 @@ class GatewayWatches:
     def __init__(self, reactor: Any, engine: GroupedEngine, feed: ChangeFeed, is_on: bool) -> None:
         self._engine = engine
         self._is_on = is_on
+        self._feed = feed
         self._source = _FeedSource(feed)
         self._turns = Turns(reactor, self._source)
 
@@ -56,6 +57,7 @@ class GatewayWatches:
         return Parked(Deferred.fromCoroutine(work))
 
     async def _begin(self) -> Arguments:
+        self._feed.want()
         try:
             return watch_answer([], {0: await self._engine.revision() | WHOLE}, [])
         except CancelledError:

@@ -173,7 +173,7 @@ class ExternalEngine(Protocol):
         """The first entries of some ranges."""
 
     async def count(self, start: bytes, end: bytes) -> int:
-        """The number of keys in a range."""
+        """The number of keys in a range. A large one may be an estimate."""
 
     async def delete(self, start: bytes, end: bytes) -> None:
         """Delete a range. It need not be atomic."""

@@ -2,7 +2,9 @@
 
 The end of a lease is one revision, and so is ``etcdctl del --prefix``. It may have any size:
 
-* The watch has no ``fragment``: etcd's time to cut an answer is quadratic in its events.
+* etcd's time to cut an answer into fragments is quadratic in its events. But a whole one takes it
+  seven times the size of its values. So only a watch that is far behind asks for fragments, and
+  does without if etcd falls silent.
 * etcd is silent while it encodes an answer. A member that answers other requests gets more time.
 * A large revision is read once, although the next page begins with it.
 * One that is too large counts as compacted, with all before it.
@@ -10,14 +12,13 @@ The end of a lease is one revision, and so is ``etcdctl del --prefix``. It may h
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from twisted.logger import Logger
 
 from kvtwist.core.address import Address
 from kvtwist.core.state.changes import DELETED, EXPIRED
-from kvtwist.errors import EngineUnavailable
+from kvtwist.errors import EngineUnavailable, KvtwistError
 from kvtwist.storage.external import DATA, ChangePage, EntryChange, Forgotten
 from kvtwist.storage.external.etcd.epochs import Epochs, Timeline
 from kvtwist.storage.external.etcd.errors import Denied
@@ -29,10 +30,15 @@ REVISIONS_PER_ANSWER: Final = 1000
 """etcd sends at most so many at once."""
 LARGE_CHANGES: Final = 500
 """A revision with more is *large*."""
+FAR_REVISIONS: Final = 32
 ENCODING_SECONDS: Final = 30.0
 """For so long a member that works may owe an answer. A million events take about that."""
 
 _log = Logger(namespace="kvtwist.storage")
+
+
+class _TooManyEvents(KvtwistError):
+    """For fragments."""
 
 
 class Changes:
@@ -65,7 +71,7 @@ class Changes:
         self, first: int, known: list[EntryChange] | None
     ) -> tuple[int, WatchPage]:
         """The raw revision of *first*, and the page of a member that works."""
-        attempts_left = len(self._members.addresses)
+        attempts_left, may_fragment = len(self._members.addresses), True
         while True:
             if first <= self._unreadable:
                 raise Forgotten(f"the changes since revision {first} are too many for a watch")
@@ -74,9 +80,12 @@ class Changes:
             if raw is None or not 0 < raw <= current:
                 raise Forgotten(f"etcd has no revision {first}")
             member, page = self._members.addresses[0], WatchPage(raw, known)
+            is_fragmented = may_fragment and current - raw > FAR_REVISIONS
             try:
-                await self._watch(member, page, raw if known is None else raw + 1)
+                await self._watch(member, page, raw if known is None else raw + 1, is_fragmented)
                 return raw, page
+            except _TooManyEvents:
+                may_fragment = False
             except Unreadable as error:
                 self._give_up(timeline, error)
                 raise
@@ -92,30 +101,40 @@ class Changes:
             self._unreadable = revision
             _log.warn("{why}: watches from before that get Compacted", why=str(error))
 
-    async def _watch(self, member: Address, page: WatchPage, start: int) -> None:
-        wanted = {"create_request": span(DATA, OWN_END, start_revision=str(start))}
-        is_busy = partial(self._is_encoding, member, page)
+    async def _watch(
+        self, member: Address, page: WatchPage, start: int, is_fragmented: bool
+    ) -> None:
+        is_quiet = False
+
+        async def is_encoding(silent_seconds: float) -> bool:
+            """If that has lasted too long, the page fails."""
+            nonlocal is_quiet
+            is_quiet = page.is_created and not await self._owes_heartbeat(member, page)
+            if is_quiet or not page.is_created:
+                return False
+            if is_fragmented:
+                page.error = _TooManyEvents()
+            elif silent_seconds >= ENCODING_SECONDS:
+                page.error = Unreadable(page.last, "etcd takes too long to send its changes")
+            return page.error is None
+
+        options = {"fragment": True} if is_fragmented else {}
+        wanted = {"create_request": span(DATA, OWN_END, start_revision=str(start), **options)}
         try:
-            await self._members.stream(member, "watch", wanted, page.take, is_busy)
+            await self._members.stream(member, "watch", wanted, page.take, is_encoding)
         except EngineUnavailable:
-            if not (page.is_whole or page.error):  # otherwise nothing later was written
+            if not (is_quiet or page.error):
                 raise
         if page.error is not None:
             raise page.error
-        if not page.is_whole:
+        if not page.is_whole or (len(page.revisions) == 1 and not is_quiet):
             raise EngineUnavailable("etcd has ended a watch")
 
-    async def _is_encoding(self, member: Address, page: WatchPage, silent_seconds: float) -> bool:
-        """Whether it works, and has a heartbeat that the watch has not brought yet. If that has
-        lasted too long, the page fails."""
+    async def _owes_heartbeat(self, member: Address, page: WatchPage) -> bool:
         # Not linearizable: writes wait while etcd collects the events, and such a read with them.
         wanted = {"key": text(PULSE), "serializable": True}
-        pulses = (await self._members.ask_member(member, "kv/range", wanted)).get("kvs")
-        if not pulses or int(pulses[0]["mod_revision"]) <= page.last:
-            return False
-        if silent_seconds >= ENCODING_SECONDS:
-            page.error = Unreadable(page.last, "etcd takes too long to send its changes")
-        return page.error is None
+        pulses = (await self._members.ask_member(member, "kv/range", wanted)).get("kvs", ())
+        return any(int(each["mod_revision"]) > page.last for each in pulses)
 
 
 def _of_data(changes: list[EntryChange]) -> list[EntryChange]:

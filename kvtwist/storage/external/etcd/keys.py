@@ -25,14 +25,15 @@ class KeyReads:
     async def read(self, keys: Sequence[bytes], is_stale: bool) -> list[Entry | None]:
         options = {"serializable": True} if is_stale else {}
         ranges = [{"key": text(key), **options} for key in keys]
+        count = min(len(ranges), self._keys_max) or 1
         for _ in range(ATTEMPTS_MAX):
-            count = min(len(ranges), self._keys_max)
             try:
-                return await self._read(ranges, self._keys_max)
-            except TooLarge:
-                if count <= 1:
+                return await self._read(ranges, count)
+            except TooLarge as error:
+                if not (count := count // 2):
                     raise
-                self._keys_max = min(self._keys_max, count // 2)
+                if "--max-txn-ops" in str(error):  # otherwise only these values are large
+                    self._keys_max = min(self._keys_max, count)
             except Forgotten:  # also at another member that lags behind the first one
                 pass
         raise EngineUnavailable("etcd interrupts a read of many keys again and again")

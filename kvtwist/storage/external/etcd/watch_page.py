@@ -1,6 +1,6 @@
 """Parses the answers of a watch while they arrive.
 
-Each answer is a line of JSON. It has up to 1,000 whole revisions, and so can have any size. Its
+Each answer is a line of JSON. It has up to 1,000 revisions, and so can have any size. Its
 events are taken from the buffer as soon as they are whole, so one call does little work. Their
 strings are numbers and base64, which have no bracket and no brace.
 """
@@ -26,6 +26,7 @@ DATA_BYTES_MAX: Final = 8 << 10
 """Longer data is left out."""
 
 _EVENTS: Final = re.compile(rb'"events"\s*:\s*\[')
+_FRAGMENT: Final = re.compile(rb'"fragment"\s*:\s*true')
 _EVENT_END: Final = b"}},"
 
 
@@ -54,7 +55,7 @@ class WatchPage:
         self.revisions: dict[int, list[EntryChange]] = {first: known or []}
         self.last = first
         self.is_whole = known is not None
-        self.is_cut = False
+        self.is_created = self.is_cut = self._is_fragment = False
         self.error: KvtwistError | None = None
         self._size_bytes = self._last_bytes = 0
         self._is_in_events = self._is_after_events = False
@@ -77,6 +78,7 @@ class WatchPage:
         """Take a line, or its part before the events. Return whether there was one."""
         end = body.find(b"\n")
         if events := _EVENTS.search(body, 0, len(body) if end < 0 else end):
+            self._is_fragment = bool(_FRAGMENT.search(body, 0, events.start()))
             del body[: events.end()]
             self._is_in_events, self.is_whole = True, False
         elif end >= 0:
@@ -97,7 +99,8 @@ class WatchPage:
             del body[: end + 1]
         self._searched_bytes = 0 if is_last else max(0, len(body) - len(_EVENT_END))
         if is_last:
-            self._is_in_events, self._is_after_events, self.is_whole = False, True, True
+            self._is_in_events, self._is_after_events = False, True
+            self.is_whole |= not self._is_fragment
         return is_last
 
     def _add(self, events: list[Body]) -> None:
@@ -128,6 +131,8 @@ class WatchPage:
             self.error = Forgotten("etcd has compacted these revisions")
         elif result.get("canceled"):
             self.error = EngineUnavailable(f"etcd has ended a watch: {result.get('cancel_reason')}")
+        else:
+            self.is_created = True
 
 
 def _change(event: Body) -> EntryChange:
