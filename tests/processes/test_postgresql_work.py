@@ -274,6 +274,28 @@ class SweepTests(EngineCase):
             self.assertEqual(self.keys_of(1), 0)
         self.assertEqual(self.value("SELECT count(*) FROM kvtwist_expiry"), 0)
 
+    async def test_slow_deletions(self):
+        """A statement that takes too long is undone. The next ones are smaller."""
+        engine = await self.open()
+        self.add_ended(1, keys=sweep.KEYS_PER_WRITE)
+        self.admin.execute("""
+            CREATE FUNCTION slowly() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN PERFORM pg_sleep(0.008); RETURN OLD; END';
+            CREATE TRIGGER slowly BEFORE DELETE ON kvtwist_entry
+                FOR EACH ROW EXECUTE FUNCTION slowly()
+        """)
+        with self.assertRaises(KvtwistError):
+            await engine.sweep()
+        await engine.heartbeat()  # it waits until the server has ended that statement
+        await self.sweep_all(engine)
+        self.assertEqual(self.keys_of(1), 0)
+
+    async def test_overdue_lease_stays_for_late_commits(self):
+        engine = await self.open()
+        self.admin.execute("INSERT INTO kvtwist_expiry VALUES (1, 1, now() - interval '1 hour')")
+        await engine.sweep()
+        self.assertEqual(self.value("SELECT count(*) FROM kvtwist_expiry"), 1)
+
     async def test_without_pipelines(self):
         """As with a libpq before 14."""
         self.patch(pool, "_HAS_PIPELINES", False)

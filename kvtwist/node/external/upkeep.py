@@ -20,7 +20,7 @@ SILENT_SECONDS: Final = 3.0
 COUNT_PART: Final = 0.01
 """To count the keys may take this part of the time."""
 SWEEP_FAILURES_MIN: Final = 3
-"""So many in a row are reported. By then, a heartbeat has noticed an outage of the whole engine."""
+"""So many without a success are reported. Those during an outage of the engine do not count."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -40,7 +40,7 @@ class Upkeep:
         self._engine = engine
         self._records = records
         self._loops = [*map(LoopingCall, (self._check, self._count, self._sweep))]
-        self._is_running = False
+        self._is_running = self._has_logged_bug = False
         self._next_count_seconds = 0.0
         self._sweep_failures = 0
         self.trouble = self._untried = f"{name} has not written to {engine.name} yet"
@@ -85,9 +85,10 @@ class Upkeep:
                     _log.info("expired keys are deleted again")
                 self._sweep_failures, self.sweep_trouble = 0, ""
         except Exception as error:  # a bug must not end the sweeps, or go unnoticed
-            if not isinstance(error, KvtwistError) and not self._sweep_failures:
+            if not isinstance(error, KvtwistError) and not self._has_logged_bug:
+                self._has_logged_bug = True
                 _log.failure("a bug: a sweep has failed")
-            self._sweep_failures = 0 if self.trouble else self._sweep_failures + 1
+            self._sweep_failures += not self.trouble
             if self._sweep_failures >= SWEEP_FAILURES_MIN and self._is_running:
                 trouble = f"expired keys are not deleted, so watchers miss their expiry: {error}"
                 if not self.sweep_trouble:

@@ -119,6 +119,8 @@ class Postgresql:
         self._pool = pool
         self._writer = _random_id()
         self._write_count = 0  # with this id
+        self._expired_keys = sweep.Batch(sweep.KEYS_PER_WRITE)
+        self._old_changes = sweep.Batch(sweep.OLD_CHANGES_PER_ROUND)
         self._changing_id = SharedWork[None]()
 
     async def prepare(self) -> None:
@@ -223,7 +225,7 @@ class Postgresql:
 
     async def count(self, start: bytes, end: bytes) -> int:
         """Above `COUNTED_MAX` it is the server's estimate of the whole table."""
-        [[count]] = await self._run(_COUNT, start, end)
+        [[count]] = await self._run(_COUNT, start, end, seconds=LONG_SECONDS)
         return int(count)
 
     async def delete(self, start: bytes, end: bytes) -> None:
@@ -275,22 +277,23 @@ class Postgresql:
 
     async def sweep(self) -> bool:
         """One round. If it gets nowhere, others have locked what is left, so nothing waits."""
-        try:
-            await self._pool.run(sweep.TIDY, None)
-        except NoAnswer as error:
-            raise _unavailable(error) from error
-        except StatementFailed as error:
-            raise _meaning(error) from error
+        has_more = await self._expire()
+        with self._old_changes.timed():
+            await self._run(sweep.TIDY.format(rows=self._old_changes.rows), is_script=True)
+        return has_more
+
+    async def _expire(self) -> bool:
         leases = [row[0] for row in await self._run(sweep.END_LEASES)]
         if not leases:
             return False
         rows = await self._run(
             sweep.FIND_KEYS, bigints(leases), sweep.KEYS_PER_ROUND // len(leases)
         )
-        has_deleted = False
-        for at in range(0, len(rows), sweep.KEYS_PER_WRITE):
-            keys = byteas([key for (key,) in rows[at : at + sweep.KEYS_PER_WRITE]])
-            has_deleted |= await self._write(sweep.DELETE_KEYS, keys) is not None
+        has_deleted, batch = False, self._expired_keys
+        while rows:
+            keys, rows = byteas([key for (key,) in rows[: batch.rows]]), rows[batch.rows :]
+            with batch.timed():
+                has_deleted |= await self._write(sweep.DELETE_KEYS, keys) is not None
         [[empty_count, _]] = await self._run(sweep.PUT_BACK, bigints(leases))
         is_finished = empty_count == len(leases) < sweep.LEASES_PER_ROUND
         return not is_finished and (has_deleted or empty_count > 0)
@@ -312,12 +315,15 @@ class Postgresql:
         *arguments: Argument,
         is_write: bool = False,
         is_plain: bool = False,
+        is_script: bool = False,
         seconds: float = SILENT_SECONDS,
     ) -> Rows:
         """:param is_write: whether its outcome matters to a client."""
         for _ in range(ATTEMPTS_MAX):
             try:
-                return await self._pool.run(sql, arguments, seconds, is_plain)
+                return await self._pool.run(
+                    sql, None if is_script else arguments, seconds, is_plain
+                )
             except NoAnswer as error:
                 if not is_write:
                     raise _unavailable(error) from error

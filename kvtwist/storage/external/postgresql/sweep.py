@@ -17,6 +17,9 @@ alive may not have committed yet. Gateways of 0.3.0 know only 0, and leave the o
 
 from __future__ import annotations
 
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from kvtwist.storage.external.postgresql import schema
@@ -33,6 +36,26 @@ KEYS_PER_ROUND: Final = 20_000
 during ``pg_dump`` their rows, too. So one search serves many writes."""
 KEYS_PER_WRITE: Final = 500
 OLD_CHANGES_PER_ROUND: Final = 10_000
+STATEMENT_SECONDS: Final = 0.5
+
+
+class Batch:
+    """How many rows one statement deletes. Rows can have any size, and a statement that is given up
+    is undone, so it would never get further. Also, writes wait for it."""
+
+    def __init__(self, rows_max: int) -> None:
+        self.rows = self._rows_max = rows_max
+
+    @contextmanager
+    def timed(self) -> Iterator[None]:
+        """Around a statement, whether it succeeds or not."""
+        began = time.monotonic()
+        try:
+            yield
+        finally:
+            factor = STATEMENT_SECONDS / max(time.monotonic() - began, STATEMENT_SECONDS / 2)
+            self.rows = max(1, min(int(self.rows * factor), self._rows_max))
+
 
 _NO_WAIT: Final = "FOR UPDATE SKIP LOCKED"
 _OLDER_THAN: Final = "revision < (SELECT max(revision) FROM kvtwist_writer) - 1000000::bigint *"
@@ -47,7 +70,7 @@ DELETE FROM kvtwist_writer WHERE id IN (
 );
 DELETE FROM kvtwist_change WHERE revision <= (SELECT max(revision) FROM (
     SELECT revision FROM kvtwist_change WHERE {_OLDER_THAN} {HISTORY_SECONDS}
-    ORDER BY revision LIMIT {OLD_CHANGES_PER_ROUND}
+    ORDER BY revision LIMIT {{rows}}
 ) AS old);
 """
 
@@ -85,8 +108,7 @@ or other gateway can make it wait or fail. Like each write, it locks its gateway
 
 PUT_BACK: Final = f"""
 WITH taken AS (
-    SELECT lease, (SELECT lease {_OF_LEASE} LIMIT 1) IS NULL AS is_empty,
-        seconds = -2 OR ends_at < now() - interval '{LATE_SECONDS} s' AS is_old
+    SELECT lease, (SELECT lease {_OF_LEASE} LIMIT 1) IS NULL AS is_empty, seconds = -2 AS is_old
     FROM kvtwist_expiry x WHERE lease = ANY($1) AND seconds <= 0
     AND now() - ends_at > interval '0' {_NO_WAIT}
 ), deleted AS (
