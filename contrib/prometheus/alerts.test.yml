@@ -191,7 +191,7 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, severity: warning}
             exp_annotations:
               summary: "The gateway a cannot delete expired keys."
-              description: "Watches and mirrors miss expiries, and the database grows. `kvcli status` has the reason."
+              description: "Watches and mirrors wait for expiries, and the database grows. `kvcli status` has the reason."
 
   - name: A disk that will be full in three hours is an alert. One that will be full in a day is none.
     interval: 1m

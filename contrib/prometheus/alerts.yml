@@ -132,7 +132,7 @@ groups:
           severity: warning
         annotations:
           summary: "The gateway {{ $labels.instance }} cannot delete expired keys."
-          description: "Watches and mirrors miss expiries, and the database grows. `kvcli status` has the reason."
+          description: "Watches and mirrors wait for expiries, and the database grows. `kvcli status` has the reason."
 
       # A node forgets the time when it restarts, so look back. Gateways and nodes in memory lack this metric.
       - alert: BackupTooOld

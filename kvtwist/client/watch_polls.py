@@ -373,8 +373,8 @@ class Polls:
         if not isinstance(error, Unavailable):
             raise error
         outage = Unavailable(
-            f"the watch has found no leader of partition {number} within "
-            f"{self._cluster.timeout_seconds:g} s, so a majority may be missing: {error}",
+            f"the watch has found no leader of partition {number} that can serve it within "
+            f"{self._cluster.timeout_seconds:g} s: {error}",
             waiting_for=error.waiting_for,
         )
         outage.__cause__ = error

@@ -452,7 +452,7 @@ class LimitTests(EtcdCase):
         }
         (self.processes.directory / "etcd.yml").write_text(json.dumps(settings))
         self.processes.run(("etcd", "--config-file=etcd.yml"), "etcd").wait_for("ready to serve")
-        with self.assertRaisesRegex(EngineUnavailable, "set enable-grpc-gateway: true"):
+        with self.assertRaisesRegex(EngineUnavailable, "enable-grpc-gateway: true"):
             await self.engine(client.replace("http", "etcd")).prepare()
 
 

@@ -90,7 +90,9 @@ class Upkeep:
                 _log.failure("a bug: a sweep has failed")
             self._sweep_failures += not self.trouble
             if self._sweep_failures >= SWEEP_FAILURES_MIN and self._is_running:
-                trouble = f"expired keys are not deleted, so watchers miss their expiry: {error}"
+                trouble = (
+                    f"expired keys are not deleted, so watchers wait for their expiry: {error}"
+                )
                 if not self.sweep_trouble:
                     _log.warn("{trouble}", trouble=trouble)
                 self.sweep_trouble = trouble

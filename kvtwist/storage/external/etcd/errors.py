@@ -32,7 +32,7 @@ _NOT_HERE: Final = ("not supported for learner", "no leader", "not leader", "not
 """This member has done nothing, and another one may serve the request."""
 _NO_LOGIN: Final = ("user name is empty", "revision of auth store is old", "invalid auth token")
 _ADVICE: Final = {
-    404: "it has no JSON gateway: set enable-grpc-gateway: true in its configuration file",
+    404: "it has no JSON gateway there: use its client port, and enable-grpc-gateway: true",
     400: "it wants TLS: begin --engine with etcds://",
 }
 
