@@ -123,6 +123,10 @@ class RateTests(HotKeyCase):
         )
         self.assertGreater(warm, 0.7 * cold)
 
+    def test_eight_puts(self):
+        one, eight = (self.rate((n, 0), lambda client: client.put("hot", "")) for n in (1, 8))
+        self.assertGreater(eight, 1.5 * one)
+
     def test_large_values(self):
         one, many = (self.rate((n, 0), lambda c: c.put("hot", bytes(140_000))) for n in (1, 32))
         self.assertGreater(many, one)

@@ -164,11 +164,14 @@ class ExternalWrites:
     async def _run(self, round_: Round) -> None:
         if not (writes := self._in_time(round_.writes)):
             return
-        if len(writes) < CROWD and all(_is_blind(each.write) for each in writes):
+        claims, keys = self._claims, round_.keys
+        has_rivals = claims.has_rivals(keys)
+        is_few = len(writes) < (CROWD if has_rivals else CROWD // 2)
+        if is_few and all(_is_blind(each.write) for each in writes):
             writes = writes[:1]  # alone it needs no read, and cannot lose
-        claims, keys, is_late = self._claims, round_.keys, partial(_are_late, writes)
+        is_late = partial(_are_late, writes)
         must_claim = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
-        if has_rivals := claims.has_rivals(keys):
+        if has_rivals:
             await claims.give_way(keys, is_late)
         else:
             claims.look_out(keys, is_late)
