@@ -13,7 +13,7 @@ later claim replaces it, or that gateways of 0.3.0 ignore it. ::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from struct import Struct
 from typing import Any, Final
@@ -23,17 +23,18 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
-from kvtwist.storage.external import CLAIM, NewEntry, Transaction
+from kvtwist.storage.external import CLAIM, Entry, NewEntry, Transaction
 from kvtwist.storage.external.grouping import GroupedEngine, IsLate
 
 CLAIM_MS: Final = 1000
 POLL_SECONDS: Final = 0.01
 RIVAL_SECONDS: Final = 2.0
 """A key has rivals for so long after a sign of them."""
-LOOK_EVERY: Final = 4
+BUSY_ROUNDS: Final = 4
 BUSY_SECONDS: Final = 0.5
-"""A blind put never loses, so it would notice no rival. Hence each `LOOK_EVERY`-th round of a
-key within this time looks for a claim."""
+LOOK_SECONDS: Final = 0.05
+"""A blind put never loses, so it would notice no rival. Hence a gateway looks for a claim so often
+while a key is busy: while it has `BUSY_ROUNDS` within `BUSY_SECONDS`."""
 
 _HEAD: Final = Struct(">QQ")
 
@@ -51,7 +52,8 @@ class Claims:
         self._now_ms = now_ms
         self._me = int(draw * 2**53)
         self._counts: dict[bytes, int] = {}
-        self._counted_since = 0.0
+        self._busy: set[bytes] = set()
+        self._counted_since = self._looked_at = 0.0
         self._rivals_until: dict[bytes, float] = {}
 
     def note_rivals(self, keys: Sequence[bytes]) -> None:
@@ -61,36 +63,39 @@ class Claims:
         if (now := self._reactor.seconds()) > self._counted_since + BUSY_SECONDS:
             self._counts, self._counted_since = {}, now
             self._rivals_until = {k: end for k, end in self._rivals_until.items() if end > now}
-        return any(key in self._rivals_until for key in keys)
+        return not self._rivals_until.keys().isdisjoint(keys)
 
     def look_out(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """For a round without rivals, which does not wait for it."""
-        is_time = False
         for key in keys:
             count = self._counts[key] = self._counts.get(key, 0) + 1
-            is_time |= count % LOOK_EVERY == 0
-        if is_time:
-            Deferred.fromCoroutine(self._look(keys, is_late))
+            if count >= BUSY_ROUNDS:
+                self._busy.add(key)
+        if self._busy and (now := self._reactor.seconds()) >= self._looked_at + LOOK_SECONDS:
+            busy, self._busy, self._looked_at = self._busy, set(), now
+            Deferred.fromCoroutine(self._look(busy, is_late))
 
-    async def _look(self, keys: Sequence[bytes], is_late: IsLate) -> None:
+    async def _look(self, keys: Iterable[bytes], is_late: IsLate) -> None:
         with suppress(KvtwistError):
             (entry,) = await self._engine.read([CLAIM], True, is_late)
-            if entry is not None and self._concerns(entry.data, keys):
-                self.note_rivals(keys)
+            self.note_rivals(self._claimed(entry, keys))
 
     async def give_way(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """Wait for the end of another gateway's claim to one of *keys*, not for the next one."""
         (first,) = (entry,) = await self._engine.read([CLAIM], is_late=is_late)
-        while entry is not None and entry == first and self._concerns(entry.data, keys):
+        while entry == first and self._claimed(entry, keys):
             self.note_rivals(keys)
             await deferLater(self._reactor, POLL_SECONDS)
             (entry,) = await self._engine.read([CLAIM], is_late=is_late)
 
-    def _concerns(self, claim: bytes, keys: Sequence[bytes]) -> bool:
+    def _claimed(self, entry: Entry | None, keys: Iterable[bytes]) -> list[bytes]:
+        """Those that another gateway claims."""
+        claim = entry.data if entry else b""
         gateway, end_ms = _HEAD.unpack_from(claim.ljust(_HEAD.size, b"\0"))
-        claimed = {claim[at : at + 4] for at in range(_HEAD.size, len(claim), 4)}
-        is_valid = 0 < end_ms - self._now_ms() <= 2 * CLAIM_MS  # a clock may be far ahead
-        return gateway != self._me and is_valid and not claimed.isdisjoint(map(_hash, keys))
+        if gateway == self._me or not 0 < end_ms - self._now_ms() <= 2 * CLAIM_MS:
+            return []  # a clock may be far ahead
+        hashes = {claim[at : at + 4] for at in range(_HEAD.size, len(claim), 4)}
+        return [key for key in keys if _hash(key) in hashes]
 
     async def claim(self, keys: Sequence[bytes], is_late: IsLate) -> None:
         """:raises NotDone: when the engine fails."""

@@ -41,8 +41,8 @@ class QueuedWrite:
 
     def __init__(self, write: Write, is_doubtful: bool) -> None:
         self.write = write
-        keys = {each.key: None for each in (*write.conditions, *write.operations)}
-        self.keys = [*keys] or [b""]
+        keys = [each.key for each in (*write.conditions, *write.operations)]
+        self.keys = keys if len(keys) == 1 else [*dict.fromkeys(keys)] or [b""]
         self.requests: list[tuple[Deferred[Answer], Callable[[], bool]]] = []
         self.is_doubtful = is_doubtful
         self.conflicts = 0
@@ -51,7 +51,8 @@ class QueuedWrite:
 
     def is_late(self) -> bool:
         """Whether the deadlines of all its requests have passed."""
-        return all(is_late() for _, is_late in self.requests)
+        requests = self.requests
+        return requests[0][1]() if len(requests) == 1 else all(late() for _, late in requests)
 
 
 class Round(NamedTuple):
@@ -85,6 +86,9 @@ class Lines:
         after `release`."""
         if key in self._busy or key not in self._lines:
             return None
+        if len(line := self._lines[key]) == 1 and len(line[0].keys) == 1:  # most writes
+            self._busy.add(key)
+            return Round([line[0]], [key])
         taken: dict[bytes, int] = {}  # how many from each line
         writes: list[QueuedWrite] = []
         sessions: set[int] = set()

@@ -29,8 +29,8 @@ from kvtwist.core.state.answers import (
     encode_answer,
 )
 from kvtwist.core.state.commands import NO_SESSION, SinglePut, Write
-from kvtwist.core.state.operations import Put
-from kvtwist.core.state.outcomes import without_large_values
+from kvtwist.core.state.operations import Put, expiry
+from kvtwist.core.state.outcomes import Changed, without_large_values
 from kvtwist.core.state.records import KEEP_TTL, NEVER, StateRecord
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused
@@ -39,7 +39,7 @@ from kvtwist.node.external.expiry import ExpiredEntries
 from kvtwist.node.external.leases import RecordLeases
 from kvtwist.node.external.lines import Lines, QueuedWrite, Round
 from kvtwist.node.external.merging import MergedWrites, room_wanted, with_revision
-from kvtwist.node.external.record_bytes import is_expired, write_record
+from kvtwist.node.external.record_bytes import NEW, is_expired, write_record
 from kvtwist.node.external.sessions import ExternalSessions, known_answer, remember, session_keys
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.storage.external import (
@@ -62,6 +62,8 @@ CROWD: Final = 8
 """A round with so many writes claims its keys if they have rivals."""
 CONFLICTS_MAX: Final = 2
 """After so many, a smaller one does, too."""
+
+_PUT_ANSWER: Final = encode_answer(Written((Changed(NEW + 1),)))
 
 Entries: TypeAlias = dict[bytes, Entry | None]
 
@@ -126,9 +128,10 @@ class ExternalWrites:
             self._is_starting = False
 
     def _ended(self, failure: Failure | None, round_: Round) -> None:
-        writes = [each for each in round_.writes if each.requests]
-        if failure is not None and not failure.check(TooLate):
-            self._fail(writes, failure)
+        if failure is not None and failure.check(TooLate):
+            self._in_time(round_.writes)
+        elif failure is not None:
+            self._fail([each for each in round_.writes if each.requests], failure)
         self._lines.release(round_.keys)
         self._start(round_.keys)
 
@@ -162,14 +165,36 @@ class ExternalWrites:
     # -- one round --------------------------------------------------------------------------------
 
     async def _run(self, round_: Round) -> None:
-        if not (writes := self._in_time(round_.writes)):
-            return
-        claims, keys = self._claims, round_.keys
-        has_rivals = claims.has_rivals(keys)
+        writes, keys = round_
+        has_rivals = self._claims.has_rivals(keys)
         is_few = len(writes) < (CROWD if has_rivals else CROWD // 2)
         if is_few and all(_is_blind(each.write) for each in writes):
             writes = writes[:1]  # alone it needs no read, and cannot lose
-        is_late = partial(_are_late, writes)
+            if not (has_rivals or writes[0].is_doubtful):
+                await self._put(writes[0])
+                return
+        if writes := self._in_time(writes):
+            await self._read_and_commit(writes, keys, has_rivals)
+
+    async def _put(self, queued: QueuedWrite) -> None:
+        """What `_read_and_commit` would do, in a third of the time. Most writes are such puts."""
+        (put,), now_ms = queued.write.operations, self._now_ms()
+        assert isinstance(put, Put)
+        self._claims.look_out(queued.keys, queued.is_late)
+        record = StateRecord(put.value, NEW + 1, expiry(now_ms, put.ttl_ms, None))
+        transaction = Transaction({}, {DATA + put.key: await self._new_entry(record, now_ms)})
+        if queued.write.session != NO_SESSION:
+            remember(transaction, queued.write, _PUT_ANSWER)
+        revision = await self._engine.write(transaction, queued.is_late)
+        if revision is None:  # by its session
+            queued.is_doubtful = True
+        else:
+            self._end(queued, Written((Changed(revision),)))
+
+    async def _read_and_commit(
+        self, writes: Sequence[QueuedWrite], keys: Sequence[bytes], has_rivals: bool
+    ) -> None:
+        claims, is_late = self._claims, partial(_are_late, writes)
         must_claim = len(writes) >= CROWD or writes[0].conflicts >= CONFLICTS_MAX
         if has_rivals:
             await claims.give_way(keys, is_late)
@@ -177,11 +202,7 @@ class ExternalWrites:
             claims.look_out(keys, is_late)
         if has_claim := has_rivals and must_claim:
             await claims.claim(keys, is_late)
-        advancing = Deferred.fromCoroutine(self._advance(self._in_time(writes)))
-        if has_rivals:  # the shorter the time between read and commit, the better its chance
-            advancing = succeed(await advancing)
-        entries = await self._read(self._in_time(writes))
-        spare = await advancing
+        spare, entries = await self._prepare(self._in_time(writes), has_rivals)
         writes = self._in_time(writes)
         if writes and not await self._commit(writes, entries, spare, has_claim):
             claims.note_rivals(keys)
@@ -190,11 +211,21 @@ class ExternalWrites:
             longest = backoff(writes[0].conflicts - 1, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             await deferLater(self._reactor, longest * self._random())
 
-    async def _advance(self, writes: Sequence[QueuedWrite]) -> range:
-        """The spare revisions for *writes*."""
-        if len(writes) > 1 and (count := room_wanted(each.write for each in writes)):
-            with suppress(KvtwistError):  # the commit reports it
-                return await self._engine.advance(count)
+    async def _prepare(
+        self, writes: Sequence[QueuedWrite], has_rivals: bool
+    ) -> tuple[range, Entries]:
+        """The spare revisions for *writes*, and their entries."""
+        if len(writes) < 2 or not (count := room_wanted(each.write for each in writes)):
+            return range(0), await self._read(writes)
+        if has_rivals:  # the shorter the time between read and commit, the better its chance
+            return await self._advance(count), await self._read(self._in_time(writes))
+        advancing = Deferred.fromCoroutine(self._advance(count))
+        entries = await self._read(writes)
+        return await advancing, entries
+
+    async def _advance(self, count: int) -> range:
+        with suppress(KvtwistError):  # the commit reports it
+            return await self._engine.advance(count)
         return range(0)
 
     async def _read(self, writes: Sequence[QueuedWrite]) -> Entries:

@@ -209,7 +209,8 @@ def _take_transactions(waiting: deque[_Waiting[Transaction]]) -> list[_Waiting[T
     while waiting:
         transaction = waiting[0].item
         revisions, changes = transaction.revisions, transaction.changes
-        keys = {*revisions, *changes} - {CLAIM}
+        keys = {*revisions, *changes}
+        keys.discard(CLAIM)
         parts += max(len(revisions) + len(transaction.at_most), len(changes))
         size_bytes += 2 * sum(map(len, keys))
         for each in changes.values():
