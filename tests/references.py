@@ -38,11 +38,11 @@ from kvtwist.redis.server import Proxy
 from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
-from tests.web.test_contrib import ALERTS, dashboard
+from tests.web.test_contrib import ALERTS
 from tests.web.test_node import HTTP_PORT, get
 
 CHECKOUT = Path(__file__).resolve().parents[1]
-PAGES = ("configuration", "cli", "api", "monitoring", "proxies")
+PAGES = ("configuration", "cli", "api", "monitoring", "proxies", "internals/events")
 UNDESCRIBED = "(describe this)"
 BLOCK = re.compile(r"(<!-- generated: (.*?) -->\n)(.*?)(<!-- end -->)", re.S)
 BY_HAND = object()
@@ -194,29 +194,16 @@ def cli_options(command=cli):
     return ("option", "default", "meaning"), rows
 
 
-def cli_index():
-    rows = [
-        (f"[`{path.removeprefix('kvcli ')}`](#{path.replace(' ', '-')})", marked_up(summary))
-        for path, command in commands()
-        if not isinstance(command, click.Group)
-        for summary in [command.help.split("\n\n")[0]]
-    ]
-    return ("command", "purpose"), rows
-
-
 def cli_commands():
-    parts = []
+    rows = []
     for path, command in commands():
-        arguments = command.collect_usage_pieces(click.Context(command, **cli.context_settings))[1:]
-        has_json = any(option.name == "json" for option in command.params)
-        head, rows = cli_options(command)
-        usage = [path, *["[OPTIONS]"] * bool(rows), *["[--json]"] * has_json, *arguments]
-        parts += [f"### {path}", code(" ".join(usage))]
-        for text in inspect.cleandoc(command.help).split("\n\n"):
-            parts.append(f"```text{text[1:]}\n```" if text[0] == "\b" else marked_up(text))
-        if rows:
-            parts.append(table(head, rows))
-    return "\n\n".join(parts)
+        if not isinstance(command, click.Group):
+            context = click.Context(command, **cli.context_settings)
+            usage = " ".join([path.removeprefix("kvcli "), *command.collect_usage_pieces(context)[1:]])
+            flags = [flag.partition("=")[0].strip("`") for flag, _, _ in cli_options(command)[1]]
+            purpose = marked_up(command.help.split("\n\n")[0])
+            rows.append((code(usage), code(" ".join(flags)) if flags else "", purpose))
+    return ("command", "options", "purpose"), rows
 
 
 def cli_exit_codes():
@@ -225,6 +212,11 @@ def cli_exit_codes():
 
 
 # -- Python -------------------------------------------------------------------------------------
+
+
+COMMON = {"key", "keys", "prefix", "name", "value", "start", "end", "held", "lease", "on_lost"}
+COMMON |= {"when", "operations", "consistency"}
+"""Arguments whose types the page gives once, as it does those of durations."""
 
 
 def annotation(value):
@@ -242,21 +234,25 @@ def signature(name, member):
     if isinstance(member, property):
         return f"{name}: {member.fget.__annotations__['return']}"
     found = inspect.signature(member)
+    is_result = inspect.isclass(member) and issubclass(member, tuple)
     parts: list[str] = []
     for each in found.parameters.values():
         if each.kind == each.KEYWORD_ONLY and not any(part[0] == "*" for part in parts):
             parts.append("*")
         stars = {"VAR_POSITIONAL": "*", "VAR_KEYWORD": "**"}.get(each.kind.name, "")
-        default = default_of(each) and f" = {default_of(each)}"
-        if each.name != "self":
-            parts.append(f"{stars}{each.name}: {annotation(each.annotation)}{default}")
+        kind, default = annotation(each.annotation), default_of(each)
+        is_plain = each.name in COMMON or "Duration" in f"{kind}" or default in ("True", "False")
+        if is_plain and not is_result:
+            parts.append(f"{stars}{each.name}{default and '=' + default}")
+        elif each.name != "self":
+            parts.append(f"{stars}{each.name}: {kind}{default and ' = ' + default}")
     result = "" if inspect.isclass(member) else f" -> {found.return_annotation}"
     return f"{name}({', '.join(parts)}){result}"
 
 
 def members(cls):
     """With those of the bases that have no table of their own."""
-    bases = [each for each in cls.__bases__ if each.__name__ == "Recipes"]
+    bases = [each for each in cls.__bases__ if each.__name__ in ("Recipes", "LoopClient")]
     return {
         name: signature(name, member)
         for each in (cls, *bases)
@@ -270,7 +266,12 @@ def signatures(texts):
 
 
 def methods(path):
-    return signatures(members(pkgutil.resolve_name(path)).values())
+    texts = members(pkgutil.resolve_name(path)).values()
+    if path.startswith("kvtwist.blocking."):  # some of its annotations are Twisted's
+        texts = [re.sub(r"-> Lock$", "-> Acquisition[HeldLock]", text) for text in texts]
+        texts = [text.replace("Acquisition", "ContextManager") for text in texts]
+        texts = [text.replace("AsyncIterator", "Iterator") for text in texts]
+    return signatures(texts)
 
 
 def constructors(module, *names):
@@ -290,29 +291,9 @@ def parameters(path):
     return ("parameter", "type", "default", "meaning"), rows
 
 
-def exports(*modules):
-    rows = [(code(name), code(*pkgutil.resolve_name(name).__all__)) for name in modules]
-    return ("module", "names"), rows
-
-
-def differences():
-    """Where the other forms of the client are not Twisted's, apart from its Deferreds."""
-    texts = []
-    for form in (blocking, aio):
-        short = form.__name__.removeprefix("kvtwist.")
-        texts.append(signature(f"{short}.Client", form.Client))
-        for name in ("Client", "Scan", "Watch", "Election", "Queue"):
-            twisted = members(getattr(client, name)).values()
-            same = [re.sub(r"-> Deferred\[(.*)\]$", r"-> \1", text) for text in twisted]
-            own = members(getattr(form, name)).values()
-            texts += [f"{short}.{name}.{text}" for text in own if text not in same]
-    return signatures(texts)
-
-
 def twisted_only():
     shared = {*dir(blocking.Client)} & {*dir(aio.Client)}
-    names = [name for name in members(client.Client) if name not in shared]
-    return f"Only the Twisted client has {code(*names)}."
+    return signatures(text for name, text in members(client.Client).items() if name not in shared)
 
 
 def exceptions():
@@ -387,18 +368,13 @@ def alerts():
     return ("alert", "severity", "for", "fires when"), rows
 
 
-def panels():
-    rows = [(each["title"], each.get("description", "")) for each in dashboard()["panels"]]
-    return ("panel", "notes"), rows
-
-
 BLOCKS = {
     function.__name__: function
     for function in (
         *(node_options, proxy_options, proxy_metrics, cluster_settings, environment),
-        *(cli_options, cli_index, cli_commands, cli_exit_codes),
-        *(exports, parameters, methods, constructors, differences, twisted_only, exceptions),
-        *(http_paths, metrics, metrics_of_queues, node_events, timeline_kinds, alerts, panels),
+        *(cli_options, cli_commands, cli_exit_codes),
+        *(parameters, methods, constructors, twisted_only, exceptions),
+        *(http_paths, metrics, metrics_of_queues, node_events, timeline_kinds, alerts),
     )
 }
 

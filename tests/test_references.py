@@ -32,6 +32,9 @@ class ReferenceTests(SynchronousTestCase):
     def test_proxies(self):
         self.assert_current("proxies")
 
+    def test_events(self):
+        self.assert_current("internals/events")
+
     def test_monitoring(self):
         if sys.platform != "linux":
             raise SkipTest("two metrics of the process exist only on Linux")

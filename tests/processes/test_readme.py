@@ -25,6 +25,9 @@ class DocumentTests(SynchronousTestCase):
         """The examples for newcomers work."""
         self.assert_runs("README.md")
 
+    def test_tutorial(self):
+        self.assert_runs("docs/tutorial.md")
+
     def test_operations(self) -> None:
         """The commands for operators work."""
         self.assert_runs("docs/operations.md")
