@@ -14,6 +14,7 @@ from kvtwist.api.operations import (
 )
 from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
 from kvtwist.client.client import Client
+from kvtwist.client.delete_record import DeleteRecord
 from kvtwist.client.mirror import Mirror
 from kvtwist.client.scan import Scan
 from kvtwist.client.snapshots.copy import RangeCopy
@@ -47,6 +48,7 @@ __all__ = [
     "Consistency",
     "Counted",
     "Delete",
+    "DeleteRecord",
     "Duration",
     "Election",
     "Enqueue",

@@ -52,12 +52,13 @@ from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionRe
 from kvtwist.client.atomic_reads import AtomicReads
 from kvtwist.client.batch_types import TwistedBatch, typed_as
 from kvtwist.client.cursor import Position, read_cursor
+from kvtwist.client.delete_record import DeleteRecord
 from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
 from kvtwist.client.mirror import Follower, Mirror
 from kvtwist.client.peek import peek
 from kvtwist.client.prefixes import checked_prefix, stripped
-from kvtwist.client.ranges import checked_prefix_to_delete, count_keys, delete_keys
+from kvtwist.client.ranges import checked_prefix_to_delete, count_keys
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
 from kvtwist.client.sending.cluster_clock import Bounds, ClusterClock
@@ -594,11 +595,13 @@ class Client(Recipes):
 
         This is not atomic: a key that is written meanwhile may stay. If the method fails after it
         has removed some keys, the error is `OutcomeUnknown`. Call it again for the rest.
+        It needs the right to write the whole prefix, and leaves a record in ``kvcli events``.
 
         :param helper_keys: as for `scan`. ``False`` spares the jobs of a queue.
         """
         items = self.scan(checked_prefix_to_delete(prefix), keys_only=True, helper_keys=helper_keys)
-        return self._started(delete_keys(items, self.delete_many))
+        record = DeleteRecord(self, self._whole_range(prefix, None, None)[0])
+        return self._started(record.delete_keys(items, self.delete_many))
 
     def count(
         self,

@@ -55,6 +55,10 @@ has no events.
     last second. ``what``: "refused" (a connection, because of its certificate), "forbidden" (a
     request) or "asked" (for a change of the cluster, or a backup). ``detail`` names no key. Clients
     without the rights of an admin get these events without kind and fields.
+``prefix_delete``
+    ``who`` at ``address`` deletes the keys with a ``prefix``. The ``stage`` is "began", "ended"
+    (after so many ``keys``) or "more" (it began, and further ones of this minute get no event).
+    Only admins get these events, as for "security".
 ``backup``
     A backup of ``keys`` keys is complete.
 ``missed``
@@ -65,6 +69,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
+
+FOR_ADMINS: Final = ("security", "prefix_delete")
 
 _NUMBER: Final = (int, float)
 _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
@@ -85,6 +91,7 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "refused": {"limit": str, "count": int},
     "dropped": {"reason": str, "count": int},
     "security": {"what": str, "who": str, "detail": str, "count": int},
+    "prefix_delete": {"who": str, "address": str, "prefix": str, "stage": str, "keys": int},
     "backup": {"keys": int},
     "missed": {"count": int},
 }

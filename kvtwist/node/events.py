@@ -1,7 +1,7 @@
 """The latest events of a node, for people: `kvtwist.core.events` explains each kind.
 
-No request makes an event. Requests, connections and messages that the node turns away are counted,
-and make one event a second.
+No request on data makes an event. Requests, connections and messages that the node turns away are
+counted, and make one event a second.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from kvtwist.core.raft import AddLearner, Change, Demote, Promote, Remove, RoleC
 from kvtwist.core.text import printable
 
 EVENTS_MAX: Final = 4000
+PREFIX_DELETES_MAX: Final = 1000
+"""These events have a list of their own: clients make them, and must not push out others."""
 COUNT_SECONDS: Final = 1.0
 CALLERS_MAX: Final = 3
 """So many security events of one sort have their own details in a second."""
@@ -51,6 +53,8 @@ class NodeEvents:
         self._name = name
         self._seconds = seconds
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self._prefix_deletes: deque[Event] = deque(maxlen=PREFIX_DELETES_MAX)
+        self._last_lost: Event | None = None
         self._listeners: dict[Callable[[Event], None], None] = {}
         self._silent_since: dict[str, float] = {}
         self._counts: Counter[tuple[str, _Fields]] = Counter()
@@ -74,16 +78,16 @@ class NodeEvents:
         return stop_listening
 
     def after(self, number: int) -> list[Event]:
-        """The events after this number. If the list has lost some of them, the first one is
-        ``missed``. With 0 there is none: a new reader has missed nothing."""
-        if not self._events or number >= self.latest:
-            return []
-        first = self._events[0]
-        found = [event for event in self._events if event.number > number]
-        missed = first.number - 1 - number
-        if number and missed > 0:
-            fields = {"count": missed}
-            found.insert(0, first._replace(number=first.number - 1, kind="missed", fields=fields))
+        """The events after this number. If some of them are lost, ``missed`` is in the place of the
+        last of these. With 0 there is none: a new reader has missed nothing."""
+        kept = (*self._events, *self._prefix_deletes)
+        found = [event for event in kept if event.number > number]
+        lost = self._last_lost
+        if number and lost is not None and lost.number > number:
+            found.append(
+                lost._replace(kind="missed", fields={"count": self.latest - number - len(found)})
+            )
+        found.sort(key=lambda event: event.number)
         return found
 
     def next_event(self) -> Deferred[None]:
@@ -106,7 +110,10 @@ class NodeEvents:
     def add(self, kind: str, **fields: Any) -> None:
         self.latest += 1
         event = Event(self.latest, self._seconds(), self._name, kind, fields)
-        self._events.append(event)
+        kept = self._prefix_deletes if kind == "prefix_delete" else self._events
+        if len(kept) == kept.maxlen and (self._last_lost is None or kept[0] > self._last_lost):
+            self._last_lost = kept[0]
+        kept.append(event)
         if self._waiting and self._waking is None:
             self._waking = self._reactor.callLater(0, self._wake)
         for notify in tuple(self._listeners):

@@ -15,7 +15,7 @@ import mmh3
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 
-from kvtwist.client import Client, Scan
+from kvtwist.client import Client, DeleteRecord, Scan
 from kvtwist.errors import KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
 from kvtwist.redis.commands.arguments import SYNTAX, integer
 from kvtwist.redis.patterns import Pattern
@@ -95,10 +95,12 @@ class Keyspace:
         has_deleted = False
         try:
             for prefix in prefixes:
-                start = prefix
+                start, record, deleted = prefix, DeleteRecord(self._client, prefix), 0
                 while keys := await self._page(prefix, start):
-                    await self._client.delete_many(keys)
+                    await record.begin()
+                    deleted += sum((await self._client.delete_many(keys)).values())
                     has_deleted, start = True, keys[-1] + b"\0"
+                await record.end(deleted)
         except KvtwistError as error:
             cause = error
             if isinstance(error, ManyFailed):

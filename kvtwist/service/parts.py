@@ -18,7 +18,9 @@ from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.monitoring.asker import Asker
 from kvtwist.node.monitoring.durable import DurableReports
 from kvtwist.node.monitoring.metrics import NodeMetrics
+from kvtwist.node.monitoring.prefix_deletes import PrefixDeletes
 from kvtwist.node.monitoring.responders import Reports, StatusResponders
+from kvtwist.node.monitoring.sampler import Sampler
 from kvtwist.node.monitoring.story_log import StoryLog
 from kvtwist.node.monitoring.tallies import Tallies
 from kvtwist.node.port.access import responders_by_kind
@@ -83,9 +85,11 @@ class Parts:
         self.assembly = assembly
         self.cluster, self.events, self.peers = shared.cluster, shared.events, assembly.peers
         self.tallies = tallies = Tallies()
+        sampler = Sampler(self.cluster, assembly.admission.addresses, shared.seconds)
         responders = responders_by_kind(
-            _responders(assembly, tallies, trouble), self.events, tallies.by_command
+            _responders(assembly, tallies, sampler, trouble), self.events, tallies.by_command
         )
+        sampler.tables = responders.values()
         self.server = Server(
             reactor,
             responders=responders,
@@ -187,7 +191,7 @@ class Parts:
 
 
 def _responders(
-    assembly: Assembly, tallies: Tallies, trouble: Callable[[], str]
+    assembly: Assembly, tallies: Tallies, sampler: Sampler, trouble: Callable[[], str]
 ) -> dict[type[amp.Command], Responder]:
     shared, router = assembly.shared, assembly.router
     greeter = Greeter(
@@ -220,8 +224,11 @@ def _responders(
         assembly.admission,
         shared.events,
     )
+    deletes = PrefixDeletes(shared.events, assembly.admission.addresses, shared.seconds)
     return {
         commands.Hello: greeter.respond,
+        commands.SampleLoad: sampler.respond,
+        commands.NotePrefixDelete: deletes.respond,
         commands.Unpark: _unpark,
         **tunnels.responders(),
         **status.responders(),

@@ -211,6 +211,7 @@ class Hello(amp.Command):
       all members, in the format of `kvtwist.core.cluster.lineage`.
     * ``revoked`` (optional): only between nodes. The serial numbers of the certificates that the
       sender refuses, in hexadecimal digits, with spaces between them.
+    * ``library`` (optional): the name and version of a client's library, for ``kvcli top``.
 
     Each text has at most 260 characters.
 
@@ -231,6 +232,7 @@ class Hello(amp.Command):
         (b"features", amp.ListOf(amp.Unicode())),
         (b"lineages", Blob(optional=True)),
         (b"revoked", Blob(optional=True)),
+        (b"library", amp.Unicode(optional=True)),
     ]
     response: ClassVar[_Pairs] = [
         *((name, amp.Unicode() if name == b"zone" else kind) for name, kind in arguments),
@@ -570,6 +572,46 @@ class ReadEvents(amp.Command):
         (b"events", Blob()),
     ]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
+class SampleLoad(amp.Command):
+    """Have a node count the requests of its clients for ``timeout_ms``. Unknown up to 0.3.0.
+
+    * ``by`` (optional): what makes busy: ``requests`` (the default), ``bytes``, ``in`` or ``out``.
+    * ``limit``: how many of the busiest keys and partitions the answer has.
+
+    ``sums`` has the requests, bytes in and bytes out during ``elapsed_ms``. ``by_caller``,
+    ``by_key`` and ``by_partition`` divide them (`kvtwist.wire.codecs.load_codec`). A request counts
+    at the node that its client has asked.
+
+    Beyond 8 samples at the same time, the error is ``OVERLOADED``.
+    """
+
+    arguments: ClassVar[_Pairs] = [
+        (b"by", amp.Unicode(optional=True)),
+        (b"limit", Natural()),
+        (b"timeout_ms", Natural(optional=True)),
+    ]
+    response: ClassVar[_Pairs] = [
+        (b"elapsed_ms", Natural()),
+        (b"sums", Numbers()),
+        (b"by_caller", Blob()),
+        (b"by_key", Blob()),
+        (b"by_partition", Blob()),
+    ]
+    errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)
+
+
+class NotePrefixDelete(amp.Command):
+    """Have a node record that the sender deletes the keys with a ``prefix``. Unknown up to 0.3.0.
+
+    Send it before the first delete, and again after the last one, with the number of keys that were
+    ``deleted``. It needs the right to write the prefix, and deletes nothing. The answer is empty.
+    """
+
+    arguments: ClassVar[_Pairs] = [(b"prefix", Blob()), (b"deleted", Natural(optional=True))]
+    response: ClassVar[_Pairs] = []
+    errors: ClassVar[_Errors] = _ANY_ERRORS
 
 
 def whose_write(request_id: bytes | None, generation: int) -> tuple[int, int, int, int]:
@@ -1419,6 +1461,8 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     DescribeReplicas: Kind.CLIENT,
     DescribeDisks: Kind.CLIENT,
     ReadEvents: Kind.CLIENT,
+    SampleLoad: Kind.ADMIN,
+    NotePrefixDelete: Kind.CLIENT,
     Get: Kind.CLIENT,
     Put: Kind.CLIENT,
     Delete: Kind.CLIENT,

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -147,6 +148,8 @@ class EventReader:
         if self._behind:
             return  # a node was added meanwhile
         until_seconds = self._reactor.seconds() - HOLD_SECONDS + ROUNDING_SECONDS
+        if self._waiting:
+            until_seconds = inf  # `start` has promised all events, also those of the last moment
         due = [event for event in self._held if event.at_seconds <= until_seconds]
         self._held = [event for event in self._held if event.at_seconds > until_seconds]
         waiting, self._waiting = self._waiting, []

@@ -41,9 +41,11 @@ class Handshake:
     features: tuple[str, ...] = ()
     lineages: bytes = b""
     revoked: bytes = b""
+    library: str = ""
 
     def arguments(self) -> dict[str, Any]:
-        return asdict(self) | {"lineages": self.lineages or None, "revoked": self.revoked or None}
+        optional = ("lineages", "revoked", "library")
+        return asdict(self) | {name: getattr(self, name) or None for name in optional}
 
     def answer(self) -> dict[str, Any]:
         return self.arguments() | {"expected_identity": "", "auth": b""}
@@ -65,6 +67,7 @@ class Handshake:
                     reason="version",
                 )
             values["zone"] = ""
+        values["library"] = values["library"] or ""
         features = tuple(values["features"])
         texts = (*features, *(text for text in values.values() if isinstance(text, str)))
         if len(features) > FEATURES_MAX or max(map(len, texts)) > TEXT_LENGTH_MAX:

@@ -152,6 +152,7 @@ SAYING = {
         "--partitions",
         "--wait",
     ],
+    "top": ["busiest callers", "admin", "--by", "--callers", "counts once"],
     "ring": ["Draw the ring", "--without NAME", "nothing changes"],
     "member": ["To add a member", "--join", "--replace"],
     "member list": ["NOT HEARD BY", "TO COME", "lost"],

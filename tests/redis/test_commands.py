@@ -1,5 +1,6 @@
 """What the differential test cannot compare: exact times, limits, the keys in the cluster."""
 
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.redis import keyspace
@@ -64,6 +65,11 @@ class DatabaseTests(ProxyTestCase):
         self.assertEqual(self.keys(), sorted([*others, b"redis:10:a"]))
         self.assert_dialogue(("RANDOMKEY", None), ("FLUSHALL x", "-ERR syn"), ("FLUSHALL", "+OK"))
         self.assertEqual(self.keys(), others)
+
+    def test_flush_leaves_a_record(self):
+        with capturedLogs() as logs:
+            self.assert_dialogue(("SET a 1", "+OK"), ("FLUSHDB", "+OK"))
+        self.assertIn("deleted 1 key with the prefix 'redis:0:'", " ".join(map(formatEvent, logs)))
 
     def test_another_prefix(self):
         caller = self.connect(self.start(databases=Databases(b"shop/", 2)))

@@ -27,6 +27,8 @@ Status              ok                  ok                  ok
 DescribeReplicas    ok                  ok                  ok
 DescribeDisks       ok                  ok                  ok
 ReadEvents          ok                  ok                  ok
+SampleLoad          ok                  ok                  ok
+NotePrefixDelete    ok                  ok                  ok
 Get                 ok                  ok                  ok
 Put                 ok                  ok                  ok
 Delete              ok                  ok                  ok
@@ -64,7 +66,7 @@ SnapshotPiece       Unavailable         UnknownCommand      UnknownCommand
 """Callers rely on the errors, too: ``kvcli`` tells the kinds apart by `UnknownCommand`."""
 
 VALUES = {
-    **dict.fromkeys(("key", "value", "entry", "configuration", "piece"), b"1"),
+    **dict.fromkeys(("key", "value", "entry", "configuration", "piece", "prefix"), b"1"),
     **dict.fromkeys(("keys", "values"), (b"1",)),
     **dict.fromkeys(("watched", "numbers", "revisions", "times"), (0,)),
     "starts": (b"2",),
@@ -86,6 +88,8 @@ def answers(network, client):
         if command.requiresAnswer and command is not commands.Hello:
             names = (name.decode() for name, each in command.arguments if not each.optional)
             arguments = {name: VALUES.get(name, 99) for name in names}
+            if command is commands.SampleLoad:
+                arguments["timeout_ms"] = 1
             try:
                 network.result_of(client.ask(Address(ip_of(1), PORT), command, arguments))
                 found[command.__name__] = "ok"

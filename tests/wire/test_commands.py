@@ -169,7 +169,7 @@ class CommandTests(SynchronousTestCase):
             {
                 "Hello": [
                     "version_min", "version_max", "cluster_id", "name", "identity", "address",
-                    "zone", "started_ms", "features", "lineages", "revoked",
+                    "zone", "started_ms", "features", "lineages", "revoked", "library",
                 ],
                 "Ping": [],
                 "Tunnel": ["member", "dry_run"],
@@ -189,6 +189,8 @@ class CommandTests(SynchronousTestCase):
                 "DescribeReplicas": ["first", "count"],
                 "DescribeDisks": [],
                 "ReadEvents": ["after", "timeout_ms"],
+                "SampleLoad": ["by", "limit", "timeout_ms"],
+                "NotePrefixDelete": ["prefix", "deleted"],
                 "Get": ["key", "consistency"],
                 "Put": ["key", "value", "request_id", "ttl_ms"],
                 "Delete": ["key", "version", "request_id"],
@@ -257,7 +259,7 @@ class CommandTests(SynchronousTestCase):
             {command.__name__: marked(command.response) for command in COMMANDS},
             {
                 "Hello": [
-                    *names(commands.Hello.arguments)[:-2], "lineages?", "revoked?",
+                    *names(commands.Hello.arguments)[:-3], "lineages?", "revoked?", "library?",
                     "expected_identity?",
                     "auth?",
                 ],
@@ -289,6 +291,8 @@ class CommandTests(SynchronousTestCase):
                 "DescribeReplicas": ["following", "statuses"],
                 "DescribeDisks": ["sync_ms"],
                 "ReadEvents": ["name", "started_ms", "latest", "events"],
+                "SampleLoad": ["elapsed_ms", "sums", "by_caller", "by_key", "by_partition"],
+                "NotePrefixDelete": [],
                 "Get": ["version", "value?", "leader?", "ttl_ms?"],
                 "Put": ["version", "leader?"],
                 "Delete": seen,

@@ -267,6 +267,7 @@ class ArgumentsTests(SynchronousTestCase):
                 "version_min": PROTOCOL_VERSION, "version_max": PROTOCOL_VERSION,
                 "cluster_id": "", "name": "", "identity": "", "address": "",
                 "zone": "", "started_ms": 0, "features": (), "lineages": None, "revoked": None,
+                "library": None,
             },
         )  # fmt: skip
 

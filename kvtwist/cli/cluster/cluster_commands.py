@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import click
 
 from kvtwist.cli.cluster.member_commands import timeout_option, waiting
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
-from kvtwist.cli.quantities import WHOLE_SECONDS, size_between
+from kvtwist.cli.quantities import DURATION, WHOLE_SECONDS, size_between
 from kvtwist.core.address import DEFAULT_PORT
 
 
@@ -86,6 +87,7 @@ def events(invocation: Invocation, follow: bool, with_details: bool) -> None:
     """Print the cluster's event timeline.
 
     It begins with the oldest event that a node remembers. A node forgets its events when it stops.
+    Admins also see who has deleted which prefix; the log of one node has that, too.
 
     With --follow, warnings come at once, and elections when they are over. A line comes again if
     kvcli has learned more about it.
@@ -107,6 +109,85 @@ def events(invocation: Invocation, follow: bool, with_details: bool) -> None:
             client, printer, peers, follow, with_details, reactor(), time.time
         )
     )
+
+
+@cli.command()
+@click.option(
+    "--by",
+    "order",
+    type=click.Choice(["requests", "bytes", "in", "out"]),
+    default="requests",
+    show_default=True,
+    help="Sort by requests, by all bytes, or by the bytes to or from the nodes.",
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=10,
+    show_default=True,
+    metavar="N",
+    help="Rows in each table, up to 1000.",
+)
+@click.option(
+    "--interval",
+    "seconds",
+    type=DURATION,
+    default="2s",
+    show_default=True,
+    help="The length of a sample, from 500ms to 1m.",
+)
+@click.option(
+    "--callers",
+    "all_callers",
+    is_flag=True,
+    help="List all connected callers, also idle ones, with their certificates.",
+)
+@click.option(
+    "--follow/--once",
+    "is_live",
+    default=None,
+    help="Take samples until Ctrl-C, or one. The default is --follow for tables on a terminal.",
+)
+@json_too
+@click.pass_obj
+def top(
+    invocation: Invocation,
+    order: str,
+    limit: int,
+    seconds: float,
+    all_callers: bool,
+    is_live: bool | None,
+) -> None:
+    """Show the busiest callers, keys and partitions.
+
+    It needs an admin's certificate. The nodes count only while it runs, which slows them a little.
+    A node that is down or too old is named, and the others are shown. Name all gateways in --peers.
+
+    A CALLER is a certificate at one IP address, with one LIBRARY; clients up to 0.3.0 are
+    "unknown". A proxy is one caller. A client that comes through a tunnel has the address of the
+    tunnel's node.
+
+    A request counts once, at the node that the client has asked, and so does each retry. One for
+    many keys, a batch or a transaction also counts once for each of its keys and partitions. Each
+    page of a scan and each poll of a watch counts for its prefix, which is shown with a *. BYTES
+    are those of keys and values. Keys are cut after 128 bytes.
+
+    Among more than 2,048 keys, a rate may be too low by 0.1 % of a node's total.
+
+    Exits with 3 if no node sends a sample, and with 4 without the rights of an admin.
+    """
+    if not 0.5 <= seconds <= 60:
+        raise click.BadParameter("it must be from 500ms to 1m", param_hint="'--interval'")
+    from kvtwist.cli.cluster.top import top as work
+    from kvtwist.cli.cluster.top_output import View
+    from kvtwist.cli.run import running_reactor
+
+    def sample(client: Any, printer: Any) -> Any:
+        is_screen = sys.stdout.isatty() and not (printer.as_json or all_callers)
+        view = View(order, limit, seconds, all_callers, is_screen if is_live is None else is_live)
+        return work(client, printer, invocation.peers, view, running_reactor())
+
+    invocation.run(sample)
 
 
 @cli.command()

@@ -36,7 +36,7 @@ async def events(
     if survey.partition_map is None:
         raise no_cluster(survey)
     partition_map = survey.partition_map
-    story = StoryLines(member.name for member in partition_map.members)
+    story = StoryLines((member.name for member in partition_map.members), with_keys=True)
     reader = EventReader(reactor, client.ask, story.add)
     try:
         await reader.start(member.address for member in partition_map.members)
@@ -80,4 +80,5 @@ def _print(
 def _fields(item: StoryItem) -> dict[str, Any]:
     fields = item._asdict()
     del fields["at_seconds"], fields["why"]  # only what a person does has a reason
-    return fields
+    facts = fields.pop("facts")
+    return fields | dict(facts)

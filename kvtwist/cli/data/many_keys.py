@@ -228,7 +228,7 @@ async def delete_all(client: Client, printer: Printer, prefix: bytes, helper_key
 
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
-    from kvtwist.client.ranges import delete_keys
+    from kvtwist.client.delete_record import DeleteRecord
 
     if not prefix:
         raise ConfigurationError(
@@ -244,7 +244,8 @@ async def delete_all(client: Client, printer: Printer, prefix: bytes, helper_key
         return existed
 
     try:
-        await delete_keys(client.scan(prefix, keys_only=True, helper_keys=helper_keys), delete)
+        items = client.scan(prefix, keys_only=True, helper_keys=helper_keys)
+        await DeleteRecord(client, prefix).delete_keys(items, delete)
     finally:
         progress.clear()
     if printer.as_json:

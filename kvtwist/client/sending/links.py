@@ -19,6 +19,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, succe
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvtwist import __version__
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.client.sending.detour import Detour
 from kvtwist.client.sending.route import Route
@@ -403,7 +404,10 @@ class Links:
         )
 
     def _make_handshake(self) -> Handshake:
-        return Handshake(cluster_id=self.cluster_id, features=features(LIMITS.boxes))
+        library = f"kvtwist {__version__}"
+        return Handshake(
+            cluster_id=self.cluster_id, features=features(LIMITS.boxes), library=library
+        )
 
 
 def _places(partition_map: PartitionMap) -> tuple[str, dict[Address, str]]:

@@ -41,6 +41,7 @@ from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.values import read_topology
 
 NO_LEADER = "it knows no leader: an election is under way, or there is no quorum"
+_LONG_POLLS = (commands.Watch, commands.Wait, commands.ReadEvents, commands.SampleLoad)
 
 _Result = TypeVar("_Result")
 AskNode: TypeAlias = Callable[
@@ -188,7 +189,7 @@ class NodeCalls:
         partitions: Sequence[int],
     ) -> Deferred[Values]:
         """:param partitions: which the node is expected to lead."""
-        is_parked = command in (commands.Watch, commands.Wait, commands.ReadEvents)
+        is_parked = command in _LONG_POLLS
         kind = ParkedCall if is_parked else QueuedCall
         call = kind(codec_of(command), self._seconds() + seconds, seconds)
         call.partitions = partitions

@@ -1,9 +1,10 @@
-"""Sentences about what callers did: refused certificates, changes of the cluster, backups."""
+"""Sentences about what callers did: refused certificates, changes, deletes and backups."""
 
 from __future__ import annotations
 
 from kvtwist.core.story.episodes import Episode
 from kvtwist.core.story.troubles import REASON_CHARACTERS_MAX
+from kvtwist.core.text import quoted
 
 
 class SecurityEpisode(Episode):
@@ -28,6 +29,38 @@ class SecurityEpisode(Episode):
         if what == "refused":
             return f"{node} has refused {self.count:,} connection{many} from {who}{end}"
         return f"{node} has forbidden {self.count:,} request{many} from {who}{end}"
+
+
+def prefix_delete_text(who: str, address: str, prefix: str, stage: str, keys: int) -> str:
+    """The sentence for the fields of a ``prefix_delete`` event."""
+    caller, what = f"{who} at {address}", f"the prefix {quoted(prefix)}"
+    if stage == "ended":
+        return f"{caller} has deleted {keys:,} key{'s' * (keys != 1)} with {what}."
+    more = " Its further prefix deletes are not recorded for up to a minute." * (stage == "more")
+    return f"{caller} began to delete {what}.{more}"
+
+
+class PrefixDeleteEpisode(Episode):
+    """A caller deletes the keys with a prefix. A quick delete is one item, a slow one two.
+
+    :param subject: the node; and ``who``, ``address`` and ``prefix`` of the event.
+    """
+
+    kind = "prefix delete"
+    is_routine = True
+
+    def __init__(self, at_seconds: float, *subject: str) -> None:
+        super().__init__(at_seconds, *subject)
+        self.stage = ""
+        self.keys = 0
+
+    def text(self) -> str:
+        _, who, address, prefix = self.subject
+        return prefix_delete_text(who, address, prefix, self.stage, self.keys)
+
+    def facts(self) -> tuple[tuple[str, object], ...]:
+        names = zip(("node", "who", "address", "prefix"), self.subject, strict=True)
+        return (*names, ("keys", self.keys if self.stage == "ended" else None))
 
 
 class BackupEpisode(Episode):

@@ -25,6 +25,7 @@ class StoryItem(NamedTuple):
     :ivar took_seconds: 0 if it took no time.
     :ivar details: more sentences, for example one for each partition.
     :ivar why: an explanation of this item. The page has one for each kind, too.
+    :ivar facts: what *text* says, as names and JSON values. Only prefix deletes have them.
     """
 
     id: int
@@ -35,6 +36,7 @@ class StoryItem(NamedTuple):
     took_seconds: float = 0.0
     details: tuple[str, ...] = ()
     why: str = ""
+    facts: tuple[tuple[str, object], ...] = ()
 
 
 class Episode:
@@ -49,6 +51,8 @@ class Episode:
     hold_seconds = 0.0
     """The item appears so much later, because its first event can mislead."""
     seconds_max = EPISODE_SECONDS
+    is_routine = False
+    """Whether programs can cause any number of these. They push out only each other."""
 
     def __init__(self, at_seconds: float, *subject: str) -> None:
         self.id = 0
@@ -63,6 +67,9 @@ class Episode:
         return 0.0
 
     def details(self) -> tuple[str, ...]:
+        return ()
+
+    def facts(self) -> tuple[tuple[str, object], ...]:
         return ()
 
     def is_near(self, at_seconds: float) -> bool:
@@ -110,7 +117,13 @@ class Episodes:
             episode.id = self._last_id
             self._episodes[episode.id] = episode
             if len(self._episodes) > EPISODES_MAX:
-                self._forget(self._episodes.pop(next(iter(self._episodes))))
+                alike = [
+                    each
+                    for each in self._episodes.values()
+                    if each.is_routine == episode.is_routine
+                ]
+                if len(alike) > EPISODES_MAX:
+                    self._forget(self._episodes.pop(alike[0].id))
         if episode.id in self._episodes:
             self._changed.add(episode.id)
 
@@ -141,6 +154,7 @@ class Episodes:
                 episode.text(),
                 round(episode.took_seconds(), 2),
                 episode.details(),
+                facts=episode.facts(),
             )
             told = self._told.get(id)
             if item != told and (item.text or told is not None):

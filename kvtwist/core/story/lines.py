@@ -17,11 +17,11 @@ class StoryLines:
     """Gives each item once it no longer changes. A warning does not wait for that: it comes after a
     moment, and again if it has changed.
 
-    :param members: see `Story`.
+    :param members, with_keys: see `Story`.
     """
 
-    def __init__(self, members: Iterable[str] = ()) -> None:
-        self._story = Story(members)
+    def __init__(self, members: Iterable[str] = (), with_keys: bool = False) -> None:
+        self._story = Story(members, with_keys)
         self._waiting: dict[int, tuple[float, StoryItem]] = {}
         self._given: dict[int, str] = {}
 
@@ -45,6 +45,6 @@ class StoryLines:
         for item in due:
             del self._waiting[item.id]
             self._given[item.id] = item.text
-        for id in sorted(self._given)[:-EPISODES_MAX]:
+        for id in sorted(self._given)[: -2 * EPISODES_MAX]:  # routine ones, and others
             del self._given[id]
         return sorted(items, key=lambda item: (item.at_seconds, item.id))

@@ -7,7 +7,7 @@ from typing import Final
 
 from kvtwist.core.events import Event
 from kvtwist.core.story.accusations import Accusations
-from kvtwist.core.story.callers import BackupEpisode, SecurityEpisode
+from kvtwist.core.story.callers import BackupEpisode, PrefixDeleteEpisode, SecurityEpisode
 from kvtwist.core.story.episodes import Episodes, StoryItem
 from kvtwist.core.story.leaders import Leaders
 from kvtwist.core.story.moves import Memberships
@@ -36,9 +36,10 @@ class Story:
 
     :param members: the names of all members, if the events do not have them. A single node has no
         events of the others.
+    :param with_keys: also tell what names keys. Dashboards and recordings must not.
     """
 
-    def __init__(self, members: Iterable[str] = ()) -> None:
+    def __init__(self, members: Iterable[str] = (), with_keys: bool = False) -> None:
         self._episodes = Episodes()
         self._leaders = Leaders(self._episodes)
         self._silences = Silences(self._episodes, self._leaders.led_by, members)
@@ -66,6 +67,7 @@ class Story:
             "security": self._security,
             "backup": self._backup,
             "missed": self._missed,
+            **({"prefix_delete": self._prefix_delete} if with_keys else {}),
         }
 
     def take(self, now_seconds: float) -> list[StoryItem]:
@@ -173,6 +175,12 @@ class Story:
         subject = (event.fields[name] for name in ("what", "who", "detail"))
         episode = SecurityEpisode(event.at_seconds, event.node, *subject)
         self._episodes.grow(episode).count += event.fields["count"]
+
+    def _prefix_delete(self, event: Event) -> None:
+        subject = (event.fields[name] for name in ("who", "address", "prefix"))
+        episode = self._episodes.grow(PrefixDeleteEpisode(event.at_seconds, event.node, *subject))
+        episode.stage = "more" if episode.stage == "more" else event.fields["stage"]
+        episode.keys += event.fields["keys"]
 
     def _backup(self, event: Event) -> None:
         self._episodes.grow(BackupEpisode(event.at_seconds, f"{event.fields['keys']:,}"))

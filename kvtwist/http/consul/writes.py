@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from kvtwist.client import Condition, Delete, Put, Record, Touch
+from kvtwist.client import Condition, Delete, DeleteRecord, Put, Record, Touch
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
 from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
@@ -87,16 +87,19 @@ class Writes:
     async def delete_tree(self, prefix: bytes) -> None:
         """In as few transactions as the cluster takes."""
         start, limit, operations = prefix, KEYS_MAX, (Operation("delete-tree", prefix),)
+        record, deleted = DeleteRecord(self._store.client, prefix), 0
         try:
             while keys := tuple(await keys_from(self._store, prefix, start, limit)):
+                await record.begin()
                 try:
                     await self._groups.run(keys, _Job(keys, operations), writes=True)
                 except TooLarge:
                     if not (limit := len(keys) // 2):
                         raise
                     continue
+                deleted += len(keys)
                 if len(keys) < limit:
-                    return
+                    break
                 start = keys[-1] + b"\0"
         except NotDone as error:
             if start == prefix:
@@ -104,6 +107,7 @@ class Writes:
             raise OutcomeUnknown(
                 f"only some keys were deleted, so send it again: {error}"
             ) from error
+        await record.end(deleted)
 
     async def _run_group(self, jobs: list[_Job]) -> Sequence[Outcome | Failure]:
         deadline = self._store.deadline()

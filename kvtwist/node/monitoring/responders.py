@@ -8,6 +8,7 @@ from typing import NamedTuple
 from twisted.protocols import amp
 
 from kvtwist import __version__
+from kvtwist.core.events import FOR_ADMINS
 from kvtwist.core.rights import Kind
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
@@ -142,7 +143,7 @@ class StatusResponders:
 
     def _events_after(self, number: int, is_admin: bool) -> Arguments:
         events = (
-            each if is_admin or each.kind != "security" else each._replace(kind="", fields={})
+            each if is_admin or each.kind not in FOR_ADMINS else each._replace(kind="", fields={})
             for each in self._events.after(number)
         )
         return {

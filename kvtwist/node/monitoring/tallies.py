@@ -29,6 +29,8 @@ _NO_LOAD: Final = (
     commands.DescribeReplicas,
     commands.DescribeDisks,
     commands.ReadEvents,
+    commands.SampleLoad,
+    commands.NotePrefixDelete,
 )
 """The upkeep of connections, and monitoring. An idle cluster has these, too."""
 _NO_DATA: Final = (commands.OpenSession, commands.ChangeMap)

@@ -34,7 +34,12 @@ _log = Logger(namespace="kvtwist.node")
 
 def described(command: str) -> str:
     """The name of a command for people, who do not know those that only prepare theirs."""
-    return {"OpenSession": "a write", "ReadTopology": "an admin command"}.get(command, command)
+    return {
+        "OpenSession": "a write",
+        "ReadTopology": "an admin command",
+        "SampleLoad": "kvcli top",
+        "NotePrefixDelete": "a prefix delete",
+    }.get(command, command)
 
 
 def refusing(

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 from kvtwist.core.status.histogram import BOUNDS_SECONDS, BUCKET_COUNT, Histogram
 from kvtwist.errors import NotANumber, NotLeader, OutcomeUnknown, Overloaded, Refused
@@ -20,9 +20,20 @@ class RequestTally:
     :ivar late: the durations of the others, by bucket (`Histogram.counts`).
     :ivar parked: the long polls. They have no duration, because they wait on purpose.
     :ivar refused: the cluster works, but it cannot carry out such a request, or not at this node.
+    :ivar on_answer: gets the connection, each `PendingRequest` that is answered, and the answer's
+        bytes.
     """
 
-    __slots__ = ("at_once", "late", "late_seconds", "not_done", "parked", "refused", "unknown")
+    __slots__ = (
+        "at_once",
+        "late",
+        "late_seconds",
+        "not_done",
+        "on_answer",
+        "parked",
+        "refused",
+        "unknown",
+    )
 
     def __init__(self) -> None:
         self.at_once = 0
@@ -32,6 +43,7 @@ class RequestTally:
         self.not_done = 0
         self.refused = 0
         self.unknown = 0
+        self.on_answer: Callable[[Any, Any, Any], None] | None = None
 
     def add_late(self, seconds: float) -> None:
         self.late[bisect_left(BOUNDS_SECONDS, seconds)] += 1

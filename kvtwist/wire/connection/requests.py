@@ -140,7 +140,7 @@ class Parked(NamedTuple):
 Responder: TypeAlias = (
     "Callable[[Any, Arguments], Arguments | Deferred[Arguments] | PendingRequest | Parked]"
 )
-Responders: TypeAlias = Mapping[bytes, tuple[Codec, Responder, RequestTally]]
+Responders: TypeAlias = dict[bytes, tuple[Codec, Responder, RequestTally]]
 
 
 def responders(
@@ -347,6 +347,8 @@ class IncomingRequests:
     def answered(self, request: PendingRequest, data: bytes | Parts) -> None:
         """Send the answer to a data command. *data* is empty if the peer wants no answer."""
         writer, tally = self._writer, request.tally
+        if tally.on_answer is not None:
+            tally.on_answer(self._connection, request, data)
         size = self._pending.pop(request, None)
         was_pending = size is not None
         if size is None:

@@ -1,5 +1,6 @@
 """PUT, DELETE, ``txn`` and plain reads."""
 
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import ConfigurationError
@@ -79,8 +80,10 @@ class KeyTests(ProxyCase):
         before = await self.contents()
         await together(proxy.put(f"{key}?acquire={name}") for key in "abcdwxyz")
         self.assertEqual((await proxy.txn(*[op("get-tree", "")] * 2)).status, 413)
-        self.assertTrue(await proxy.delete("?recurse"))
+        with capturedLogs() as logs:
+            self.assertTrue(await proxy.delete("?recurse"))
         self.assertEqual(await self.contents(), before)
+        self.assertIn("deleted 8 keys with the prefix 'k'", " ".join(map(formatEvent, logs)))
 
     @simulated
     async def test_outage(self):

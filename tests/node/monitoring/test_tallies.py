@@ -18,7 +18,7 @@ from tests.wire.loopback import Outcome
 
 ADDRESS = Address(ip_of(1), PORT)
 NO_LOAD = """Hello Ping Tunnel Unpark Fragment DescribeTopology GetEpoch ReadTopology Status
-ReadClock DescribeReplicas DescribeDisks ReadEvents""".split()  # noqa: SIM905
+ReadClock DescribeReplicas DescribeDisks ReadEvents SampleLoad NotePrefixDelete""".split()  # noqa: SIM905
 
 
 class MemoryTests(SynchronousTestCase):

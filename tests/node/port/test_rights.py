@@ -48,6 +48,8 @@ Status            yes    -     -        -      -        yes    yes     yes    ye
 DescribeReplicas  yes    -     -        -      -        yes    yes     yes    yes    yes
 DescribeDisks     yes    -     -        -      -        yes    yes     yes    yes    yes
 ReadEvents        yes    -     -        -      -        yes    yes     yes    yes    yes
+SampleLoad        yes    -     -        -      -        no     no      no     yes    yes
+NotePrefixDelete  yes    -     -        -      -        no     yes     no     yes    yes
 Get               yes    -     -        -      -        yes    yes     no     yes    yes
 Put               yes    -     -        -      -        no     yes     no     yes    yes
 Delete            yes    -     -        -      -        no     yes     no     yes    yes
@@ -111,6 +113,8 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.DescribeReplicas: {"first": 0, "count": 1},
     commands.DescribeDisks: {},
     commands.ReadEvents: {"after": 0},
+    commands.SampleLoad: {"limit": 1, "timeout_ms": 1},
+    commands.NotePrefixDelete: {"prefix": b"a:"},
     commands.Get: {"key": KEY, "timeout_ms": 1000},
     commands.Put: {"key": KEY, "value": b"1", "timeout_ms": 1000},
     commands.Delete: {"key": KEY},

@@ -1,0 +1,70 @@
+"""Answers `NotePrefixDelete`: the events and the log say who deletes which prefix."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from kvtwist.core.state.scan import after_prefix
+from kvtwist.core.story.callers import prefix_delete_text
+from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
+from kvtwist.wire.connection.connection import Arguments, Connection
+
+WINDOW_SECONDS: Final = 60.0
+DELETES_MAX: Final = 60
+"""Of one caller in a window. So a busy program hides nobody else's."""
+CALLERS_MAX: Final = 10
+"""In a window. All further ones share one allowance."""
+
+_log = Logger(namespace="kvtwist.node")
+
+
+class PrefixDeletes:
+    """The responder.
+
+    :param hosts: of all connections to this node.
+    :param seconds: a monotonic clock.
+    """
+
+    def __init__(
+        self, events: NodeEvents, hosts: Mapping[Connection, str], seconds: Callable[[], float]
+    ) -> None:
+        self._events = events
+        self._hosts = hosts
+        self._seconds = seconds
+        self._window_end_seconds = 0.0
+        self._stages: dict[tuple[str, str] | None, Counter[str]] = {}
+
+    def respond(self, connection: Connection, arguments: Arguments) -> Arguments:
+        prefix, deleted = arguments["prefix"], arguments["deleted"]
+        rights = connection.principal.writing
+        if not rights.has_all:
+            rights.check_range(prefix, after_prefix(prefix))
+        who = str(connection.principal) if connection.certificate else "a client"
+        address = self._hosts.get(connection, "")
+        stage = "began" if deleted is None else "ended"
+        count = self._count((who, address), stage)
+        if count == DELETES_MAX + 1 and stage == "began":
+            stage = "more"
+        elif count > DELETES_MAX:
+            return {}
+        text = prefix[:DETAIL_CHARACTERS_MAX].decode(errors="backslashreplace")
+        text += "..." * (len(prefix) > DETAIL_CHARACTERS_MAX)
+        fields: dict[str, Any] = {"who": who, "address": address, "prefix": text, "stage": stage}
+        fields["keys"] = deleted or 0
+        self._events.add("prefix_delete", **fields)
+        _log.info("{text}", text=prefix_delete_text(**fields))
+        return {}
+
+    def _count(self, caller: tuple[str, str], stage: str) -> int:
+        now_seconds = self._seconds()
+        if not self._stages or now_seconds >= self._window_end_seconds:
+            self._window_end_seconds = now_seconds + WINDOW_SECONDS
+            self._stages.clear()
+        has_own = caller in self._stages or len(self._stages) < CALLERS_MAX
+        stages = self._stages.setdefault(caller if has_own else None, Counter())
+        stages[stage] += 1
+        return stages[stage]
