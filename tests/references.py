@@ -199,7 +199,9 @@ def cli_commands():
     for path, command in commands():
         if not isinstance(command, click.Group):
             context = click.Context(command, **cli.context_settings)
-            usage = " ".join([path.removeprefix("kvcli "), *command.collect_usage_pieces(context)[1:]])
+            usage = " ".join(
+                [path.removeprefix("kvcli "), *command.collect_usage_pieces(context)[1:]]
+            )
             flags = [flag.partition("=")[0].strip("`") for flag, _, _ in cli_options(command)[1]]
             purpose = marked_up(command.help.split("\n\n")[0])
             rows.append((code(usage), code(" ".join(flags)) if flags else "", purpose))

@@ -658,6 +658,13 @@ class Client(Recipes):
         position = Position()
         return Scan(self._scan(wanted, position, bool(snapshot)), position)
 
+    def scan_sizes(self, prefix: bytes | str = b"") -> Scan:
+        """`scan`, with the length of each value in its place, in decimal digits. Nodes up to 0.3.0
+        leave it empty."""
+        wanted = checked_scan(*self._whole_range(prefix, None, None), None, True, False, True)
+        position = Position()
+        return Scan(self._scan(wanted._replace(has_sizes=True), position, False), position)
+
     def watch(
         self,
         prefix: bytes | str = b"",

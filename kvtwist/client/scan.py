@@ -66,6 +66,7 @@ class ScanArguments(NamedTuple):
     reverse: bool
     helper_keys: bool
     separator: bytes = b""
+    has_sizes: bool = False
 
     @property
     def keys(self) -> ScanRange:
@@ -76,6 +77,8 @@ class ScanArguments(NamedTuple):
     def page_arguments(self) -> Values:
         """Of `ScanMany`."""
         arguments = {"start": self.start, "end": self.end, "keys_only": self.keys_only}
+        if self.has_sizes:
+            arguments["value_sizes"] = True
         folders = {"separator": self.separator, "prefix_bytes": len(self.prefix)}
         return {**arguments, "reverse": self.reverse, **(folders if self.separator else {})}
 

@@ -23,8 +23,7 @@ def new_file(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
     """
     _check_place(path, overwrite)
     part = path.with_name(f"{path.name}.part")
-    with suppress(FileNotFoundError), _locked(part, os.O_NOFOLLOW | os.O_NONBLOCK):
-        part.unlink()  # its writer was killed
+    remove_abandoned(part)
     with _locked(part, os.O_CREAT | os.O_EXCL) as stream:
         try:
             yield stream
@@ -36,6 +35,15 @@ def new_file(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
             part.unlink(missing_ok=True)
             raise
     sync_directory(path.parent)
+
+
+def remove_abandoned(part: Path) -> None:
+    """Remove what a killed writer has left.
+
+    :raises ConfigurationError: its writer is alive.
+    """
+    with suppress(FileNotFoundError), _locked(part, os.O_NOFOLLOW | os.O_NONBLOCK):
+        part.unlink()
 
 
 @contextmanager

@@ -994,6 +994,7 @@ class ScanMany(amp.Command):
     * ``separator`` (optional): of the keys that have it after their first ``prefix_bytes``, and are
       equal up to its end, a page has only the first, without its value.
     * ``count_ms`` (optional): count the keys for so long, 1 s at most, and send none.
+    * ``value_sizes`` (optional): each value is its length, in decimal digits.
     * ``passes_locks`` (optional): do not wait for transactions. The page has the committed records,
       and ``locked`` the keys in its range that one may yet write, or has locked while they are
       absent. Only for one partition, and without the three options above.
@@ -1012,6 +1013,7 @@ class ScanMany(amp.Command):
         (b"prefix_bytes", Natural(optional=True)),
         (b"count_ms", Natural(optional=True)),
         (b"passes_locks", amp.Boolean(optional=True)),
+        (b"value_sizes", amp.Boolean(optional=True)),
     ]
     response: ClassVar[_Pairs] = [*_PAGES, (b"locked", Blobs(optional=True))]
     errors: ClassVar[_Errors] = _ANY_ERRORS | _errors(Unavailable)

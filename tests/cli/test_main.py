@@ -91,6 +91,7 @@ COMPLETE = {
     "where": ["k"],
     "scan": ["k"],
     "count": ["k"],
+    "du": ["k"],
     "export": ["k"],
     "import": [],
     "watch": ["k"],
@@ -114,7 +115,7 @@ COMPLETE = {
 }
 """The commands that use a cluster, with as few arguments as possible."""
 
-TAKES_PREFIX = ("scan", "count", "export", "queue list", "queue show")
+TAKES_PREFIX = ("scan", "count", "du", "export", "queue list", "queue show")
 """These commands can do without their last argument."""
 
 TAKES_NAMES = ("member decommission", "member recommission")
@@ -126,6 +127,7 @@ SAYING = {
     "delete": ["Delete KEY", "exit with 1", "--version", "--prefix"],
     "scan": ["Print all keys", "order of their bytes", "--keys-only", "--limit"],
     "count": ["number of keys", "--start", "--end"],
+    "du": ["next level", "send no values", "--limit"],
     "export": ["JSON lines", "no backup"],
     "watch": ["each change of KEY", "Ctrl-C", "--prefix"],
     "import": ["kvcli export", "standard input", "new version"],

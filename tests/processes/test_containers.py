@@ -21,6 +21,7 @@ DOCKERFILE = (CHECKOUT / "contrib/docker/Dockerfile").read_text()
 COMPOSE = CHECKOUT / "contrib/docker/compose.yaml"
 MANIFEST = CHECKOUT / "contrib/kubernetes/kvtwist.yaml"
 PROXIES = COMPOSE.with_name("compose.proxies.yaml")
+BACKUP = COMPOSE.with_name("compose.backup.yaml")
 PROXY_PAGE = (CHECKOUT / "docs/proxies.md").read_text()
 VOLUMES = (
     "mount -t tmpfs -o mode=2775,gid={group} none {data}; mkdir -m 2770 {data}/lost+found",
@@ -66,6 +67,11 @@ class ContainerCase(SynchronousTestCase):
         command = shlex.join((*as_user, "env", *settings, *entry, *arguments))
         self.hosts.run(host, f"(cd {instruction('WORKDIR')} && exec {command}) &>{host}.log &")
 
+    def assert_backup(self, directory):
+        made = "until grep -q digest backup.log; do sleep 0.1; done"
+        self.hosts.run("desk", f'timeout 60 sh -c "{made}" || cat backup.log >&2')
+        self.assertIn("is sound", self.hosts.run("backup", f"kvcli check {directory}/*.backup"))
+
     def assert_cluster(self, names, address):
         """The node at *address* serves a cluster with these members."""
         kvcli = f"kvcli --cert=admin.pem --peers={address}"
@@ -89,18 +95,20 @@ class DockerTests(ContainerCase):
             COMPOSE,
             "-f",
             PROXIES,
+            "-f",
+            BACKUP,
             "--profile=more",
             "config",
             "--services",
         )
         done = subprocess.run(command, capture_output=True, text=True)
-        self.assertEqual((done.returncode, len(done.stdout.split())), (0, 6), done.stderr)
+        self.assertEqual((done.returncode, len(done.stdout.split())), (0, 7), done.stderr)
 
     def test_compose_runs(self):
         compose = yaml.safe_load(COMPOSE.read_text())
         services, user = compose["services"], instruction("USER")
         require("curl", "openssl", "redis-cli")
-        self.hosts = Hosts(self, "desk", *services, "kvhttp", "kvredis")
+        self.hosts = Hosts(self, "desk", *services, "kvhttp", "kvredis", "backup")
         self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(services)}")
         for name, service in services.items():
             (secret,), (volume,) = service["secrets"], service["volumes"]
@@ -116,6 +124,15 @@ class DockerTests(ContainerCase):
         self.assert_cluster([*services], "node-4:8001")
         self.hosts.run("node-4", shlex.join(services["node-4"]["healthcheck"]["test"][1:]))
         self.check_proxies(user)
+        service = yaml.safe_load(BACKUP.read_text())["services"]["backup"]
+        (secret,), (volume,) = service["secrets"], service["volumes"]
+        self.hosts.run("desk", "kvcli cert client backup --read=")
+        self.hosts.run(
+            "backup",
+            f"install -D -m 600 -o {owner} {secret} /run/secrets/{secret}; {instruction('RUN')}",
+        )
+        self.start("backup", user, service["environment"], entry=service["entrypoint"])
+        self.assert_backup(volume.partition(":")[2])
 
     def check_proxies(self, user):
         self.follow("kvcli cert")
@@ -136,7 +153,7 @@ class KubernetesTests(ContainerCase):
         files = MANIFEST.parent.glob("kv*.yaml")
         command = (Path(sys.executable).with_name("kubernetes-validate"), "--strict", *files)
         done = subprocess.run(command, capture_output=True, text=True)
-        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 9), done.stdout)
+        self.assertEqual((done.returncode, done.stdout.count("INFO")), (0, 11), done.stdout)
 
     def test_restore_patch(self):
         """It leaves no probe that would end a pod without a node."""
@@ -155,7 +172,7 @@ class KubernetesTests(ContainerCase):
         pods = [f"{stateful_set['metadata']['name']}-{at}" for at in range(spec["replicas"] + 1)]
         names = [f"{pod}.{spec['serviceName']}.shop.svc" for pod in pods]
         require("curl", "openssl", "redis-cli")
-        self.hosts = Hosts(self, "desk", *names, "kvhttp", "kvredis")
+        self.hosts = Hosts(self, "desk", *names, "kvhttp", "kvredis", "backup")
         self.hosts.run("desk", f"kvcli cert init; kvcli cert node {' '.join(pods)}")
         for pod, name, volume in zip(pods, names, VOLUMES, strict=True):
             self.start_pod(pod, name, spec["template"]["spec"], volume)
@@ -169,6 +186,24 @@ class KubernetesTests(ContainerCase):
         self.assert_proxies()
         for name, container in proxies.items():
             self.probe(name, container)
+        self.check_backup()
+
+    def check_backup(self):
+        claim, deployment = yaml.safe_load_all(MANIFEST.with_stem("kvbackup").read_text())
+        self.assertNotIn("kvtwist", claim["metadata"]["labels"].values())  # a restore deletes those
+        spec = deployment["spec"]["template"]["spec"]
+        (container,), context = spec["containers"], spec["securityContext"]
+        data, secrets = (each["mountPath"] for each in container["volumeMounts"])
+        group, mode = context["fsGroup"], spec["volumes"][1]["secret"]["defaultMode"]
+        self.hosts.run("desk", "kvcli cert client backup --read=")
+        self.hosts.run(
+            "backup",
+            f"install -D -g {group} -m {mode:o} -t {secrets} backup.pem; "
+            f"mkdir {data}; {VOLUMES[0].format(data=data, group=group)}",
+        )
+        user = f"{context['runAsUser']}:{context['runAsGroup']}"
+        self.start("backup", user, variables_of(container, "backup"), entry=container["command"])
+        self.assert_backup(data)
 
     def probe(self, host, container):
         ports = {each["name"]: each["containerPort"] for each in container["ports"]}

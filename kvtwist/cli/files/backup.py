@@ -5,10 +5,11 @@ from __future__ import annotations
 import io
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing, redirect_stdout, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NoReturn
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.task import deferLater
@@ -18,11 +19,12 @@ from kvtwist.cli.exit_codes import EXIT_OK, EXIT_OUTPUT, EXIT_UNAVAILABLE
 from kvtwist.cli.files.backup_cut import Cut, unreadable
 from kvtwist.cli.files.backup_input import STANDARD_STREAM
 from kvtwist.cli.files.backup_output import HeldOutput
+from kvtwist.cli.files.backup_series import Series
 from kvtwist.cli.policies import ask_members, latest_policy
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
 from kvtwist.cli.show import Printer, counted
-from kvtwist.cli.signals import Interruption, end_by
+from kvtwist.cli.signals import Interruption, end_at_signals, end_by
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.policy import Policy
@@ -34,6 +36,8 @@ from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 
 REPORT_SECONDS = 1.0
+RETRY_SECONDS = 60.0
+"""The longest pause after a scheduled backup has failed."""
 ATTEMPTS = 3
 """A backup into a file begins again if all views of a partition are lost."""
 
@@ -47,10 +51,12 @@ async def backup(
     created_ms: int,
     progress: ProgressLine,
     output: BinaryIO | None = None,
+    series: Series | None = None,
 ) -> int:
     """Write *file*, print a summary, and return the exit code.
 
     :param output: takes the place of the file.
+    :param series: names the file instead.
     """
     table = await client.topology()
     settings = table.settings
@@ -63,6 +69,8 @@ async def backup(
         __version__,
         await _policy(client, table),
     )
+    if series:
+        file = series.new_path(table.cluster_id, created_ms)
     try:
         if output:
             with closing(HeldOutput(output)) as held:
@@ -75,6 +83,8 @@ async def backup(
                     stream,
                     lambda: _Copy(reactor, client, table, BackupWriter(stream, header), progress),
                 )
+                if series:
+                    series.verify(stream, file, copy.digest)
     finally:
         progress.clear()
     file_bytes, digest = copy.writer.written_bytes, copy.digest
@@ -104,6 +114,9 @@ async def backup(
         what = f"{counted(copy.keys, 'key')} of {counted(settings.partitions, 'partition')}"
         name = "standard output" if output else file
         printer.line(f"{name}: {what}, {counted(file_bytes, 'byte')}, digest {digest}")
+    for removed in series.prune(file) if series else ():
+        if not printer.as_json:
+            printer.line(f"{removed}: removed")
     return EXIT_OK
 
 
@@ -234,22 +247,63 @@ def run_backup(make_client: MakeClient, printer: Printer, file: Path, overwrite:
     run(lambda reactor: _run(reactor, make_client, printer, file, overwrite))
 
 
+def run_series(
+    make_client: MakeClient, printer: Printer, directory: Path, keep: int, every: float | None
+) -> None:
+    """Add a backup to *directory*, and exit; or do so *every* so many seconds."""
+
+    async def work(reactor: Any) -> int:
+        try:
+            series = Series(directory, keep)
+        except (KvtwistError, OSError) as error:
+            return failed(printer, error)
+        once = partial(_run, reactor, make_client, printer, directory, False, series)
+        return await (once() if every is None else repeat(reactor, once, series, every, printer))
+
+    run(work)
+
+
+async def repeat(
+    reactor: Any,
+    once: Callable[[], Awaitable[int]],
+    series: Series,
+    every_seconds: float,
+    printer: Printer,
+    wall_seconds: Callable[[], float] = time.time,
+) -> NoReturn:
+    """Each backup has a client of its own, so it follows a new certificate or a restore."""
+    while True:
+        seconds = series.seconds_until_due(every_seconds, wall_seconds())
+        if not seconds:
+            status = await once()
+            printer.flush()
+            end_at_signals()
+            seconds = min(every_seconds, RETRY_SECONDS) if status else 0.0
+        await deferLater(reactor, min(seconds, RETRY_SECONDS))  # the wall clock can jump
+
+
 async def _run(
-    reactor: Any, make_client: MakeClient, printer: Printer, file: Path, overwrite: bool
+    reactor: Any,
+    make_client: MakeClient,
+    printer: Printer,
+    file: Path,
+    overwrite: bool,
+    series: Series | None = None,
 ) -> int:
     progress = ProgressLine(sys.stderr)
     output = sys.stdout.buffer if file == STANDARD_STREAM else None
+    client = interruption = None
     with redirect_stdout(sys.stderr if output else sys.stdout):
         try:
             client = make_client(reactor)
             created_ms = int(time.time() * 1000)
-            work = Deferred.fromCoroutine(
-                backup(reactor, client, printer, file, overwrite, created_ms, progress, output)
-            )
+            arguments = file, overwrite, created_ms, progress, output, series
+            work = Deferred.fromCoroutine(backup(reactor, client, printer, *arguments))
             if output is None:  # a write to a pipe can block, and there is nothing to remove
                 interruption = Interruption(lambda: reactor.callFromThread(work.cancel))
             return await work
         except CancelledError:
+            assert interruption is not None
             end_by(interruption.number)
         except BrokenPipeError:
             raise
@@ -257,6 +311,12 @@ async def _run(
             if output and isinstance(error, OSError):
                 error.filename = "standard output"
             return failed(printer, error)
+        finally:
+            if series and client is not None:
+                client.close()
+            if series and interruption is not None and interruption.number:  # it came too late
+                printer.flush()
+                end_by(interruption.number)
 
 
 def failed(printer: Printer, error: KvtwistError | OSError) -> int:

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
+from kvtwist.cli.quantities import DURATION
 from kvtwist.startup import end_imports
 
 _digest = click.option(
@@ -47,9 +48,18 @@ def check(invocation: Invocation, directory: Path, digest: str | None) -> None:
 @cli.command()
 @click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
 @click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="FILE is a directory: add a verified backup, and keep the latest N.",
+)
+@click.option("--every", type=DURATION, help="With --keep: go on, at this interval, such as 1d.")
 @json_too
 @click.pass_obj
-def backup(invocation: Invocation, file: Path, force: bool) -> None:
+def backup(
+    invocation: Invocation, file: Path, force: bool, keep: int | None, every: float | None
+) -> None:
     """Write all data of the running cluster into FILE.
 
     The copy of a partition shows one moment, and has all writes that were acknowledged before the
@@ -62,11 +72,22 @@ def backup(invocation: Invocation, file: Path, force: bool) -> None:
 
     With - as FILE, the backup goes to standard output, and the summary to standard error.
 
+    With --keep, files are named by their time in UTC and their cluster. Each is read back before
+    it gets its name. Only then are older ones of that cluster removed; those of others stay. With
+    --every, the next one is due by the age of the latest file, and a failed one is tried again
+    within a minute.
+
     Exits with 3, and writes no file, if a partition cannot be read. Exits with 74 if FILE cannot be
     written.
     """
-    from kvtwist.cli.files.backup import run_backup
+    from kvtwist.cli.files.backup import run_backup, run_series
 
+    if every is not None and (keep is None or every < 1):
+        raise click.UsageError("--every needs --keep, and is at least a second")
+    if keep is not None:
+        if force or str(file) == "-":
+            raise click.UsageError("--keep needs a directory, and overwrites nothing")
+        run_series(invocation.client, invocation.printer, file, keep, every)
     if str(file) == "-" and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
     run_backup(invocation.client, invocation.printer, file, force)

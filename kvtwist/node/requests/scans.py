@@ -75,6 +75,8 @@ class Scans:
 
         def fitted(found: FoundPage, wanted: ScanRange) -> Page:
             page = page_of(found, keys_only)
+            if arguments["value_sizes"]:
+                page = page._replace(values=[b"%d" % len(each[0]) for _, each in found.records])
             if not page.keys or answer.has_room_for(page):
                 return page
             first = wanted.bound_before(page.keys[0])

@@ -133,6 +133,12 @@ async def scan(t):
     assert [item.key async for item in t.kv.scan(t.prefix)] == t.listed
 
 
+@row("scan_sizes")
+async def scan_sizes(t):
+    await t.fault()
+    assert [item.key async for item in t.kv.scan_sizes(t.prefix)] == t.listed
+
+
 @row("scan")
 async def scan_in_reverse(t):
     await t.fault()
