@@ -278,8 +278,8 @@ async def repeat(
             status = await once()
             printer.flush()
             end_at_signals()
-            seconds = min(every_seconds, RETRY_SECONDS) if status else 0.0
-        await deferLater(reactor, min(seconds, RETRY_SECONDS))  # the wall clock can jump
+            seconds = every_seconds if status else 0.0
+        await deferLater(reactor, min(seconds, RETRY_SECONDS))  # also: the wall clock can jump
 
 
 async def _run(
