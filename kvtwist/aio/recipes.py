@@ -25,11 +25,12 @@ from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation
 from kvtwist.errors import LockLost
 from kvtwist.recipes.acquisition import checked_callback, used_twice
 from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.log import StandardLog
 from kvtwist.recipes.queues.jobs import ClaimedJob
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options, logging_report
+from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
@@ -55,7 +56,7 @@ class Loss:
     """The ``on_lost`` of a core object: calls the program's, and cancels the block."""
 
     def __init__(self, on_lost: Callable[[], object] | None, cancel: bool) -> None:
-        self._on_lost = checked_callback(on_lost)
+        self._on_lost = checked_callback(on_lost, StandardLog())
         self._cancel = cancel
         self._has_happened = False
         self._limit: asyncio.Timeout | None = None
@@ -250,7 +251,5 @@ class Queue(NamedQueue):
         if not isinstance(stop, asyncio.Event | None):
             raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")
         source, variables = self._core()._source, copy_context()
-        worker = Worker(
-            source, options, lambda job: start(lambda: handle(Job(job)), variables), logging_report
-        )
+        worker = Worker(source, options, lambda job: start(lambda: handle(Job(job)), variables))
         await work_until_stopped(worker, stop)

@@ -22,6 +22,7 @@ from kvtwist.api.operations import checked_bytes
 from kvtwist.blocking import calls
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
+from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
 from kvtwist.client import (
     BatchResult,
@@ -162,6 +163,8 @@ class Watch(Iterator[Change]):
 class Client(LoopClient):
     """A client of one cluster, for any number of threads."""
 
+    _log = thread_log
+
     get = blocked(Core.get)
     put = blocked(Core.put)
     delete = blocked(Core.delete)
@@ -216,6 +219,7 @@ class Client(LoopClient):
         core = self._made
         if core is not None and not core.is_inherited:
             calls.worker.end(core.close)
+            thread_log.flush()  # a child of `multiprocessing` runs nothing at its exit
 
     def __enter__(self) -> Self:
         return self

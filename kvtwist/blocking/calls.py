@@ -7,6 +7,7 @@ iterables and mappings            are read by the caller, before anything is sen
 functions of updates              run on the caller's thread, which waits anyway
 ``on_change``                     runs on one thread for all mirrors, in order
 ``on_lost``                       runs on a new thread, so that nothing delays it
+handlers of ``logging``           run on one thread (`kvtwist.blocking.log`)
 ================================  ===============================================
 """
 
@@ -29,6 +30,7 @@ from kvtwist.client.loop_client import described
 from kvtwist.client.loops.thread import LoopThread
 from kvtwist.client.user_functions import Elsewhere
 from kvtwist.recipes.acquisition import checked_callback
+from kvtwist.recipes.log import StandardLog
 
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
@@ -198,7 +200,7 @@ _PREPARE: dict[str, _Function] = {
     "mapping": _copied,
     "on_change": _on_change,
     "on_lost": lambda call: (
-        None if call is None else partial(on_new_thread, checked_callback(call))
+        None if call is None else partial(on_new_thread, checked_callback(call, StandardLog()))
     ),
 }
 """By the name of the parameter."""

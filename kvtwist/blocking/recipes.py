@@ -34,7 +34,6 @@ from kvtwist.recipes.queues.worker import (
     Running,
     Worker,
     checked_options,
-    logging_report,
 )
 
 _Held = TypeVar("_Held")
@@ -203,6 +202,6 @@ class Queue(NamedQueue):
             def start(job: core.Job) -> Running:
                 return threads.start(partial(handle, Job(job)))
 
-            return Worker(self._core()._source, options, start, logging_report)
+            return Worker(self._core()._source, options, start)
 
         work_until_stopped(make, stop)

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.blocking import calls
+from kvtwist.blocking.log import thread_log
 from kvtwist.recipes.queues.worker import Running, Worker, check_result
 
 LOOK_SECONDS: Final = 0.05
@@ -115,6 +116,7 @@ def work_until_stopped(make: Callable[[Threads], Worker], stop: threading.Event 
             raise
         finally:
             threads.close()
+            thread_log.flush()
     if working.failure is not None:
         working.failure.raiseException()
 

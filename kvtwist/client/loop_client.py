@@ -18,6 +18,7 @@ from kvtwist.client.client import TIMEOUT_SECONDS, Client, client_repr, peer_add
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.client.prefixes import checked_prefix
 from kvtwist.client.sending.links import abandon
+from kvtwist.recipes.log import StandardLog
 
 _AT_ONCE: Final = 500
 _END: Final[Any] = object()
@@ -53,6 +54,8 @@ class LoopClient:
     :param cert: as for `kvtwist.client.Client`, like *insecure*.
     :raises ConfigurationError: when *peers* cannot be read. The first call can raise it, too.
     """
+
+    _log = StandardLog()
 
     def __init__(
         self,
@@ -112,6 +115,7 @@ class LoopClient:
                 cert=self._cert,
                 insecure=self._insecure,
             )
+            core._links.log = self._log
             self._loop, self._made = loop, core
         elif loop is not self._loop:
             raise RuntimeError(

@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import Any, Final, Protocol, Self
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_bytes
@@ -24,14 +23,15 @@ from kvtwist.client.scan import Scan
 from kvtwist.client.sending.links import Links, abandon, log_if_bug
 from kvtwist.client.user_functions import result_of_call
 from kvtwist.client.watch import Watch
+from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, Overloaded, Unavailable
 
 PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
 """One of these comes before each new scan, so that not all mirrors of a cluster scan at once."""
 OVERLOADED_FACTOR: Final = 10
 """The pause is so much longer if a node has no room for the watch."""
-
-_log = Logger(namespace="kvtwist.client")
+SETTLED_SECONDS: Final = 2.0
+"""Such a node still serves scans. So the log hears of the end only when a watch has lasted."""
 
 
 class Source(Protocol):
@@ -66,6 +66,8 @@ class Follower:
         self._versions: dict[bytes, int] = {}
         self._prefix = prefix
         self._helper_keys = helper_keys
+        self._what = f"the mirror of {quoted(prefix)}"
+        self._errors = 0  # since the log has last heard that it is in sync
         self._on_change = on_change
         self._client = client
         self._successor = successor
@@ -102,6 +104,9 @@ class Follower:
                 await self._watch(cursor or await self._scan())
             except KvtwistError as error:
                 self.error = error
+                self._errors += 1
+                if self._errors == 1 and not self.is_closed:
+                    self.links.log_change(self._what, f"is out of sync: {error}")
             cursor = None
             if self._goes_on():
                 factor = OVERLOADED_FACTOR if isinstance(self.error, Overloaded) else 1
@@ -120,7 +125,11 @@ class Follower:
         async for item in scan:
             values[item.key], versions[item.key] = item.value, item.version
         old_values, old_versions = self.values, self._versions
-        self.values, self._versions, self.error = values, versions, None
+        error, self.values, self._versions, self.error = self.error, values, versions, None
+        if isinstance(error, Overloaded) and self.links.log.wants_changes:
+            self.links.pause(SETTLED_SECONDS).addCallback(self._recovered, self._errors)
+        elif error is not None:
+            self._recovered(None, self._errors)
         for key in old_values:
             if key not in values:
                 await self._tell(Change("deleted", key, b"", 0))
@@ -128,6 +137,11 @@ class Follower:
             if (value, versions[key]) != (old_values.get(key), old_versions.get(key)):
                 await self._tell(Change("put", key, value, versions[key]))
         return scan.cursor
+
+    def _recovered(self, _: None, errors: int) -> None:
+        if errors == self._errors and not self.is_closed:
+            self._errors = 0
+            self.links.log_change(self._what, "is in sync again")
 
     async def _watch(self, cursor: bytes | None) -> None:
         watch = self._client.watch(self._prefix, after=cursor, helper_keys=self._helper_keys)
@@ -159,8 +173,8 @@ class Follower:
                 await result_of_call(self._on_change, change)
             except CancelledError:
                 raise
-            except Exception:
-                _log.failure("on_change of a mirror has failed")
+            except Exception as error:
+                self.links.log.callback_failed(f"on_change of {self._what}", error)
 
 
 class Mirror(Mapping[bytes | str, bytes]):

@@ -12,17 +12,15 @@ from typing import Any, Generic, TypeVar
 from uuid import uuid4
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_function
 from kvtwist.errors import KvtwistError, LockLost, OutcomeUnknown
 from kvtwist.recipes.context import Store
+from kvtwist.recipes.log import Log
 
 _Held = TypeVar("_Held")
 _Result = TypeVar("_Result")
-
-_log = Logger(namespace="kvtwist.client")
 
 
 class Acquisition(ABC, Generic[_Held]):
@@ -134,7 +132,7 @@ def unheard() -> None:
     """The ``on_lost`` of a program that has passed none."""
 
 
-def checked_callback(on_lost: Callable[[], object] | None) -> Callable[[], None]:
+def checked_callback(on_lost: Callable[[], object] | None, log: Log) -> Callable[[], None]:
     """A function that calls *on_lost*, if there is one, and logs its exceptions."""
     if on_lost is None:
         return unheard
@@ -149,8 +147,8 @@ def checked_callback(on_lost: Callable[[], object] | None) -> Callable[[], None]
     def call() -> None:
         try:
             on_lost()
-        except Exception:
-            _log.failure("on_lost has failed")
+        except Exception as error:
+            log.callback_failed("on_lost", error)
 
     return call
 

@@ -15,6 +15,7 @@ from kvtwist.api.operations import Consistency
 from kvtwist.api.records import Change, Item, Record
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import OutcomeUnknown, Overloaded, Unavailable
+from kvtwist.recipes.log import Log
 
 OUTAGES: Final = (Unavailable, Overloaded, OutcomeUnknown)
 RETRY_SECONDS: Final = 0.05
@@ -94,7 +95,9 @@ class Connections(Protocol):
     is_stopped: bool
     is_inherited: bool
     why_stopped: str
+    log: Log
 
+    def log_change(self, subject: str, news: str) -> None: ...
     def may_recover(self, end_seconds: float) -> bool: ...
     def pause(self, seconds: float) -> Deferred[None]: ...
     def readable_prefixes(self) -> tuple[bytes, ...]: ...

@@ -67,6 +67,7 @@ class Lease:
     def _lose(self, late: Renewal) -> None:
         if not self._why_over:
             self._end(_late(late))
+            self._context.connections.log_change("the lease", f"is lost: {self._why_over}")
             self._on_lost()
 
     def _end(self, reason: str) -> Deferred[Any]:
@@ -83,7 +84,8 @@ class Leasing(Acquisition[Lease]):
         self, context: Context, ttl_seconds: Duration, on_lost: Callable[[], object] | None
     ) -> None:
         super().__init__("lease()")
-        self._lease = Lease(context, checked_lease(ttl_seconds, "lease"), checked_callback(on_lost))
+        seconds = checked_lease(ttl_seconds, "lease")
+        self._lease = Lease(context, seconds, checked_callback(on_lost, context.connections.log))
 
     async def _take(self) -> Lease:
         return self._lease

@@ -58,6 +58,7 @@ def hold(
     """Keep a key that this client has just added. The arguments are those of a `Renewal`."""
     renewal = Renewal(context, what, key, version, ttl_seconds, began)
     renewal.protect()
+    renewal.logs_loss = True
     if on_lost is not unheard:
         renewal.when_lost().addCallback(lambda _: on_lost())
     return HeldLock(renewal)
@@ -83,7 +84,7 @@ class Lock(Acquisition[HeldLock]):
         self._what = f"the lock {quoted(self._key)}"
         self._ttl_seconds = checked_lease(ttl_seconds, "lock")
         self._wait_seconds = checked_wait(wait_seconds)
-        self._on_lost = checked_callback(on_lost)
+        self._on_lost = checked_callback(on_lost, context.connections.log)
         self._name = unique_name()
         self._value = self._name if value is None else checked_bytes("value", value)
         self._claim = Claim(context, self._key, self._name, self._ttl_seconds)

@@ -54,6 +54,7 @@ class Registering(Acquisition[Registration]):
     ) -> None:
         self._key = checked_bytes("key", key)
         super().__init__(f"register({quoted(self._key)})")
+        self._what = f"the registration {quoted(self._key)}"
         self._first = self._context = context
         self._value = checked_bytes("value", value)
         self._ttl_seconds = checked_lease(ttl_seconds, "registration")
@@ -78,10 +79,14 @@ class Registering(Acquisition[Registration]):
                 await self._context.store.delete(self._key, version=self._version)
 
     async def _keep(self, registration: Registration) -> None:
-        while not self._first.connections.is_stopped:
+        connections = self._first.connections
+        while not connections.is_stopped:
             await registration._renewal.when_lost()
+            if registration._error is None:
+                connections.log_change(self._what, f"is lost: {registration._renewal.tell()}")
             try:
                 registration._renewal, registration._error = await self._write(inf), None
+                connections.log_change(self._what, "is back")
             except KvtwistError as error:
                 registration._error = error
                 await self._first.pause_up_to(RETRY_SECONDS_MAX)
@@ -98,8 +103,7 @@ class Registering(Acquisition[Registration]):
             if self._version is None:
                 await self._wait_for_other(end_seconds)
             elif is_in_time(context, began, ttl_seconds):
-                what = f"the registration {quoted(key)}"
-                renewal = Renewal(context, what, key, self._version, ttl_seconds, began)
+                renewal = Renewal(context, self._what, key, self._version, ttl_seconds, began)
                 renewal.protect()
                 return renewal
             elif context.seconds() >= end_seconds:

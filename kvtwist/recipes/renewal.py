@@ -56,6 +56,7 @@ class Renewal:
 
     :param what: the key stands for, in errors.
     :param began: when the request that wrote it has begun.
+    :ivar logs_loss: unlike `when_lost`, that does not make the end of the time a loss (rule 5).
     :ivar token: its first version.
     :ivar why_over: empty while it is renewed. It begins with `LEASE_OVER` if the time ran out.
     """
@@ -73,6 +74,7 @@ class Renewal:
         self.key = key
         self.token = self.version = version
         self.why_over = ""
+        self.logs_loss = False
         self._what = what
         self._whole_key = context.prefix + key
         self._ttl_seconds = ttl_seconds
@@ -194,6 +196,7 @@ class Renewal:
             raise self._loss(late)
         if reason and context.seconds() < self._end_seconds:  # or it may have expired just now
             self.why_over = reason
+            self._log_loss()
             raise self._loss(reason)
 
     def _after_change(self, send: Callable[[], Deferred[_Result]]) -> Deferred[_Result]:
@@ -318,7 +321,12 @@ class Renewal:
             self._halt(self.tell() or reason)
         self._announce()
 
+    def _log_loss(self) -> None:
+        if self.logs_loss:
+            self.context.connections.log_change(self._what, f"is lost: {self.why_over}")
+
     def _announce(self) -> None:
+        self._log_loss()
         while self._waiting:
             self._waiting.pop(0).callback(self._loss(self.why_over))
 

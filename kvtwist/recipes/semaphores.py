@@ -77,7 +77,7 @@ class Permit(Acquisition[HeldLock]):
         self._limit = checked_count("limit", limit, LIMIT_MAX)
         self._ttl_seconds = checked_lease(ttl_seconds, "permit")
         self._wait_seconds = checked_wait(wait_seconds)
-        self._on_lost = checked_callback(on_lost)
+        self._on_lost = checked_callback(on_lost, context.connections.log)
         self._name = unique_name()
         self._ticket: HeldLock | None = None
         self._gate: Lock | None = None

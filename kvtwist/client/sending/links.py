@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from kvtwist import __version__
 from kvtwist.client.loops.reactor import LoopReactor
+from kvtwist.client.sending.connection_log import ConnectionLog
 from kvtwist.client.sending.detour import Detour
 from kvtwist.client.sending.route import Route
 from kvtwist.core.address import Address
@@ -28,6 +29,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.rights import ALL_KEYS
 from kvtwist.endpoint import Dialer, is_name
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
+from kvtwist.recipes.log import Log
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
 from kvtwist.wire.connection.link import Link
@@ -60,6 +62,7 @@ class Links:
     :ivar named: the addresses that the user has named.
     :ivar cluster_id: the cluster that this client works with; empty before the first answer.
     :ivar followed: the map that says which member is at which address; ``None`` before the first.
+    :ivar log: of the client, its mirrors and its recipes.
     :ivar on_ping: called about once a second for each connection.
     :ivar check_calls: called with a link at each of its pings, and often while it is silent.
     :ivar is_stopped: whether the client can send nothing more.
@@ -86,6 +89,8 @@ class Links:
         self.why_stopped = "the client is closed"
         self.is_inherited = False
         self.followed: PartitionMap | None = None
+        self.log = Log()
+        self._connection_log = ConnectionLog(self.log_change)
         self.on_ping: Callable[[], None] = lambda: None
         self.check_calls: Callable[[Link], None] = lambda _: None
         self._pauses: _Waiters = {}
@@ -133,6 +138,11 @@ class Links:
         """By the client's certificate."""
         own = self._tls.credentials().own.principal if self._tls else None
         return ALL_KEYS if own is None or own.reading.has_all else (*own.read, *own.write)
+
+    def log_change(self, subject: str, news: str) -> None:
+        """What ends with the client, or stays with the parent process, is no news."""
+        if self.log.wants_changes and not self.is_stopped:
+            self.log.report(subject, news)
 
     def _make_link(self, address: Address, **options: Any) -> Link:
         link = Link(
@@ -214,6 +224,9 @@ class Links:
         self.check_calls(link)
 
     def _link_changed(self, link: Link) -> None:
+        route = self._routes.get(link.address)
+        if link.connection is None and route is not None and route.direct is link:
+            self._connection_log.attempt_failed(route)
         self._choose(self.all())
         if link.connection is None and self.followed is not None and not self._relays():
             for member in self.followed.members:  # one that has led nothing may be the last
@@ -229,6 +242,7 @@ class Links:
         others = self._relays()
         for route in routes:
             route.choose(others)
+        self._connection_log.look_at(routes)
         has_relays = self.followed is not None and not self.followed.engine
         for route in routes:
             route.detour.need(route.member if has_relays and route.needs_tunnel else "")

@@ -25,7 +25,6 @@ from kvtwist.recipes.queues.worker import (
     GRACE_SECONDS,
     Worker,
     checked_options,
-    twisted_report,
     twisted_start,
 )
 
@@ -115,7 +114,7 @@ class Queue(NamedQueue):
             self._source,
             checked_lease(ttl_seconds, "claim"),
             checked_wait(wait_seconds),
-            checked_callback(on_lost),
+            checked_callback(on_lost, self._source.context.connections.log),
         )
 
     def work(
@@ -135,7 +134,7 @@ class Queue(NamedQueue):
         :param grace_seconds: after a stop, running jobs have so long. Then they are released.
         """
         options = checked_options(handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds)
-        return Worker(self._source, options, partial(twisted_start, handle), twisted_report).run()
+        return Worker(self._source, options, partial(twisted_start, handle)).run()
 
     def count(self) -> Deferred[int]:
         """The number of jobs, with delayed and claimed ones. It scans them."""

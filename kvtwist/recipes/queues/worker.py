@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,7 +11,6 @@ from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, maybeDeferred
-from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Duration, checked_seconds
@@ -32,8 +30,6 @@ RECHECK_SECONDS: Final = 1.0
 
 _Result = TypeVar("_Result")
 
-_log = Logger(namespace="kvtwist.client")
-
 
 class Running(NamedTuple):
     """One call of a handler. *interrupt* asks it to end, which it may not do."""
@@ -43,8 +39,6 @@ class Running(NamedTuple):
 
 
 Start: TypeAlias = Callable[[Job], Running]
-Report: TypeAlias = Callable[[str, BaseException | None], None]
-"""Logs a text: as an error with a traceback if there is an exception, otherwise as a warning."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +74,12 @@ def checked_options(
 class Worker:
     """Each of its *slots* takes one job after the other."""
 
-    def __init__(self, source: Source, options: Options, start: Start, report: Report) -> None:
+    def __init__(self, source: Source, options: Options, start: Start) -> None:
         self._source = source._replace(policy=source.policy.for_work())
         self._context = source.context
         self._options = options
         self._start = start
-        self._report = report
+        self._report = source.context.connections.log.report
         self._stops = 0
         self._idle: dict[Deferred[Any], None] = {}
         self._busy: dict[Deferred[Any], None] = {}
@@ -153,12 +147,12 @@ class Worker:
                 if isinstance(error, Refused) or not context.connections.may_recover(0):
                     raise
                 if not self._is_cut_off:
-                    self._report(f"waiting for the cluster of {source.what}: {error}", None)
+                    self._report(f"waiting for the cluster of {source.what}:", str(error))
                     self._is_cut_off = is_probing = True
                 await context.pause_up_to(backoff(attempt, RETRY_SECONDS, RETRY_SECONDS_MAX))
                 continue
             if is_probing:
-                self._report(f"the cluster of {source.what} answers again", None)
+                self._report(f"the cluster of {source.what}", "answers again")
                 self._is_cut_off = is_probing = False
             if job is not None:
                 return job
@@ -178,16 +172,16 @@ class Worker:
         await _within(self._busy, call.over)
         error = call.end(self._stops > 0)
         if isinstance(error, CancelledError):
-            self._report(f"{what} is interrupted: {error}", None)
+            self._report(what, f"is interrupted: {error}")
             await job._abandon(error)
         elif error is not None:
-            self._report(f"{what} has failed, and {job._fate(error)}", error)
+            self._report(what, f"has failed, and {job._fate(error)}", error)
             await _within(self._busy, job._abandon(error))
         else:
             try:
                 await _within(self._busy, job._finish())
             except KvtwistError as failure:
-                self._report(f"{what} has run, but {failure}", None)
+                self._report(what, f"has run, but {failure}")
         await self._let_go(call)
 
     async def _let_go(self, call: _Call) -> None:
@@ -205,8 +199,8 @@ class Worker:
             call.returned.addCallback(returned)
             return
         self._report(
-            f"handlers of {self._source.what} hang: it runs one job fewer until this one ends",
-            None,
+            f"handlers of {self._source.what}",
+            "hang: it runs one job fewer until this one ends",
         )
         await _within(self._idle, call.returned)
 
@@ -290,15 +284,3 @@ def check_result(result: object) -> None:
 def twisted_start(handle: Callable[[Job], object], job: Job) -> Running:
     result: Deferred[Any] = maybeDeferred(handle, job).addCallback(check_result)
     return Running(result, result.cancel)
-
-
-def twisted_report(text: str, error: BaseException | None) -> None:
-    if error is None:
-        _log.warn("{text}", text=text)
-    else:
-        _log.failure("{text}", Failure(error), LogLevel.error, text=text)
-
-
-def logging_report(text: str, error: BaseException | None) -> None:
-    level = logging.WARNING if error is None else logging.ERROR
-    logging.getLogger("kvtwist").log(level, "%s", text, exc_info=error)

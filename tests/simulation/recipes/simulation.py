@@ -17,8 +17,8 @@ from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.recipes import locks, semaphores
 from kvtwist.recipes.context import Context
-from kvtwist.recipes.queues import enqueue, queue, taking
-from kvtwist.recipes.queues.worker import twisted_report
+from kvtwist.recipes.log import Log
+from kvtwist.recipes.queues import enqueue, taking
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality
@@ -227,14 +227,16 @@ class Simulation(Scenario):
             program = self._by_host.get(context.reactor)
             return self.wall_seconds() + (program.wall_error_seconds if program else 0)
 
-        def report(text: str, error: BaseException | None) -> None:
-            if error is not None and not is_expected(text, error):
-                twisted_report(text, error)
+        write = Log.report
+
+        def report(log: Log, subject: str, news: str, error: BaseException | None = None) -> None:
+            if error is not None and not is_expected(f"{subject} {news}", error):
+                write(log, subject, news, error)
 
         numbers = count()
         for module in (locks, semaphores, taking):
             patch.replace(module, "unique_name", instead(lambda: b"name %016x" % next(numbers)))
         patch.replace(enqueue, "randbits", instead(lambda _: next(numbers)))
         patch.replace(Context, "wall_seconds", instead(wall_seconds))
-        patch.replace(queue, "twisted_report", instead(report))
+        patch.replace(Log, "report", instead(report))
         note_claims(patch, lambda context: self._by_host.get(context.reactor))
