@@ -30,12 +30,13 @@ COMPILED := .venv-compiled
 # What docs/platforms.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
 UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-slow slow-list check references bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-slow slow-list check references bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
 
 run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003, and HTTP on 8500; Ctrl-C ends them
+	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "Nodes with a disk need Python 3.11 to 3.14. Run: make clean run PYTHON=python3.14, or: $(BIN)/kvcli local --memory" or 0)'
 	@if $(BIN)/python -c 'import socket; socket.create_server(("127.0.0.1", 8500))' 2>/dev/null; \
 	then http=--http; else http=; echo "Port 8500 is taken, so there is no HTTP proxy."; fi; \
 	echo $(BIN)/kvcli local 3 $$http; exec $(BIN)/kvcli local 3 $$http
@@ -60,6 +61,11 @@ test-isolated: $(FOR_ALL) ## run the tests with real processes that can run besi
 
 test-interop: $(FOR_ALL) ## test the HTTP proxy with Consul's clients and Patroni, and compare it with Consul
 	@$(RUN_TESTS) interop --slowest $(SLOWEST)
+
+NEWEST_PYTHON ?= python3.15
+test-newest-python: $(FOR_TESTS) ## install and use kvtwist on a Python without rocksdict; NEWEST_PYTHON
+	@NEWEST_PYTHON=$$($(NEWEST_PYTHON) -c 'import sys; print(sys.executable)') \
+		$(BIN)/python -m unittest tests.packaging.newest_python.NewestPythonTests
 
 # They have only limits against hangs, so they can yield the processor to the tests that have.
 test-slow: $(FOR_ALL) ## run the other tests that `make test` leaves out

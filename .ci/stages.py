@@ -45,6 +45,11 @@ STAGES = {
     "interop": Stage("env INTEROP_REQUIRED=1 make test-interop", after=("test", "isolated")),
     # Beside two busy stages of high priority, tests could starve until their limits against hangs.
     "slow": Stage("make test-slow", after=("test", "isolated"), is_batch=True),
+    # It has no deadlines, but starts nodes, which have limits against hangs.
+    "newest-python": Stage(
+        "env NEWEST_PYTHON=.venv/newest-python/bin/python make test-newest-python",
+        after=("test", "isolated"),
+    ),
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # The wheel's build has a copy of the sources in the checkout for a while.
     "check": Stage("nice -n 19 make check", after=("wheel",), is_batch=True),

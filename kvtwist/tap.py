@@ -22,6 +22,7 @@ with importing():
     from kvtwist.errors import ConfigurationError, HasLeft, KvtwistError
     from kvtwist.node.options import CHECKS, EXPLANATION, FLAGS, PARAMETERS, node_config
     from kvtwist.service import Node, NodeConfig
+    from kvtwist.storage.installed import check_rocksdict
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -41,6 +42,8 @@ class Options(ProgramOptions):
         self.config = node_config(self)
         if self.has_empty_file and not (self["peers"] or self["join"] or self["engine"]):
             self._check_lone_start()
+        if self.config.data_dir is not None:
+            check_rocksdict()
         self.name_files(self.config.name)
 
     def _check_lone_start(self) -> None:

@@ -31,14 +31,16 @@ from typing import Any
 from weakref import WeakSet
 
 from kvtwist.core.backoff import backoff
-from kvtwist.errors import ConfigurationError, DiskFull, StorageError, StoreDamaged, StoreFailed
+from kvtwist.errors import DiskFull, StorageError, StoreDamaged, StoreFailed
+from kvtwist.storage.installed import check_rocksdict, has_rocksdict
 
-if sys.platform == "win32":  # rocksdict is not even installed there
-    raise ConfigurationError("a data directory needs Linux or macOS: on Windows, use WSL")
+if sys.platform == "win32":  # which also lacks the modules below
+    check_rocksdict()
 
 import resource
 
-import rocksdict
+if has_rocksdict():  # what only reads backups imports this module, too
+    import rocksdict
 
 from kvtwist.storage.engine import BLOCK_CACHE_BYTES, NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.framing import check_framing
@@ -155,12 +157,14 @@ class RocksEngine:
 
     :param directory: created if it is missing, for this user only.
     :param read_only: the directory must exist, and need not be writable. No data is changed.
-    :raises ConfigurationError: as `DirectoryLock` does, also when another process has it open.
+    :raises ConfigurationError: as `DirectoryLock` does, also when another process has it open, or
+        rocksdict is missing.
     :raises StoreDamaged: the database is damaged.
     :raises StoreFailed: the database cannot be opened for another reason.
     """
 
     def __init__(self, directory: Path, *, read_only: bool = False) -> None:
+        check_rocksdict()
         self._directory = directory
         self._cache = rocksdict.Cache(BLOCK_CACHE_BYTES)
         self._no_wait = rocksdict.WriteOptions()

@@ -41,6 +41,7 @@ def check(invocation: Invocation, directory: Path, digest: str | None) -> None:
         sys.exit(check_backup(directory, digest, invocation.printer))
     if digest is not None:
         raise click.UsageError(f"--digest is for a backup, and {directory} is a directory")
+    _need_rocksdict()
     end_imports()
     sys.exit(run_check(directory, invocation.printer))
 
@@ -151,6 +152,7 @@ def restore(
     """
     from kvtwist.cli.files.restore import run_restore
 
+    _need_rocksdict()
     directory = data_dir or Path(f"{name}.kvtwist")
     end_imports()
     sys.exit(
@@ -195,6 +197,7 @@ def salvage(
 
     if str(file) == "-":
         raise click.UsageError("salvage cannot write to standard output: use the name of a file")
+    _need_rocksdict()
     end_imports()
     sys.exit(run_salvage(file, directories, force, without_missing, invocation.printer))
 
@@ -225,5 +228,16 @@ def migrate(invocation: Invocation, directories: tuple[Path, ...], lost: tuple[s
     """
     from kvtwist.cli.files.migrate import run_migrate
 
+    _need_rocksdict()
     end_imports()
     sys.exit(run_migrate(directories, lost, invocation.printer))
+
+
+def _need_rocksdict() -> None:
+    from kvtwist.errors import ConfigurationError
+    from kvtwist.storage.installed import check_rocksdict
+
+    try:
+        check_rocksdict()
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from None

@@ -24,6 +24,7 @@ from kvtwist.core.address import LOOPBACK, Address
 from kvtwist.core.status.health import by_trouble
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
+from kvtwist.storage.installed import check_rocksdict
 from kvtwist.wire.survey import Survey
 
 READY_SECONDS_MAX = 30.0
@@ -245,6 +246,8 @@ def run_local(
     :param is_fresh: delete the data of an earlier cluster first.
     :raises ConfigurationError: the old data belongs to another cluster, or a port is in use.
     """
+    if not in_memory:
+        check_rocksdict()
     is_new = in_memory or is_fresh
     names, joining = new_nodes(nodes) if is_new else nodes_to_start(nodes, settings)
     members = {name: Address(LOOPBACK, port + at) for at, name in enumerate(names)}
