@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from kvtwist.core.state.outcomes import Counted
 
@@ -28,7 +28,7 @@ class Change(NamedTuple):
     :ivar version: of the key. A deletion has a version, too.
     """
 
-    kind: str
+    kind: Literal["put", "deleted", "expired"]
     key: bytes
     value: bytes
     version: int

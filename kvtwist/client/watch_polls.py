@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -55,7 +55,11 @@ ANSWER_SECONDS: Final = 1.0
 ABSENT_ATTEMPTS: Final = 3
 """So often the watch tries to reach a replica for changes that the others have forgotten."""
 
-KINDS: Final = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
+KINDS: Final[dict[int, Literal["put", "deleted", "expired"]]] = {
+    PUT: "put",
+    DELETED: "deleted",
+    EXPIRED: "expired",
+}
 
 
 class WatchedCluster(NamedTuple):

@@ -44,7 +44,7 @@ class DirectoryLock:
         self._file = _open_locked(directory, read_only)
         if not read_only:
             self._file.truncate(0)
-            self._file.write(str(os.getpid()))
+            self._file.write(f"{os.getpid()}\n")  # `cat` of several must not join the numbers
             self._file.flush()
 
     def fileno(self) -> int:
@@ -142,5 +142,5 @@ def _holder(file: IO[str]) -> str:
     with suppress(OSError):
         fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
         return ", which reads it"
-    number = file.read(20)
+    number = file.read(20).strip()
     return f" (process {number})" if number.isdigit() else ""

@@ -33,6 +33,8 @@ _CERTIFICATE: Final = re.compile(
 _BLOCK: Final = re.compile(rb"-----BEGIN.*?(?:-----END|\Z)", re.DOTALL)
 _BLANK_LINE: Final = re.compile(rb"\n[ \t\r]*\n")
 
+FILE_BYTES_MAX = 1 << 20
+
 _log = Logger(namespace="kvtwist.wire")
 
 
@@ -123,7 +125,10 @@ def read_credentials(path: Path) -> Credentials:
     :raises ConfigurationError: when it cannot be used, which includes that it has ended.
     """
     try:
-        data = path.read_bytes()
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise ValueError("it has more than 1 MiB, so it is no certificate")
         trusted = _authorities(path, plain_pem(data).decode())
         listening, dialling = (
             _context(kind, path, data, trusted)

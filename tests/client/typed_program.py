@@ -7,6 +7,10 @@ from kvtwist import aio, blocking, client
 from kvtwist.blocking import Condition, Counted, Delete, Get, Increment, Put, Record, Touch
 
 
+def is_deletion(change: blocking.Change) -> bool:
+    return change.kind == "delete"  # type: ignore[comparison-overlap]
+
+
 def blocking_program(kv: blocking.Client) -> int:
     version, counted = kv.batch(Put("{a}1", "x"), Increment("{a}2"), when=[Condition("{a}1", 0)])
     assert_type(kv.with_timeout(timedelta(seconds=1)).batch(Get("a")), tuple[Record | None])

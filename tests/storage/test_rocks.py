@@ -321,7 +321,8 @@ class DirectoryTests(Directories):
         self.opened(directory)
         with self.assertRaises(StoreLocked) as caught:
             RocksEngine(directory)
-        self.assertIn(f"process {os.getpid()}", str(caught.exception))
+        self.assertIn(f"(process {os.getpid()})", str(caught.exception))
+        self.assertEqual((directory / "lock").read_text(), f"{os.getpid()}\n")
         self.assertIn(str(directory), str(caught.exception))
 
     def test_the_lock_names_the_process_that_writes(self) -> None:

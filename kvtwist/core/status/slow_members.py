@@ -19,7 +19,8 @@ def with_slow_members(summary: Summary, slow: Mapping[str, int]) -> Summary:
         return summary
     has = "has a slow disk" if len(slow) == 1 else "have slow disks"
     text = f"Everything can be read and written, but {names(slow)} {has}."
-    return Summary("warn", text, "Other members lead. If one of them fails, writes may be slow.")
+    more = "Other members lead. If one of them fails, writes may be slow."
+    return Summary("warn", text, f"A lack of CPU looks the same. {more}")
 
 
 def slow_member_notes(slow: Mapping[str, int]) -> Iterator[str]:

@@ -26,6 +26,8 @@ from kvtwist.core.story import StoryItem
 Message: TypeAlias = dict[str, Any]
 """A JSON object. ``t`` is its time in seconds."""
 
+STARTING_SECONDS = 10.0
+"""A node that is still declared dead so long after its start has another trouble."""
 INDEX_SECONDS: Final = 0.95
 """Under load the indexes of all partitions change all the time. A partition in which nothing else
 has changed is sent once in so many seconds. So are the details of the nodes."""
@@ -113,16 +115,23 @@ def view_of(
     memberships = {
         member.name: member.state for member in partition_map.members if member.state != ACTIVE
     }
+    liveness, answers = status.liveness(), status.by_name()
     accusations = {
-        name: liveness.state
-        for name, liveness in status.liveness().items()
-        if liveness.state in ("suspect", "dead")
+        name: each.state for name, each in liveness.items() if each.state in ("suspect", "dead")
     }
+    restarted = [  # the others still speak of its last life
+        name
+        for name in accusations.keys() & answers.keys()
+        if states[name] == UP
+        and answers[name]["uptime_ms"] / 1000 < min(liveness[name].seconds, STARTING_SECONDS)
+    ]
     return ClusterView(
         members=tuple(member.name for member in partition_map.members),
         copies=settings.replicas,
         nodes={
-            name: NodeView(state, held[name], memberships.get(name, ""), accusations.get(name, ""))
+            name: NodeView("starting", held[name], memberships.get(name, ""))
+            if name in restarted
+            else NodeView(state, held[name], memberships.get(name, ""), accusations.get(name, ""))
             for name, state in states.items()
         },
         verdicts=verdicts,

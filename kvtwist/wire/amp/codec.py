@@ -80,7 +80,7 @@ class _Layout:
             if value is not None and (write := writers.get(name)) is not None:
                 try:
                     write(pieces, value)
-                except (ValueError, TypeError):
+                except (ValueError, TypeError, MemoryError):
                     raise
                 except Exception as error:
                     raise ValueError(f"{name}: {error}") from error

@@ -287,9 +287,11 @@ class Link:
         self.was_connected = True
         mine = self._make_handshake()
         connection.when_down(lambda reason: self._lost(connection, reason))
+        ends: list[Failure | None] = []
+        connection.when_down(ends.append)
         hello = connection.call(Hello, mine.arguments(), self._times.hello_timeout_seconds)
         hello.addCallback(self._handshake_done, mine, connection)
-        hello.addErrback(self._handshake_failed, connection)
+        hello.addErrback(self._handshake_failed, connection, ends)
 
     def _handshake_done(self, answer: Arguments, mine: Handshake, connection: Connection) -> None:
         theirs = Handshake.from_arguments(answer)
@@ -310,13 +312,18 @@ class Link:
         if refusal is not None:
             raise refusal
 
-    def _handshake_failed(self, failure: Failure, connection: Connection) -> None:
+    def _handshake_failed(
+        self, failure: Failure, connection: Connection, ends: list[Failure | None]
+    ) -> None:
+        """:param ends: why the connection is down, if it is."""
         self._failures += 1
         error = failure.value
         self.is_turned_away = isinstance(error, Overloaded)
         self.is_mute = isinstance(error, NoAnswer) and bool(connection.connected)
         trouble = _describe(failure)
-        if not (connection.connected or connection.reads or connection.drop_reason):
+        if refusals := [end for end in ends if end and end.check(HelloRefused)]:
+            trouble = _describe(refusals[0])  # TLS 1.3 refuses a client after the handshake
+        elif not (connection.connected or connection.reads or connection.drop_reason):
             trouble = _HUNG_UP
         elif trouble.endswith("expected_identity is missing"):  # only those nodes ask for it
             trouble = "it runs a kvtwist from before 0.1.0: use its client, or see kvcli migrate"

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.events import Event
 from kvtwist.core.status.health import Verdict, judge
 from kvtwist.core.status.replica_status import OtherReplica
-from kvtwist.core.status.view import INDEX_SECONDS, Changes, ClusterView, NodeView, partition_row
+from kvtwist.core.status.status import MemberLiveness
+from kvtwist.core.status.view import (
+    INDEX_SECONDS,
+    Changes,
+    ClusterView,
+    NodeView,
+    partition_row,
+    view_of,
+)
 from tests.core.status.test_health import (
     HEARD,
     REFUSED,
@@ -175,3 +184,19 @@ class ViewTests(SynchronousTestCase):
             "1 of 3 partitions cannot be read or written now: it has no leader.",
         ]
         self.assertEqual(found, waiting)
+
+
+class RestartTests(SynchronousTestCase):
+    def test_a_verdict_on_its_last_life(self) -> None:
+        """A node that has just started again is starting, and not both working and dead."""
+        status = mock.MagicMock()
+        status.partition_map.settings.partitions = 0
+        status.states.return_value = {A: "up"}
+        for uptime_ms, dead_seconds, expected in (
+            (500, 30, NodeView("starting", 0)),
+            (5000, 2, NodeView("up", 0, "", "dead")),
+            (20_000, 30, NodeView("up", 0, "", "dead")),
+        ):
+            status.by_name.return_value = {A: {"uptime_ms": uptime_ms}}
+            status.liveness.return_value = {A: MemberLiveness("dead", dead_seconds)}
+            self.assertEqual(view_of(status, {}, ()).nodes[A], expected)

@@ -107,6 +107,7 @@ class ClusterTests(DurableCase):
         self.assertEqual(self.leads()[slow], 0)
         status = self.status()
         self.assertIn(f"node-{slow} has a slow disk", status["summary"]["text"])
+        self.assertIn("lack of CPU", str(status["summary"]))
         self.assertIn(f"the syncs of node-{slow} take", "".join(status["notes"]))
         self.slow_down(0.002, slow)
         self.cluster.run(8.0)

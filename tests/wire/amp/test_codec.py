@@ -487,3 +487,15 @@ class MemoryTests(SynchronousTestCase):
                     self.assertEqual(len(codec_of(Put).read_arguments(box)["value"]), len(value))
 
         self.assertLess(self.peak(read), 2.2)
+
+
+class NoMemoryTests(SynchronousTestCase):
+    def test_it_is_no_fault_of_the_value(self) -> None:
+        class Large(amp.Argument):
+            def toString(self, _: object) -> bytes:
+                raise MemoryError
+
+        class Send(amp.Command):
+            arguments = [(b"value", Large())]  # noqa: RUF012
+
+        self.assertRaises(MemoryError, request_box, Send, b"1", {"value": 1})
