@@ -36,7 +36,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
 
 run: $(INSTALLED) ## start three nodes on loopback, ports 8001 to 8003, and HTTP on 8500; Ctrl-C ends them
-	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "Nodes with a disk need Python 3.11 to 3.14. Run: make clean run PYTHON=python3.14, or: $(BIN)/kvcli local --memory" or 0)'
+	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15) and "Nodes with a disk need Python 3.11 to 3.14. Run: make clean; make run PYTHON=python3.14. Or, without a disk: $(BIN)/kvcli local --memory" or 0)'
 	@if $(BIN)/python -c 'import socket; socket.create_server(("127.0.0.1", 8500))' 2>/dev/null; \
 	then http=--http; else http=; echo "Port 8500 is taken, so there is no HTTP proxy."; fi; \
 	echo $(BIN)/kvcli local 3 $$http; exec $(BIN)/kvcli local 3 $$http
