@@ -21,6 +21,7 @@ from kvtwist.core.state.records import NEVER, RecordTuple
 from kvtwist.core.state.snapshot import Restore
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
+from kvtwist.storage.offline.reading import check_partition
 from kvtwist.storage.snapshots import BATCH_BYTES, Batches, write_only_state
 from kvtwist.storage.states import FIRST_DATA_VERSION, header_of, save_header
 
@@ -63,10 +64,7 @@ class Regrouping:
             reading.feed(chunk)
             for batch in self._batches.take_full():
                 self._commit(batch)
-        if reading.finish().applied_index != applied_index:
-            raise MalformedBytes(f"it ends at entry {source.applied_index}, not at {applied_index}")
-        if source.transactions.latest:
-            raise MalformedBytes("it has the state of transactions, which no backup has")
+        check_partition(reading.finish(), applied_index)
         for target in targets:
             state = self._state(target, source)
             state.revision = max(state.revision, source.revision)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -24,22 +23,14 @@ from typing import NamedTuple
 from kvtwist.core.cluster.policy import DEFAULT_POLICY
 from kvtwist.core.cluster.topology import ClusterSettings, check_name
 from kvtwist.core.cluster.version_floor import floor_of
-from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.errors import ConfigurationError, StoreDamaged
+from kvtwist.errors import ConfigurationError
 from kvtwist.storage import lock
-from kvtwist.storage.backup import (
-    OLD_FORMAT,
-    BackupHeader,
-    BackupReader,
-    Readable,
-)
+from kvtwist.storage.backup import BackupHeader, BackupReader, Readable
 from kvtwist.storage.directory import DataDirectory, RestoredFrom
 from kvtwist.storage.engine import Batch, Engine
-from kvtwist.storage.offline.legacy.records import convert_snapshot
+from kvtwist.storage.offline.reading import check_digest_form, read_snapshots
 from kvtwist.storage.offline.regrouping import Regrouping
 from kvtwist.storage.sync import sync_directory
-
-_DIGEST = re.compile(r"[0-9A-Fa-f]{64}")
 
 _PART = "restore.part"
 
@@ -115,11 +106,7 @@ def read_partitions(
 
     The errors are those of `restore`.
     """
-    if known_digest is not None and not _DIGEST.fullmatch(known_digest):
-        raise ConfigurationError(
-            f"--digest={known_digest} is not a digest, which has 64 hexadecimal digits: "
-            "use the one that `kvcli backup` printed"
-        )
+    check_digest_form(known_digest)
 
     def commit(batch: Batch) -> None:
         if engine is not None:
@@ -128,16 +115,11 @@ def read_partitions(
     reader = BackupReader(stream)
     header = replace(reader.header, partitions=partitions or reader.header.partitions)
     groups = Regrouping(reader.header.partitions, header.partitions, commit)
-    for number, applied_index, chunks in reader.partitions():
-        try:
-            current = convert_snapshot(chunks) if reader.format == OLD_FORMAT else chunks
-            _check_floor(floor, groups.add(number, applied_index, current))
-        except (MalformedBytes, UnknownKind) as error:
-            raise StoreDamaged(f"partition {number} of the backup: {error}") from error
-    if known_digest is not None and reader.digest != known_digest.lower():
-        raise StoreDamaged(
-            f"the digest of the backup is {reader.digest}, not {known_digest.lower()}"
-        )
+
+    def add(number: int, applied_index: int, chunks: Iterator[bytes]) -> None:
+        _check_floor(floor, groups.add(number, applied_index, chunks))
+
+    read_snapshots(reader, known_digest, add)
     return Contents(header, reader.digest, groups.finish())
 
 
