@@ -174,7 +174,7 @@ def report(error: KvtwistError, printer: Printer, extent: Extent | None = None) 
     if extent is not None:
         error = extent.added_to(error)
     if printer.as_json:
-        printer.object(_as_object(error) | ({"written": extent.written} if extent else {}))
+        printer.object(_as_object(error) | (extent.counts() if extent else {}))
     printer.error(str(error) if extent else explain(error))
     return exit_code_of(error)
 

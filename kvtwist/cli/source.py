@@ -25,7 +25,12 @@ _READ_BYTES: Final = 1 << 16
 _LINE_END: Final = re.compile(r"\r\n?|\n")
 _LONE_BRACKET: Final = re.compile(r"[\[{] *[\r\n]")
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
+_BACKUP: Final = (
+    "a backup: use kvcli export --from=FILE PREFIX | kvcli import --missing, or kvcli restore for "
+    "a new cluster"
+)
 _NO_TEXT: Final = (
+    *((0, b"kvtwist backup\n%c" % version, _BACKUP) for version in range(1, 9)),
     (0, b"\x1f\x8b", "a gzip file: pipe it through zcat"),
     (0, b"\x28\xb5\x2f\xfd", "a zstd file: pipe it through zstdcat"),
     (0, b"\xfd7zXZ\0", "an xz file: pipe it through xzcat"),

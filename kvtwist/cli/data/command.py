@@ -54,7 +54,7 @@ def data_command(
                     sys.exit(EXIT_NOT_FOUND)
             invocation.run(
                 lambda client, printer: command(client, printer, **arguments),
-                is_write=is_write,
+                is_write=is_write and not arguments.get("dry_run"),
                 advice=advice,
             )
 

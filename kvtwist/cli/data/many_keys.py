@@ -6,13 +6,14 @@ import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
-from kvtwist.cli.group import bytes_argument, json_too
+from kvtwist.cli.group import DataCommand, Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, counted, field_of, json_of
@@ -145,19 +146,70 @@ async def count(
     return EXIT_OK
 
 
-@data_command()
+@cli.command("export", cls=DataCommand)
 @bytes_argument("prefix", default="")
 @_snapshot_option
 @helper_keys_option
+@click.option("--from", "file", metavar="FILE", help="Read this backup; - is standard input.")
+@click.option("--digest", metavar="HEX", help="With --from: refuse a backup with another digest.")
+@click.option(
+    "--helper-keys",
+    is_flag=True,
+    help="With --from: include locks, and the keys of queues, semaphores and lock waiters.",
+)
+@click.option(
+    "--expired",
+    is_flag=True,
+    help="With --from: include keys whose TTL has run out since the backup.",
+)
 @json_too
-async def export(
-    client: Client, _: Printer, prefix: bytes, snapshot: bool, no_helper_keys: bool
-) -> int:
+@click.pass_obj
+def export_command(
+    invocation: Invocation,
+    prefix: bytes,
+    snapshot: bool,
+    no_helper_keys: bool,
+    file: str | None,
+    digest: str | None,
+    helper_keys: bool,
+    expired: bool,
+) -> None:
     """Write the keys with PREFIX as JSON lines.
 
     `kvcli import` reads them again, also into another cluster. Without --snapshot, keys that are
     written meanwhile may be missing. This is no backup: see `kvcli backup`.
+
+    --from reads a backup of any release, and needs no cluster. This brings deleted keys back:
+
+    \b
+    kvcli export --from=night.backup pay: | kvcli import --missing
+
+    The whole backup is verified before the first line is printed; meanwhile the output waits in
+    TMPDIR. The exit code is 1 if it is damaged. Keys come by partition, not sorted, with the TTLs
+    that remained at the backup. Standard error says what is left out: keys whose TTL is shorter
+    than the backup's age by this machine's clock, and keys of queues, semaphores and locks. With
+    --helper-keys, jobs that were finished after the backup run again.
     """
+    if helper_keys and no_helper_keys:
+        raise click.UsageError("--helper-keys and --no-helper-keys exclude each other.")
+    if file is None:
+        if digest is not None or helper_keys or expired:
+            raise click.UsageError("--digest, --helper-keys and --expired need --from.")
+        invocation.run(
+            lambda client, printer: export(client, printer, prefix, snapshot, no_helper_keys)
+        )
+    elif not file:
+        raise click.UsageError("--from is empty: name a backup, or - for standard input.")
+    else:
+        from kvtwist.cli.data.backup_export import BackupExport
+
+        invocation.run_offline(BackupExport(Path(file), prefix, digest, helper_keys, expired).run)
+
+
+async def export(
+    client: Client, _: Printer, prefix: bytes, snapshot: bool, no_helper_keys: bool
+) -> int:
+    """``kvcli export`` from a cluster."""
     printer = Printer(as_json=True)
     return await scan(
         client, printer, prefix, False, None, no_helper_keys=no_helper_keys, snapshot=snapshot
@@ -223,29 +275,25 @@ async def _print_changes(
         printer.flush()  # a signal ends the process, and would lose the line
 
 
-async def delete_all(client: Client, printer: Printer, prefix: bytes, helper_keys: bool) -> int:
-    """Delete all keys that begin with *prefix*, as `Client.delete_prefix` does, with progress.
+async def delete_all(
+    client: Client, printer: Printer, prefix: bytes, helper_keys: bool, dry_run: bool = False
+) -> int:
+    """Delete all keys that begin with *prefix*.
 
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
-    from kvtwist.client.delete_record import DeleteRecord
+    from kvtwist.cli.data.delete_preview import preview
 
     if not prefix:
         raise ConfigurationError(
             "--prefix is empty, which would delete all keys: name at least one letter"
         )
-    progress, deleted = ProgressLine(sys.stderr), 0
-
-    async def delete(keys: list[bytes]) -> dict[bytes, bool]:
-        nonlocal deleted
-        existed = await client.delete_many(keys)
-        deleted += sum(existed.values())
-        progress.show(f"{counted(deleted, 'key')} deleted")
-        return existed
-
+    if dry_run:
+        return await preview(client, printer, prefix, helper_keys)
+    progress = ProgressLine(sys.stderr)
+    progress.show(f"deleting the keys with the prefix {excerpt(prefix)}")
     try:
-        items = client.scan(prefix, keys_only=True, helper_keys=helper_keys)
-        await DeleteRecord(client, prefix).delete_keys(items, delete)
+        deleted = await client.delete_prefix(prefix, helper_keys=helper_keys)
     finally:
         progress.clear()
     if printer.as_json:

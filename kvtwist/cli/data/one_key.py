@@ -123,15 +123,16 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     return EXIT_OK
 
 
-def deletion_question(prefix: str | None, **_: object) -> str | None:
+def deletion_question(prefix: str | None, dry_run: bool = False, **_: object) -> str | None:
     """What to ask before many keys are deleted."""
-    return f"Delete all keys with the prefix {prefix!r}?" if prefix else None
+    return f"Delete all keys with the prefix {prefix!r}?" if prefix and not dry_run else None
 
 
 @data_command(is_write=True, question=deletion_question)
 @click.argument("key", required=False, callback=key_unless_prefix)
 @_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
+@click.option("--dry-run", is_flag=True, help="Only show what --prefix would delete.")
 @helper_keys_option
 @json_too
 async def delete(
@@ -141,16 +142,21 @@ async def delete(
     version: int | None = None,
     prefix: str | None = None,
     no_helper_keys: bool = False,
+    dry_run: bool = False,
 ) -> int:
     """Delete KEY; exit with 1 if there is none.
 
     With --version, delete KEY only if it is at that version; otherwise exit with 1. With --prefix,
-    delete many keys. On a terminal this asks first.
+    delete many keys. On a terminal this asks first. --dry-run prints their number, the first ten,
+    and how many belong to queues, semaphores and lock waiters.
     """
     if key is None:
         if version is not None:
             raise ConfigurationError("--version is that of one key: it does not go with --prefix")
-        return await delete_all(client, printer, os.fsencode(prefix or ""), not no_helper_keys)
+        whole = os.fsencode(prefix or "")
+        return await delete_all(client, printer, whole, not no_helper_keys, dry_run)
+    if dry_run:
+        raise ConfigurationError("--dry-run is for --prefix: it does not go with KEY")
     if no_helper_keys:
         raise ConfigurationError("--no-helper-keys is for --prefix: it does not go with KEY")
     deleted = await client.delete(key, version=version)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvtwist.api.records import Record
+from kvtwist.cli.data.key_kinds import HOLDER
 from kvtwist.cli.local.proxies import HTTP
 from kvtwist.client import Client
 from kvtwist.core.rights import INDEX_PREFIX
@@ -26,8 +27,6 @@ SHOWN_BYTES_MAX: Final = 1024
 READ_BYTES_MAX: Final = 8 << 20
 """Nodes send only whole values. So a page ends early when its values have so many bytes."""
 
-_HOLDER: Final = re.compile(rb"(\S{1,255}) (\d{1,10}) [0-9a-f]{16}")
-"""`kvtwist.recipes.acquisition.unique_name`. Nothing else tells a lock from another key."""
 _LAYOUTS: Final = [
     Layout(each, Settings().meta_prefix) for each in (b"", HTTP.tagged_prefix.encode())
 ]
@@ -82,7 +81,7 @@ def _row(key: bytes, record: Record, holder: str | None) -> dict[str, Any]:
 
 def _process(record: Record) -> str | None:
     """Who has this native lock."""
-    found = _HOLDER.fullmatch(record.value)
+    found = HOLDER.fullmatch(record.value)
     if found is None or record.ttl_seconds is None:
         return None
     return f"process {int(found[2])} on {found[1].decode(errors='replace')}"

@@ -236,7 +236,9 @@ class ShellTests(CommandLineTestCase):
         self.assertEqual((asyncio.run(main()), written), (0, {b"c": b"1"}))
 
 
-class ImportTests(CommandLineTestCase):
+class ClusterCommandTestCase(CommandLineTestCase):
+    """Runs whole command lines with a node in a simulated network."""
+
     def setUp(self):
         self.cluster = MemoryCluster(1)
         self.cluster.found()
@@ -251,6 +253,8 @@ class ImportTests(CommandLineTestCase):
     def command(self, *arguments, text=""):
         return self.kvcli("--insecure", "--peers=10.0.0.1:8001", *arguments, stdin=text.encode())
 
+
+class ImportTests(ClusterCommandTestCase):
     def test_export_and_import(self):
         """Keys, values and the times to live that are left come back, without a warning."""
         self.command("put", "login", "two\nlines", "--ttl=100")

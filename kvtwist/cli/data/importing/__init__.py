@@ -1,1 +1,1 @@
-"""``kvcli import``: reads JSON and tables into rows, makes records of them, and writes those."""
+"""``kvcli import``: reads each format into rows, makes records of them, and writes those."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 from contextlib import ExitStack
 
 import click
@@ -27,10 +28,12 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
 @click.option(
     "--format",
     "format_",
-    type=click.Choice(("json", "jsonl", "csv", "tsv", "etcd", "consul")),
+    type=click.Choice(("json", "jsonl", "csv", "tsv", "env", "flat", "etcd", "consul")),
     help="The format of FILE.  [default: detected]",
 )
 @click.option("--encoding", callback=_codec, help="Such as cp1252.  [default: UTF-8 or UTF-16]")
+@click.option("--prefix", default="", help="Put this in front of every key.")
+@click.option("--missing", is_flag=True, help="Write only keys that do not exist.")
 @click.option("--dry-run", is_flag=True, help="Only check FILE. Needs no cluster.")
 @line_limit_option
 @json_too
@@ -40,6 +43,8 @@ def import_(
     file: str,
     format_: str | None,
     encoding: str | None,
+    prefix: str,
+    missing: bool,
     dry_run: bool,
     line_bytes_max: int,
 ) -> None:
@@ -50,6 +55,8 @@ def import_(
     \b
     json, jsonl  objects as from kvcli export, one on each line or in an array
     csv, tsv     a table with the columns key, value and, if you like, ttl_seconds
+    env          a .env file with lines NAME=VALUE; variables are not expanded
+    flat         a JSON object such as {"banner": "Sale", "cart_max": 20}
     etcd         etcdctl get "" --prefix -w json
     consul       consul kv export
 
@@ -57,6 +64,16 @@ def import_(
     cannot be stored gets a warning. An import is not atomic. It stops at the first line that it
     cannot read. If a node refuses a key, later lines of the same chunk may be written, too. The
     error says how much was written. You can repeat the import.
+
+    A flat object is detected if it is the whole input, has no object inside, and has no member
+    "key" or "value". Name the format of any other.
+
+    --missing never overwrites a key, even one that is written at the same moment, and prints how
+    many it skipped. Empty input is an error, because the export before it may have failed. Of two
+    records with one key, either may win. To bring deleted keys back from a backup:
+
+    \b
+    kvcli export --from=night.backup pay: | kvcli import --missing
     """
     from kvtwist.cli.data.importing.transfer import Transfer
 
@@ -66,7 +83,8 @@ def import_(
         except OSError as error:
             name = "the input" if file == "-" else file
             raise click.ClickException(f"cannot read {name}: {error.strerror}") from error
-        transfer = Transfer(Source(stream, line_bytes_max, encoding), format_)
+        source = Source(stream, line_bytes_max, encoding)
+        transfer = Transfer(source, format_, os.fsencode(prefix), missing)
         if dry_run:
             invocation.run_offline(transfer.check)
         else:

@@ -39,6 +39,9 @@ _SHORT_LETTERS_MAX: Final = 1 << 10
 _TOKEN_LETTERS_MAX: Final = 16
 """An error or a number that is this near the end of the window may be a token that is cut off."""
 
+COMMENT_MARKS: Final = ("//", "/*", "#")
+NO_COMMENTS: Final = "it cannot have comments: remove them"
+
 
 def json_text(value: Any) -> str:
     """*value* as JSON without spaces."""
@@ -97,7 +100,9 @@ def _response(source: Source, notes: Notes) -> Iterator[Row]:
             raise bad_input(line, "the export is incomplete: repeat it without --limit", None)
         notes.add(line, "this response is incomplete (--limit): the next must continue it")
     elif "kvs" not in members:
-        notes.add(line, "this response of etcd has no keys")
+        is_etcd = isinstance(members["header"], Members)
+        hint = " (--format=flat makes a key of each member)" * (not is_etcd)
+        notes.add(line, f"this response of etcd has no keys{hint}")
     for name in members:
         if name not in ("header", "kvs", "count", "more"):
             notes.ignore(str(line), repr(name[:40]))
@@ -160,6 +165,8 @@ def _syntax_error(source: Source, cause: str, offset: int) -> ConfigurationError
         cause = "it is not closed" if text else "the input ends too early"
         return bad_input(source.line, f"not JSON ({cause})", text or None)
     cause = cause.removesuffix(" at").removesuffix(" starting")
+    if text.startswith(COMMENT_MARKS, offset):
+        cause = NO_COMMENTS
     line, shown = source.line + text.count("\n", 0, start), text[max(start, offset - 60) :]
     return bad_input(line, f"not JSON ({cause[0].lower()}{cause[1:]})", shown)
 
@@ -184,4 +191,6 @@ def _expect(source: Source, letters: str) -> str:
 def _unexpected(source: Source, expected: str) -> ConfigurationError:
     found = source.peek(200)
     cause = f"expected {expected}" if found else f"the input ends before {expected}"
+    if found.startswith(COMMENT_MARKS):
+        cause = NO_COMMENTS
     return bad_input(source.line, f"not JSON ({cause})", found or None)

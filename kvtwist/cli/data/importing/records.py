@@ -10,12 +10,15 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
+from kvtwist.cli.data.importing.env_rows import env_rows
+from kvtwist.cli.data.importing.flat_rows import flat_if_detected, flat_rows, is_failure
 from kvtwist.cli.data.importing.json_rows import Number, json_rows, json_text
 from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
-from kvtwist.cli.data.importing.table_rows import table_rows
+from kvtwist.cli.data.importing.table_rows import numbered, table_rows
 from kvtwist.cli.quantities import ttl_seconds
-from kvtwist.cli.source import Source
+from kvtwist.cli.source import Source, bad_input
 from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError
 
 _JSON_START: Final = re.compile(r'\s*(\[|\{\s*["}])')
 _MAYBE_THOUSANDS: Final = re.compile(r"\+?[1-9]\d{0,2}\.\d{3}")
@@ -41,9 +44,8 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
     """:param format_: a choice of ``--format``.
     :raises ConfigurationError: at the first line that cannot be used.
     """
-    is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
     guessed: dict[str, bool] = {}
-    for row in (json_rows if is_json else table_rows)(source, notes, format_):
+    for row in _rows(source, notes, format_):
         fields, names = _fields(row, notes)
         kind = row.format or format_ or _guess(fields, guessed)
         if kind not in notes.formats:
@@ -53,11 +55,7 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
         try:
             record = {"etcd": _of_etcd, "consul": _of_consul}.get(kind, _own)(fields, row, notes)
         except ValueError as error:
-            is_guess = kind != "json" and not (row.format or format_)
-            hint = f" (read as {kind}: --format=json reads it as text)" * is_guess
-            if format_ and "kvs" in fields:
-                hint = " (a response of etcd needs --format=etcd)"
-            raise row.bad(f"{error}{hint}") from error
+            raise _refusal(row, str(error), kind, format_) from error
         except RecursionError:
             raise row.bad("nested too deeply") from None
         for name in fields:
@@ -65,7 +63,42 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
             hint = ", so the key never expires (a time to live is ttl_seconds)"
             has_hint = is_ttl and record.ttl_seconds is None
             notes.ignore(row.place, excerpt(names[name], 40) + hint * has_hint)
+        if row.delimiter and "key" in names and _has_outer_space(record.key):
+            notes.add(row.place, "the key begins or ends with a space, which is stored with it")
         yield record
+
+
+def _rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
+    if format_ == "env":
+        return env_rows(source, numbered(source), notes)
+    is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
+    if not is_json:
+        return table_rows(source, notes, format_)
+    objects = json_rows(source, notes, format_)
+    if format_ is None:
+        return flat_if_detected(objects)
+    return flat_rows(objects) if format_ == "flat" else objects
+
+
+def _refusal(row: Row, cause: str, kind: str, format_: str | None) -> ConfigurationError:
+    """The error for a row that gives no record, with a hint at the format that may fit."""
+    names = {plain_name(name[:100]) for name, _ in row.fields}
+    is_keyless = kind in ("json", "jsonl") and not names & {"key", "keybase64"}
+    if is_keyless and is_failure(row):
+        message = json_text(row.fields[1][1])[:300]
+        return bad_input(row.place, f"the command that wrote the input has failed: {message}")
+    if format_ and "kvs" in names:
+        cause += " (a response of etcd needs --format=etcd)"
+    elif is_keyless and names:
+        cause += " (--format=flat makes a key of each member)"
+    elif kind != "json" and not (row.format or format_):
+        cause += f" (read as {kind}: --format=json reads it as text)"
+    return row.bad(cause)
+
+
+def _has_outer_space(key: bytes) -> bool:
+    text = key.decode(errors="replace")
+    return text != text.strip()
 
 
 def _decoding_note(kind: str, row: Row) -> str:

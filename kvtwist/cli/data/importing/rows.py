@@ -15,11 +15,11 @@ NOTES_MAX: Final = 20
 
 
 class Row(NamedTuple):
-    """One JSON object, or one row of a table.
+    """One JSON object or member, one row of a table, or one assignment.
 
     :ivar place: the line number, for messages; in an array also the number of the item.
     :ivar written: its start in the input.
-    :ivar format: ``etcd``, ``csv`` or ``tsv`` if the document around it says so.
+    :ivar format: a choice of ``--format``, if the document around it says so.
     :ivar delimiter: of its table.
     """
 
@@ -34,7 +34,7 @@ class Row(NamedTuple):
         key = next((value for name, value in self.fields if plain_name(name[:100]) == "key"), None)
         if isinstance(key, str) and key[:40] not in shown_line(self.written):
             cause = f"key {excerpt(key.encode(errors='replace'), 40)}: {cause}"
-        return bad_input(self.place, cause, self.written)
+        return bad_input(self.place, cause, self.written or None)
 
 
 @lru_cache(256)

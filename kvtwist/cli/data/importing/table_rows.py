@@ -1,4 +1,7 @@
-"""Reads CSV and TSV as spreadsheets save them. The header tells the delimiter and the columns."""
+"""Reads CSV and TSV as spreadsheets save them. The header tells the delimiter and the columns.
+
+Text without a header may be a ``.env`` file, and is handed on if it begins like one.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
+from kvtwist.cli.data.importing.env_rows import ASSIGNMENT, env_rows
+from kvtwist.cli.data.importing.json_rows import COMMENT_MARKS, NO_COMMENTS
 from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
 from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 
@@ -32,8 +37,11 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
     :raises ConfigurationError: at the first line that does not fit.
     """
     csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
-    lines = _numbered(source)
+    lines = numbered(source)
     layout, read_ahead = _find_layout(lines, notes, format_)
+    if layout is None:
+        yield from env_rows(source, chain(read_ahead, lines), notes)
+        return
     names, kind = layout.names, "tsv" if layout.delimiter == "\t" else "csv"
     first_names = {_role(names[0]), *_SYNONYMS}
     needed = 1 + max(at for at, name in enumerate(names) if _role(name) in ("key", "value"))
@@ -50,22 +58,24 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
             yield Row(str(number), _fields(names, cells), written, kind, layout.delimiter)
 
 
-def _numbered(source: Source) -> Iterator[_Line]:
+def numbered(source: Source) -> Iterator[_Line]:
     for line in source.lines():
         yield source.line - 1, line
 
 
 def _find_layout(
     lines: Iterator[_Line], notes: Notes, format_: str | None
-) -> tuple[_Layout, list[_Line]]:
-    """Read up to the header. Without one, also return the lines that were read."""
+) -> tuple[_Layout | None, list[_Line]]:
+    """Read up to the header. Without one, also return the lines that were read. A ``.env`` file has
+    no layout."""
     delimiters = "\t" if format_ == "tsv" else ",;\t|"
     seen: list[_Line] = []
     filled: list[_Line] = []
+    separator: list[_Line] = []
     length = 0
     for number, line in lines:
         if not filled and (found := _SEPARATOR.fullmatch(line)):
-            delimiters = found[1]
+            delimiters, separator = found[1], [(number, line)]
             continue
         if layout := _header(line, delimiters):
             check_decoded(line, number)
@@ -81,9 +91,38 @@ def _find_layout(
             break
     if not filled:
         return _Layout(",", ["key", "value"]), []
+    if format_ is None and (statements := _env_statements(seen, lines)):
+        return None, separator + statements  # there, SEP=, is an assignment
+    return _without_header(filled, delimiters, notes, format_), seen
+
+
+def _without_header(
+    filled: list[_Line], delimiters: str, notes: Notes, format_: str | None
+) -> _Layout:
+    if format_ is None:
+        _refuse_commented_json(filled)
+    elif all(ASSIGNMENT.match(line) for _, line in filled):
+        notes.add(filled[0][0], "this looks like a .env file, which needs --format=env")
     delimiter = _delimiter_without_header(*filled[0], delimiters, format_)
     notes.add(filled[0][0], "there is no header, so this line is a key and its value")
-    return _Layout(delimiter, ["key", "value"]), seen
+    return _Layout(delimiter, ["key", "value"])
+
+
+def _env_statements(seen: list[_Line], lines: Iterator[_Line]) -> list[_Line]:
+    """The lines that were read, without the comments at the top, however many those are. Empty if
+    they are not of a ``.env`` file."""
+    for number, line in chain(seen, lines):
+        if line.strip() and not line.lstrip().startswith("#"):
+            later = [each for each in seen if each[0] > number]
+            return [(number, line), *later] if ASSIGNMENT.match(line) else []
+    return []
+
+
+def _refuse_commented_json(filled: list[_Line]) -> None:
+    if any(line.lstrip().startswith(("{", "[")) for _, line in filled):
+        for number, line in filled[:2]:
+            if line.lstrip("{ \t").startswith(COMMENT_MARKS):
+                raise bad_input(number, f"not JSON ({NO_COMMENTS})", line)
 
 
 def _delimiter_without_header(number: int, line: str, delimiters: str, format_: str | None) -> str:
@@ -98,7 +137,7 @@ def _delimiter_without_header(number: int, line: str, delimiters: str, format_: 
     if format_ is None or not fitting:
         expected = "a header with the columns key and value"
         if format_ is None:
-            expected = f'JSON such as {{"key": "a", "value": "b"}}, or {expected}'
+            expected = f'JSON such as {{"key": "a", "value": "b"}}, NAME=VALUE, or {expected}'
             if fitting:
                 expected += " (two columns without a header need --format=csv or tsv)"
             else:

@@ -31,21 +31,33 @@ from kvtwist.node.limits import Limits
 
 CHUNK_BYTES: Final = 8 << 20
 """A chunk ends after so many bytes, or `AT_ONCE` records."""
-PUTS_IN_FLIGHT: Final = 64
+PUTS_IN_FLIGHT: Final = 256
+
+_NO_KEYS: Final = "the input has no keys: if it is an export, that has failed or found none"
 
 _Chunk = dict[bytes, Record]
 
 
 class Transfer:
-    """One import. A chunk is written only if all its lines can be read."""
+    """One import. A chunk is written only if all its lines can be read.
 
-    def __init__(self, source: Source, format_: str | None) -> None:
+    :param prefix: is put in front of each key.
+    :param only_missing: skip keys that exist.
+    """
+
+    def __init__(
+        self, source: Source, format_: str | None, prefix: bytes = b"", only_missing: bool = False
+    ) -> None:
         self._source = source
+        self._only_missing = only_missing
+        self._is_empty = True
         self._notes = Notes()
         self._records = read_records(source, self._notes, format_)
+        if prefix:
+            self._records = (each._replace(key=prefix + each.key) for each in self._records)
         self._first: _Chunk | ConfigurationError | None = None
         self._progress = ProgressLine(sys.stderr)
-        self.extent = Extent()
+        self.extent = Extent(skipped=0 if only_missing else None)
 
     def read_ahead(self) -> None:
         """Read the first chunk now, while Ctrl-C still ends a wait for the input at once."""
@@ -83,7 +95,7 @@ class Transfer:
         try:
             while chunk := await self._read_in_thread():
                 await self._write(client, chunk)
-                self._progress.show(f"{counted(self.extent.written, 'key')} written")
+                self._progress.show(self.extent.counts_text())
         except KvtwistError as error:
             self._progress.clear()
             if self.extent.written or isinstance(error, OutcomeUnknown):
@@ -92,9 +104,9 @@ class Transfer:
         self._progress.clear()
         self._warn(printer)
         if printer.as_json:
-            printer.object({"written": self.extent.written})
+            printer.object(self.extent.counts())
         else:
-            printer.line(f"{counted(self.extent.written, 'key')} written")
+            printer.line(self.extent.counts_text())
         return EXIT_OK
 
     def _read_in_thread(self) -> Deferred[_Chunk]:
@@ -123,29 +135,38 @@ class Transfer:
                     break
         except MemoryError:
             raise self._source.too_long_for_memory() from None
+        self._is_empty = self._is_empty and not chunk
+        if self._is_empty and self._only_missing:
+            raise ConfigurationError(_NO_KEYS)
         return chunk
 
     async def _write(self, client: Client, chunk: _Chunk) -> None:
-        """Those that stay go together, and those that expire one by one."""
+        """A bulk write has one TTL and no condition, so other records go one by one."""
         first, last = (
             next(each).place for each in (iter(chunk.values()), reversed(chunk.values()))
         )
         self.extent.sent = f"the lines {first} to {last}"
         errors: dict[bytes, KvtwistError] = {}
-        staying = {key: each.value for key, each in chunk.items() if each.ttl_seconds is None}
+        together = {
+            key: each.value
+            for key, each in chunk.items()
+            if each.ttl_seconds is None and not self._only_missing
+        }
         try:
-            await client.put_many(staying)
+            await client.put_many(together)
         except ManyFailed as error:
             errors = error.errors
-        self.extent.written += len(staying) - len(errors)
+        self.extent.written += len(together) - len(errors)
 
-        expiring = (each for each in chunk.values() if each.ttl_seconds is not None)
+        existing = await _existing(client, chunk) if self._only_missing else set()
+        self._skip(len(existing))
+        done = existing.union(together)
+        singles = (each for key, each in chunk.items() if key not in done)
 
         async def put_some() -> None:
-            while not errors and (record := next(expiring, None)) is not None:
+            while not errors and (record := next(singles, None)) is not None:
                 try:
-                    await client.put(record.key, record.value, ttl_seconds=record.ttl_seconds)
-                    self.extent.written += 1
+                    await self._write_one(client, record)
                 except KvtwistError as error:
                     errors[record.key] = error
 
@@ -156,9 +177,32 @@ class Transfer:
             raise reworded(errors[key], f"{_about(chunk[key])}: {errors[key]}")
         self.extent.complete_to, self.extent.sent = last, ""
 
+    async def _write_one(self, client: Client, record: Record) -> None:
+        write = client.add if self._only_missing else client.put
+        if await write(record.key, record.value, ttl_seconds=record.ttl_seconds) is None:
+            self._skip(1)
+        else:
+            self.extent.written += 1
+
+    def _skip(self, count: int) -> None:
+        if self.extent.skipped is not None:
+            self.extent.skipped += count
+
     def _warn(self, printer: Printer) -> None:
+        if self._is_empty:
+            printer.error(f"warning: {_NO_KEYS}")
         for line in self._notes.lines():
             printer.error(line)
+
+
+async def _existing(client: Client, chunk: _Chunk) -> set[bytes]:
+    """One bulk read is far cheaper than a refused write of each key. It only saves work: the write
+    has its own condition, and reports the error of a key that could not be read."""
+    try:
+        found = await client.get_many(chunk)
+    except ManyFailed as error:
+        found = error.results
+    return {key for key, record in found.items() if record is not None}
 
 
 def _about(record: Record) -> str:

@@ -1,0 +1,48 @@
+"""``kvcli delete --prefix --dry-run``."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from typing import Final
+
+from kvtwist.cli.data.key_kinds import by_kind, helper_kind
+from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
+from kvtwist.cli.progress import ProgressLine
+from kvtwist.cli.show import Printer, counted, field_of, json_of
+from kvtwist.client import Client
+
+SAMPLE_KEYS: Final = 10
+_PROGRESS_KEYS: Final = 1000
+
+
+async def preview(client: Client, printer: Printer, prefix: bytes, helper_keys: bool) -> int:
+    """Print what `Client.delete_prefix` would delete now, and return that command's exit code."""
+    sample: list[bytes] = []
+    helpers: Counter[str] = Counter()
+    count, progress = 0, ProgressLine(sys.stderr)
+    try:
+        async for item in client.scan(prefix, keys_only=True, helper_keys=helper_keys):
+            count += 1
+            if count <= SAMPLE_KEYS:
+                sample.append(item.key)
+            if kind := helper_kind(item.key):
+                helpers[kind] += 1
+            if not count % _PROGRESS_KEYS:
+                progress.show(f"{counted(count, 'key')} found")
+    finally:
+        progress.clear()
+    if printer.as_json:
+        keys = [json_of("key", key) for key in sample]
+        printer.object(
+            {"deleted": 0, "would_delete": count, "helper_keys": helpers.total(), "sample": keys}
+        )
+    else:
+        printer.line(f"{counted(count, 'key')} would be deleted")
+        for key in sample:
+            printer.line(f"  {field_of(key)}")
+        if count > len(sample):
+            printer.line(f"  and {count - len(sample):,} more")
+        if helpers:
+            printer.line(f"Among them are {by_kind(helpers)}: --no-helper-keys spares those")
+    return EXIT_OK if count else EXIT_NOT_FOUND

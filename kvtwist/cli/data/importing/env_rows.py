@@ -1,0 +1,53 @@
+"""Reads ``.env`` files with python-dotenv's parser, which knows nothing of the environment."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from io import StringIO
+from typing import Final
+
+from kvtwist.cli.data.importing.rows import Notes, Row
+from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
+from kvtwist.errors import ConfigurationError
+
+ASSIGNMENT: Final = re.compile(r"\s*(export\s+)?[\w./:-]+\s*=")
+"""How the first line that is no comment begins, if the format is to be detected."""
+_VARIABLE: Final = re.compile(r"\$\{\w")
+_LINE_END: Final = re.compile(r"\r\n?")
+
+
+def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> Iterator[Row]:
+    """:param lines: all of *source* that matter, with their numbers.
+    :raises ConfigurationError: at the first line that is no assignment.
+    """
+    from dotenv.parser import parse_stream  # other formats start faster without it
+
+    text, numbers = _whole(source, lines)
+    for key, value, (original, first), is_bad in parse_stream(text):
+        if key is None and not is_bad:
+            continue
+        written = original.lstrip()  # the parser counts blank lines to the statement after them
+        number = numbers[first - 1 + original.count("\n", 0, len(original) - len(written))]
+        if key is None or value is None:
+            has_quote = re.match(r"[^=\n]+=\s*['\"]", written)
+            hint = " (a quote is not closed, or text follows it)" if has_quote else ""
+            raise bad_input(number, f"expected NAME=VALUE{hint}", written)
+        if _VARIABLE.search(value):
+            notes.add(number, "${...} is stored as written: variables are not expanded")
+        yield Row(str(number), [("key", key), ("value", value)], written[:200], "env")
+
+
+def _whole(source: Source, lines: Iterable[tuple[int, str]]) -> tuple[StringIO, list[int]]:
+    """The text for the parser, which reads it at once, and the number of each of its lines."""
+    text, numbers = StringIO(), []
+    for number, line in lines:
+        check_decoded(line, number)
+        # As in a file that is opened as text. Joined files have a BOM in the middle.
+        text.write(_LINE_END.sub("\n", line.removeprefix(BOM)))
+        numbers.append(number)
+        if text.tell() > source.line_bytes_max:
+            limit = f"--line-bytes-max={source.line_bytes_max}"
+            raise ConfigurationError(f"a .env file is read at once, and this one is over {limit}")
+    text.seek(0)
+    return text, numbers

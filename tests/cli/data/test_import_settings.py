@@ -1,0 +1,123 @@
+"""``kvcli import`` of ``.env`` files and flat JSON objects."""
+
+import io
+import os
+from itertools import product
+from unittest import mock
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.cli.data.importing.records import read_records
+from kvtwist.cli.data.importing.rows import Notes
+from kvtwist.cli.source import Source
+from kvtwist.errors import ConfigurationError
+from tests.cli.data.test_import import GOOD, ClusterCommandTestCase, read
+from tests.cli.test_input import Endless, Trickle
+
+
+def values(text, *arguments):
+    return {key.decode(): value.decode() for key, value, _ in read(text, *arguments)[0]}
+
+
+class RefusalTestCase(SynchronousTestCase):
+    def assert_refused(self, text, pattern, format_=None):
+        self.assertRegex(str(self.assertRaises(ConfigurationError, read, text, format_)), pattern)
+
+
+class EnvTests(RefusalTestCase):
+    def test_every_form(self):
+        text = "\n# a\nexport A=x,y # b\nB = 'Zoë #'\n\nC=\"1\n2\\n\"\nD= # none\nE='\\\\'\nF=a=#b"
+        right = {"A": "x,y", "B": "Zoë #", "C": "1\n2\n", "D": "", "E": "\\", "F": "a=#b"}
+        for end, format_, encoding, stream in product(
+            ("\n", "\r\n", "\r"), (None, "env"), ("utf-8-sig", "utf-16"), (io.BytesIO, Trickle)
+        ):
+            self.assertEqual(values(text.replace("\n", end), format_, encoding, stream), right)
+
+    def test_the_environment_is_not_used(self):
+        with mock.patch.dict(os.environ, {"A": "secret"}, clear=True):
+            records, warnings = read("B=${A}\nC=$A")
+            self.assertEqual(os.environ, {"A": "secret"})
+        self.assertEqual(records, [(b"B", b"${A}", None), (b"C", b"$A", None)])
+        self.assertRegex(warnings, r"line 1: .*not expanded")
+
+    def test_detection(self):
+        for text, right in (
+            ("A=1,2\nB=3,4", {"A": "1,2", "B": "3,4"}),
+            ("SEP=;\nA=1", {"SEP": ";", "A": "1"}),
+            ("# why\n" * 50 + "A=1\nB=2", {"A": "1", "B": "2"}),
+            ("A=1\n\ufeffB=2", {"A": "1", "B": "2"}),
+            ("title=mine\nkey,value\na,b", {"a": "b"}),
+        ):
+            self.assertEqual(values(text), right)
+        self.assertEqual(len(values("".join(f"K{n}=1\n" for n in range(50)))), 50)
+
+    def test_named_as_csv(self):
+        records, warnings = read("A=1,2", "csv")
+        self.assertEqual(records, [(b"A=1", b"2", None)])
+        self.assertIn("--format=env", warnings)
+
+    def test_bad_lines(self):
+        for (line, cause), format_ in product(
+            (
+                ("B", "NAME=VALUE: 'B'"),
+                ("two words=1", "NAME=VALUE"),
+                ("=1", "NAME=VALUE"),
+                ("B='1", "quote"),
+                ("B=\udcff", "not UTF-8"),
+            ),
+            (None, "env"),
+        ):
+            self.assert_refused(f'\n# c\nA="1\n2"\n\n{line}\nC=1', rf"\Aline 6: .*{cause}", format_)
+
+    def test_endless_file(self):
+        records = read_records(Source(Endless(b"", b"A=1\n"), 1000), Notes())
+        self.assertIn("--line-bytes-max", str(self.assertRaises(ConfigurationError, list, records)))
+
+
+class FlatTests(RefusalTestCase):
+    def test_detected(self):
+        text = '{\n"count": 1.10, "ttl": true, "name": "Zoë", "list": [1, "a"]}\n'
+        self.assertEqual(
+            values(text), {"count": "1.10", "ttl": "true", "name": "Zoë", "list": '[1,"a"]'}
+        )
+
+    def test_a_record_stays_one(self):
+        self.assertEqual(values(GOOD), {"c": "1"})
+        self.assertEqual(values(GOOD, "flat"), {"key": "c", "value": "1"})
+
+    def test_doubtful_objects_need_the_format(self):
+        for text in (
+            '{"kye": "a", "value": "b"}',
+            '{"items": [{"key": "a", "value": "b"}]}',
+            '{"db": {"host": "a"}}',
+            '{"k": "a"}\n{"k": "b"}',
+            '[{"k": "a"}]',
+        ):
+            self.assert_refused(text, "no key.*--format=flat")
+            self.assertTrue(values(text, "flat"))
+        self.assertIn("--format=flat", read('{"header": "Hello"}')[1])
+
+    def test_null(self):
+        self.assert_refused('{"a": 1, "b": null}', r"member 2\): key 'b': its value is null\Z")
+
+    def test_comments(self):
+        for text, line in (
+            (f"// why\n[{GOOD}]", 1),
+            ('{\n  /* why */\n"a": 1}', 2),
+            ('{"a": 1, // why\n"b": 2}', 1),
+            (f"[{GOOD}# why\n]", 2),
+        ):
+            self.assert_refused(text, rf"\Aline {line}: not JSON .*comments")
+
+
+class KeyTests(ClusterCommandTestCase):
+    def test_prefix_for_every_format(self):
+        consul = '[{"key":"d","flags":0,"value":"MQ=="}]'
+        for text in ("a=1", '{"b":1}', GOOD, consul, "key,value\ne,1"):
+            self.assertEqual(self.command("import", "--prefix=p:", text=text)[0], 0)
+        self.assertEqual(self.command("scan")[1], "".join(f"p:{key}\t1\n" for key in "abcde"))
+
+    def test_spaces_around_keys(self):
+        records, warnings = read("key,value\na b,1\nc ,2\n\xa0d,3")
+        self.assertEqual(records[1][0], b"c ")
+        self.assertRegex(warnings, r"\Awarning: line 3 and 1 more: .*space")
