@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from typing import Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -18,7 +17,7 @@ from kvtwist.errors import KvtwistError, UnknownCommand
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import NotePrefixDelete
 
-END_SECONDS: Final = 1.0
+TELL_SECONDS: Final = 1.0
 
 
 class Asking(Protocol):
@@ -55,19 +54,29 @@ class DeleteRecord:
         """
         if self._has_begun:
             return
+        topology, arguments = await self._client.topology(), {"prefix": self._prefix}
         # A scan of the prefix needs this partition too, also if the prefix has a hash tag.
-        partition = (await self._client.topology()).partition_of(self._prefix)
-        arguments = {"prefix": self._prefix}
-        with suppress(UnknownCommand):  # up to 0.3.0
+        partition = topology.partition_of(self._prefix)
+        try:
             self._node, _ = await self._client.ask_leader(partition, NotePrefixDelete, arguments)
+        except UnknownCommand:  # up to 0.3.0; during an upgrade, another member may know it
+            for member in topology.members:
+                if await self._tell(member, arguments):
+                    self._node = member
+                    break
         self._has_begun = True
+
+    async def _tell(self, member: Member, arguments: Values) -> bool:
+        try:
+            await self._client.ask(member.address, NotePrefixDelete, arguments, TELL_SECONDS)
+        except KvtwistError:
+            return False
+        return True
 
     async def end(self, deleted: int) -> None:
         """The keys are gone, so a failure here is not one of the delete."""
         if self._node is not None:
-            arguments = {"prefix": self._prefix, "deleted": deleted}
-            with suppress(KvtwistError):
-                await self._client.ask(self._node.address, NotePrefixDelete, arguments, END_SECONDS)
+            await self._tell(self._node, {"prefix": self._prefix, "deleted": deleted})
 
     async def delete_keys(
         self, items: Scan, delete_many: Callable[[list[bytes]], Awaitable[Mapping[bytes, bool]]]

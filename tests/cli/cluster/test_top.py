@@ -22,6 +22,7 @@ from tests.cli.test_commands import PEERS
 from tests.cli.test_show import Console
 from tests.cluster import CLIENT_IP, MemoryCluster
 from tests.durable import DurableCluster
+from tests.engines.gateways import Gateways
 
 
 class TopTestCase(SynchronousTestCase):
@@ -31,7 +32,7 @@ class TopTestCase(SynchronousTestCase):
         running = Deferred.fromCoroutine(
             top(client, Printer(as_json), PEERS, View(**view), reactor)
         )
-        self.cluster.run(0.3)
+        self.cluster.network.run(0.3)
         return running
 
     def result(self, work):
@@ -104,6 +105,21 @@ class MemoryTests(TopTestCase):
         self.assertEqual((found["nodes"], [*found["missing"]]), (["node-1", "node-2"], ["node-3"]))
         self.assertIn("the load of node-3 is missing", self.console.err)
 
+    def test_old_node(self):
+        del self.cluster.nodes[2]._parts.server._responders[Kind.NODE][b"SampleLoad"]
+        found = self.sample(self.start(self.client))
+        self.assertEqual(found["missing"], {"node-2": "it runs 0.3.0 or older: upgrade it"})
+
+    def test_live_during_an_outage(self):
+        """It goes on at its pace without any node."""
+        running = self.start(self.client, as_json=False, is_live=True, seconds=1.0)
+        self.cluster.run(2.0)
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        self.cluster.run(10.0)
+        self.assertNoResult(running)
+        self.assertIn(self.console.out.count("(0 nodes"), range(3, 12))
+
     def test_two_viewers(self):
         """Each has the requests of its own time."""
         first = self.ask(commands.SampleLoad, limit=9, timeout_ms=1000)
@@ -156,6 +172,18 @@ class CertificateTests(TopTestCase):
             {"client web": (1, 18, 0), "client idle": (0, 0, 0), "admin anna": (0, 0, 0)},
         )
         self.assertEqual(self.keys(), {("key", key): (1, 3, 0) for key in "abcdef"})
+
+
+class GatewayTests(TopTestCase):
+    def test_each_of_the_peers(self):
+        """Gateways know nothing of each other."""
+        self.cluster = Gateways(3)
+        self.cluster.network.run(1)
+        running = self.start(self.cluster.client(1))
+        self.result(self.cluster.client(2).put("k", "12"))
+        self.result(self.cluster.client(3).get("k"))
+        self.sample(running)
+        self.assertEqual(self.keys(), {("key", "k"): (2, 4, 2)})
 
 
 class SharesTests(SynchronousTestCase):
