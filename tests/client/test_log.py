@@ -11,7 +11,7 @@ from kvtwist import blocking
 from kvtwist.blocking import log as blocking_log
 from kvtwist.client.watch import Watch
 from kvtwist.errors import LockLost, Overloaded
-from kvtwist.recipes.log import StandardLog
+from kvtwist.recipes.log import Log, StandardLog
 from kvtwist.testing import SimulatedCluster
 from tests.client.node_thread import NodeThread
 
@@ -84,11 +84,14 @@ class ChangeTests(SynchronousTestCase):
         self.cluster.advance(2)
         self.assertEqual(self.lines.take(), [])
 
-    def test_a_twisted_client_leaves_logging_alone(self):
+    def test_a_twisted_client_logs_no_changes(self):
+        """They would be noise in ``kvcli`` and the proxies."""
+        self.patch(Log, "report", lambda _, *words: reported.append(words))
+        reported = []
         self.wait(self.cluster.client().register("r", "", ttl_seconds=1).take())
         self.wait(self.kv.delete("r"))
         self.cluster.advance(1)
-        self.assertEqual(self.lines.take(), [])
+        self.assertEqual(reported, [])
 
     def test_a_mirror_without_room_for_its_watch(self):
         """Its scans succeed, and are no recovery."""

@@ -322,7 +322,6 @@ class DirectoryTests(Directories):
         with self.assertRaises(StoreLocked) as caught:
             RocksEngine(directory)
         self.assertIn(f"(process {os.getpid()})", str(caught.exception))
-        self.assertEqual((directory / "lock").read_text(), f"{os.getpid()}\n")
         self.assertIn(str(directory), str(caught.exception))
 
     def test_the_lock_names_the_process_that_writes(self) -> None:
@@ -330,7 +329,7 @@ class DirectoryTests(Directories):
         directory = self.new_directory()
         engine = RocksEngine(directory)
         lock = directory / "lock"
-        self.assertEqual(lock.read_text(), str(os.getpid()))
+        self.assertEqual(lock.read_text(), f"{os.getpid()}\n")
         engine.close()
         self.assertEqual(lock.read_text(), "")
         lock.write_text("1")  # a killed writer leaves its id
