@@ -96,10 +96,11 @@ class ExportTests(CommandLineTestCase):
     def test_releases(self):
         for stored in map(Stored, ("0.1.0", "0.2.0", "0.3.0")):
             found, _ = self.export(stored.file("backup"), "--expired", "--helper-keys")
-            self.assertEqual(
-                {key: (value, ttl is None) for key, (value, ttl) in found.items()},
-                {key: (row[0], row[2] is None) for key, row in stored.records("backup").items()},
-            )
+            records = stored.records("backup")
+            self.assertEqual({*found}, {*records})
+            for key, (value, _, ttl) in records.items():
+                self.assertTrue(found[key][0] == value, key)  # a diff of long values takes minutes
+                self.assertEqual(found[key][1] is None, ttl is None, key)
 
     def test_format_3(self):
         with mock.patch.object(backup, "HEADER_BYTES_MAX", 0):
