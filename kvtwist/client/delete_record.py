@@ -50,7 +50,7 @@ class DeleteRecord:
     async def begin(self) -> None:
         """Call it before keys are deleted. Only the first call does something.
 
-        :raises NotDone: when no node takes the record, or the caller may not write the prefix.
+        :raises NotDone: when no node takes the record, or the caller may write none of the keys.
         """
         if self._has_begun:
             return

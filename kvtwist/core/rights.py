@@ -86,6 +86,11 @@ class KeyRights:
                 return
         raise self._forbidden("the request is for others, too")
 
+    def check_some(self, prefix: bytes) -> None:
+        """:raises Forbidden: when no key with *prefix* is one of them."""
+        if not any(each.startswith(prefix) for each in self._all_prefixes):
+            self.check(prefix)
+
     def _forbidden(self, but: str) -> Forbidden:
         if not self._prefixes:
             return Forbidden(f"{self._name} may not {self._verb} keys")

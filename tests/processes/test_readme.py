@@ -28,6 +28,9 @@ class DocumentTests(SynchronousTestCase):
     def test_tutorial(self):
         self.assert_runs("docs/tutorial.md")
 
+    def test_runbooks(self):
+        self.assert_runs("docs/runbooks.md")
+
     def test_operations(self) -> None:
         """The commands for operators work."""
         self.assert_runs("docs/operations.md")

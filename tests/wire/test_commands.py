@@ -221,6 +221,7 @@ class CommandTests(SynchronousTestCase):
                 "ScanMany": [
                     "numbers", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
                     "bounds", "reverse", "separator", "prefix_bytes", "count_ms", "passes_locks",
+                    "value_sizes",
                 ],
                 "ReadChanges": [
                     "numbers", "revisions", "times", "starts", "ends", "keys_only", "advances",

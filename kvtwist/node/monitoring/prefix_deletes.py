@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
-from kvtwist.core.state.scan import after_prefix
 from kvtwist.core.story.callers import prefix_delete_text
 from kvtwist.node.events import DETAIL_CHARACTERS_MAX, NodeEvents
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -40,9 +39,7 @@ class PrefixDeletes:
 
     def respond(self, connection: Connection, arguments: Arguments) -> Arguments:
         prefix, deleted = arguments["prefix"], arguments["deleted"]
-        rights = connection.principal.writing
-        if not rights.has_all:
-            rights.check_range(prefix, after_prefix(prefix))
+        connection.principal.writing.check_some(prefix)
         who = str(connection.principal) if connection.certificate else "a client"
         address = self._hosts.get(connection, "")
         stage = "began" if deleted is None else "ended"

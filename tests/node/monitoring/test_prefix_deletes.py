@@ -69,9 +69,13 @@ class RecordTests(SynchronousTestCase):
         self.assertEqual(self.records(), [("client web", CLIENT_IP, "app:", None)])
 
     def test_without_the_right(self):
-        """Else a caller would escape the record with a wider prefix."""
-        self.assertRaises(Forbidden, self.result, self.web.delete_prefix("ap"))
-        self.assertEqual((self.records(), self.result(self.web.count("app:"))), ([], 2))
+        self.assertRaises(Forbidden, self.ask, self.web, commands.NotePrefixDelete, prefix=b"b")
+        self.assertEqual(self.records(), [])
+
+    def test_with_the_right_to_a_part(self):
+        """That part may have all keys of the prefix."""
+        self.assertEqual(self.result(self.web.delete_prefix("ap")), 2)
+        self.assertTrue(self.records())
 
     def test_old_node(self):
         del self.cluster.nodes[1]._parts.server._responders[Kind.CLIENT][b"NotePrefixDelete"]
