@@ -595,7 +595,7 @@ class Client(Recipes):
 
         This is not atomic: a key that is written meanwhile may stay. If the method fails after it
         has removed some keys, the error is `OutcomeUnknown`. Call it again for the rest.
-        It needs the right to write the whole prefix, and leaves a record in ``kvcli events``.
+        It leaves a record in ``kvcli events``.
 
         :param helper_keys: as for `scan`. ``False`` spares the jobs of a queue.
         """

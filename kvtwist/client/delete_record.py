@@ -61,7 +61,7 @@ class DeleteRecord:
             self._node, _ = await self._client.ask_leader(partition, NotePrefixDelete, arguments)
         except UnknownCommand:  # up to 0.3.0; during an upgrade, another member may know it
             for member in topology.members:
-                if await self._tell(member, arguments):
+                if member.name not in topology.suspects and await self._tell(member, arguments):
                     self._node = member
                     break
         self._has_begun = True

@@ -2,9 +2,11 @@
 
 import signal
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import psycopg
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from kvtwist.core.state.changes import EXPIRED
@@ -289,6 +291,15 @@ class SweepTests(EngineCase):
         await engine.heartbeat()  # it waits until the server has ended that statement
         await self.sweep_all(engine)
         self.assertEqual(self.keys_of(1), 0)
+
+    def test_batch_grows_again(self):
+        batch, clock = sweep.Batch(500), Clock()
+        self.patch(sweep, "time", SimpleNamespace(monotonic=clock.seconds))
+        for seconds, rows in ((2.5, 7), (0.9, 500)):
+            for _ in range(60):
+                with batch.timed():
+                    clock.advance(seconds)
+            self.assertEqual(batch.rows, rows)
 
     async def test_overdue_lease_stays_for_late_commits(self):
         engine = await self.open()

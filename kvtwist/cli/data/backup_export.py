@@ -38,7 +38,7 @@ class BackupExport:
     """One export.
 
     :param helper_keys: also export locks, and the keys of queues, semaphores and lock waiters.
-    :param expired: also export keys whose TTL is shorter than the age of the backup.
+    :param expired: TTLs count from now, so also those that have run out since the backup.
     """
 
     def __init__(
@@ -84,7 +84,8 @@ class BackupExport:
             else:
                 fields = {**json_of("key", key), **json_of("value", value), "version": version}
                 if left_ms is not None:
-                    fields["ttl_seconds"] = left_ms / 1000
+                    gone_ms = 0 if self._with_expired else max(0, age_ms)
+                    fields["ttl_seconds"] = (left_ms - gone_ms) / 1000
                     self._with_ttl += 1
                 lines.write(f"{json.dumps(fields)}\n".encode())
                 self._exported += 1
@@ -108,7 +109,7 @@ class BackupExport:
                 f"left out {counted(self._expired, 'key')} whose TTL has run out since the backup. "
                 "--expired exports them"
             )
-        if self._with_ttl:
+        if self._with_ttl and self._with_expired:
             yield f"{counted(self._with_ttl, 'key')} with a TTL: it is what remained at the backup"
 
 

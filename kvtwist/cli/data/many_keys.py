@@ -160,7 +160,7 @@ async def count(
 @click.option(
     "--expired",
     is_flag=True,
-    help="With --from: include keys whose TTL has run out since the backup.",
+    help="With --from: let TTLs begin again, also those that have run out since.",
 )
 @json_too
 @click.pass_obj
@@ -185,11 +185,13 @@ def export_command(
     kvcli export --from=night.backup pay: | kvcli import --missing
 
     The whole backup is verified before the first line is printed; meanwhile the output waits in
-    TMPDIR. The exit code is 1 if it is damaged. Keys come by partition, not sorted, with the TTLs
-    that remained at the backup. Standard error says what is left out: keys whose TTL is shorter
-    than the backup's age by this machine's clock, and keys of queues, semaphores and locks. With
-    --helper-keys, jobs that were finished after the backup run again.
+    TMPDIR. The exit code is 1 if it is damaged. Keys come by partition, not sorted, and expire when
+    they would have. Standard error says what is left out: keys whose TTL is shorter than the
+    backup's age by this machine's clock, those of queues and semaphores, and locks that have the
+    default value. With --helper-keys, jobs that were finished after the backup run again.
     """
+    if snapshot and file is not None:
+        raise click.UsageError("--snapshot and --from exclude each other.")
     if helper_keys and no_helper_keys:
         raise click.UsageError("--helper-keys and --no-helper-keys exclude each other.")
     if file is None:
@@ -283,6 +285,7 @@ async def delete_all(
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
     from kvtwist.cli.data.delete_preview import preview
+    from kvtwist.client import DeleteRecord
 
     if not prefix:
         raise ConfigurationError(
@@ -290,10 +293,18 @@ async def delete_all(
         )
     if dry_run:
         return await preview(client, printer, prefix, helper_keys)
-    progress = ProgressLine(sys.stderr)
-    progress.show(f"deleting the keys with the prefix {excerpt(prefix)}")
+    progress, count = ProgressLine(sys.stderr), 0
+
+    async def delete_many(keys: list[bytes]) -> dict[bytes, bool]:
+        nonlocal count
+        results = await client.delete_many(keys)
+        count += sum(results.values())
+        progress.show(f"{counted(count, 'key')} deleted")
+        return results
+
+    items = client.scan(prefix, keys_only=True, helper_keys=helper_keys)
     try:
-        deleted = await client.delete_prefix(prefix, helper_keys=helper_keys)
+        deleted = await DeleteRecord(client, prefix).delete_keys(items, delete_many)
     finally:
         progress.clear()
     if printer.as_json:

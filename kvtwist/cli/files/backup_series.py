@@ -69,8 +69,8 @@ class Series:
             read_partitions(written, None, digest)
 
     def prune(self, newest: Path) -> list[Path]:
-        """Return the removed files. *newest* stays, also if the clock has gone back."""
-        files = [each for each in self._files() if each.is_whole]
+        """Return the removed files. Those dated after *newest* do not count: a clock was wrong."""
+        files = [each for each in self._files() if each.is_whole and each.path <= newest]
         clusters = {each.cluster for each in files if each.path == newest}
         others = [each.path for each in files if each.cluster in clusters and each.path != newest]
         old = others[: max(0, len(others) + 1 - self._keep)]

@@ -75,8 +75,8 @@ def backup(
 
     With --keep, files are named by their time in UTC and their cluster. Each is read back before
     it gets its name. Only then are older ones of that cluster removed; those of others stay. With
-    --every, the next one is due by the age of the latest file, and a failed one is tried again
-    within a minute.
+    --every, the next one is due by the start of the latest, so choose more than one takes. A
+    failed one is tried again within a minute.
 
     Exits with 3, and writes no file, if a partition cannot be read. Exits with 74 if FILE cannot be
     written.

@@ -15,6 +15,8 @@ from kvtwist.wire.connection.connection import Arguments, Connection
 WINDOW_SECONDS: Final = 60.0
 DELETES_MAX: Final = 60
 """Of one caller in a window. So a busy program hides nobody else's."""
+REPEATS_MAX: Final = 3
+"""Of one prefix in a window. So a caller's routine does not hide its mistake."""
 CALLERS_MAX: Final = 10
 """In a window. All further ones share one allowance."""
 
@@ -35,7 +37,7 @@ class PrefixDeletes:
         self._hosts = hosts
         self._seconds = seconds
         self._window_end_seconds = 0.0
-        self._stages: dict[tuple[str, str] | None, Counter[str]] = {}
+        self._stages: dict[tuple[str, str] | None, Counter[object]] = {}
 
     def respond(self, connection: Connection, arguments: Arguments) -> Arguments:
         prefix, deleted = arguments["prefix"], arguments["deleted"]
@@ -43,11 +45,15 @@ class PrefixDeletes:
         who = str(connection.principal) if connection.certificate else "a client"
         address = self._hosts.get(connection, "")
         stage = "began" if deleted is None else "ended"
-        count = self._count((who, address), stage)
+        counts, repeat = self._counts_of((who, address)), (stage, hash(prefix))
+        if counts[repeat] >= REPEATS_MAX:
+            return {}
+        count = counts[stage] = counts[stage] + 1
         if count == DELETES_MAX + 1 and stage == "began":
             stage = "more"
         elif count > DELETES_MAX:
             return {}
+        counts[repeat] += 1
         text = prefix[:DETAIL_CHARACTERS_MAX].decode(errors="backslashreplace")
         text += "..." * (len(prefix) > DETAIL_CHARACTERS_MAX)
         fields: dict[str, Any] = {"who": who, "address": address, "prefix": text, "stage": stage}
@@ -56,12 +62,10 @@ class PrefixDeletes:
         _log.info("{text}", text=prefix_delete_text(**fields))
         return {}
 
-    def _count(self, caller: tuple[str, str], stage: str) -> int:
+    def _counts_of(self, caller: tuple[str, str]) -> Counter[object]:
         now_seconds = self._seconds()
         if not self._stages or now_seconds >= self._window_end_seconds:
             self._window_end_seconds = now_seconds + WINDOW_SECONDS
             self._stages.clear()
         has_own = caller in self._stages or len(self._stages) < CALLERS_MAX
-        stages = self._stages.setdefault(caller if has_own else None, Counter())
-        stages[stage] += 1
-        return stages[stage]
+        return self._stages.setdefault(caller if has_own else None, Counter())

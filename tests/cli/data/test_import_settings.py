@@ -51,6 +51,14 @@ class EnvTests(RefusalTestCase):
             self.assertEqual(values(text), right)
         self.assertEqual(len(values("".join(f"K{n}=1\n" for n in range(50)))), 50)
 
+    def test_tables_without_a_header(self):
+        for text in ("user:id=5\tAnn\nuser:id=6\tBob", "id=5\tAnn", "YQ==,x", "YWI=,x"):
+            self.assert_refused(text, "header")
+
+    def test_warnings(self):
+        self.assertRegex(read("A=1\nA=2")[1], "line 2: .*come before")
+        self.assertIn("--format=env", read("A=1\nCOLS=id,key,value")[1])
+
     def test_named_as_csv(self):
         records, warnings = read("A=1,2", "csv")
         self.assertEqual(records, [(b"A=1", b"2", None)])

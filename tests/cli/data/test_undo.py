@@ -14,9 +14,11 @@ from unittest import mock
 
 from twisted.internet import threads
 from twisted.internet.defer import maybeDeferred
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.cli.data import backup_export, one_key
+from kvtwist.cli.data.importing import transfer
 from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.source import Source
@@ -119,9 +121,11 @@ class ExportTests(CommandLineTestCase):
         ttls = {b"before": 0, b"since": 60_000, b"alive": 60_001}
         data = backup_of(state_of(dict.fromkeys(ttls, b""), ttls))
         found, err = self.export(data)
-        self.assertEqual(found, {b"alive": (b"", 60.001)})
+        self.assertEqual(found, {b"alive": (b"", 0.001)})
         self.assertIn("left out 1 key whose TTL", err)
-        self.assertEqual(self.export(data, "--expired")[0], found | {b"since": (b"", 60)})
+        self.assertEqual(
+            self.export(data, "--expired")[0], {b"alive": (b"", 60.001), b"since": (b"", 60)}
+        )
 
     def test_helper_keys_and_locks(self):
         values = dict.fromkeys((*HELPERS, b"lock", b"p:1"), unique_name())
@@ -209,6 +213,15 @@ class MissingTests(ClusterCommandTestCase):
         again = self.command("import", "--missing", "--json", text=lines)[1]
         self.assertEqual(json.loads(again), {"written": 0, "skipped": 3})
 
+    def test_repeated_after_a_part(self):
+        """As after Ctrl-C, with several chunks."""
+        self.patch(transfer, "AT_ONCE", 7)
+        self.patch(transfer, "GETS_AT_ONCE", 3)
+        lines = [f"K{number}=1\n" for number in range(20)]
+        self.command("import", "--missing", text="".join(lines[:12]))
+        said = self.command("import", "--missing", text="".join(lines))[1]
+        self.assertEqual(said, "8 keys written, 12 skipped as existing\n")
+
     def test_a_writer_comes_first(self):
         """Just before the import's write, whatever the import has read."""
         write = Client.compare_and_set
@@ -249,11 +262,11 @@ class GatewayTests(SynchronousTestCase):
         self.patch(threads, "deferToThread", maybeDeferred)
         gateways, console = Gateways(1), Console(self)
         client = gateways.client(1)
-        transfer = Transfer(Source(io.BytesIO(b"a=old\nb=old")), None, only_missing=True)
+        importing = Transfer(Source(io.BytesIO(b"a=old\nb=old")), None, only_missing=True)
 
         async def work():
             await client.put("a", "new")
-            await transfer.write(client, Printer(False))
+            await importing.write(client, Printer(False))
             return [item.value async for item in client.scan("")]
 
         self.assertEqual(gateways.run(work()), [b"new", b"old"])
@@ -287,10 +300,8 @@ class DeleteTests(ClusterCommandTestCase):
         self.assertEqual(self.command("delete", "a", "--dry-run")[0], 2)
         self.assertEqual(self.command("get", "a")[1], "1\n")
 
-    def test_goes_through_the_client(self):
-        async def delete_prefix(_, prefix, *, helper_keys, **__):
-            return 7 if (prefix, helper_keys) == (b"p:", False) else 0
-
-        self.patch(Client, "delete_prefix", delete_prefix)
-        said = self.command("delete", "--prefix=p:", "--no-helper-keys")
-        self.assertEqual(said, (0, "7 keys deleted\n", ""))
+    def test_leaves_a_record(self):
+        self.command("put", "p:1", "1")
+        with capturedLogs() as events:
+            self.assertEqual(self.command("delete", "--prefix=p:"), (0, "1 key deleted\n", ""))
+        self.assertIn("has deleted 1 key with the prefix 'p:'", " ".join(map(formatEvent, events)))

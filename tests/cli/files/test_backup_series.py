@@ -34,7 +34,7 @@ class SeriesTests(BackupCase):
         return sorted(path.name[6:8] for path in self.directory.iterdir())
 
     def test_retention(self):
-        """Of this cluster's files only. The new one stays, whatever the clock says."""
+        """Of this cluster's files only. Those of the future stay, and take no place."""
         self.add(1)
         for name in ("19700101T000000Z-00000000.backup", "manual99.backup"):
             (self.directory / name).touch()
@@ -43,7 +43,7 @@ class SeriesTests(BackupCase):
         self.assertEqual(self.days(), ["01", "04", "05", "99"])
         self.assertEqual(self.console.out.count(": removed"), 2)
         self.add(1)
-        self.assertEqual(self.days(), ["01", "02", "05", "99"])
+        self.assertEqual(self.days(), ["01", "02", "04", "05", "99"])
 
     def test_a_failure_removes_nothing(self):
         self.add(1)

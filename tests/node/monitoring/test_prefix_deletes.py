@@ -81,6 +81,11 @@ class RecordTests(SynchronousTestCase):
         del self.cluster.nodes[1]._parts.server._responders[Kind.CLIENT][b"NotePrefixDelete"]
         self.assertEqual(self.result(self.web.delete_prefix("app:")), 2)
 
+    def test_routine(self):
+        for prefix in (*[b"app:tmp"] * DELETES_MAX, b"app:tmp", b"app:pay"):
+            self.ask(self.web, commands.NotePrefixDelete, prefix=prefix)
+        self.assertEqual([each[2] for each in self.records()], ["app:tmp", "app:pay"])
+
     def test_flood(self):
         """It has a limit, which is not that of other callers, and ends."""
         for number in range(DELETES_MAX + 9):

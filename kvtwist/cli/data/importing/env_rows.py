@@ -11,8 +11,9 @@ from kvtwist.cli.data.importing.rows import Notes, Row
 from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 from kvtwist.errors import ConfigurationError
 
-ASSIGNMENT: Final = re.compile(r"\s*(export\s+)?[\w./:-]+\s*=")
-"""How the first line that is no comment begins, if the format is to be detected."""
+ASSIGNMENT: Final = re.compile(r"\s*(export\s+)?[^\W\d][\w.-]* *=(?!=|,[^\n])[^\t]*\Z")
+"""How the first line that is no comment begins, if the format is to be detected. A table
+without a header may have ``=`` in a key, as base64 does."""
 _VARIABLE: Final = re.compile(r"\$\{\w")
 _LINE_END: Final = re.compile(r"\r\n?")
 
@@ -24,6 +25,7 @@ def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> 
     from dotenv.parser import parse_stream  # other formats start faster without it
 
     text, numbers = _whole(source, lines)
+    names: set[str] = set()
     for key, value, (original, first), is_bad in parse_stream(text):
         if key is None and not is_bad:
             continue
@@ -33,6 +35,9 @@ def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> 
             has_quote = re.match(r"[^=\n]+=\s*['\"]", written)
             hint = " (a quote is not closed, or text follows it)" if has_quote else ""
             raise bad_input(number, f"expected NAME=VALUE{hint}", written)
+        if key in names:
+            notes.add(number, "this name has come before, and only one value is stored")
+        names.add(key)
         if _VARIABLE.search(value):
             notes.add(number, "${...} is stored as written: variables are not expanded")
         yield Row(str(number), [("key", key), ("value", value)], written[:200], "env")

@@ -79,8 +79,7 @@ def _find_layout(
             continue
         if layout := _header(line, delimiters):
             check_decoded(line, number)
-            for title, _ in filled:
-                notes.add(title, "skipped text above the header")
+            _note_header((number, line), filled, notes)
             return layout, []
         if line.strip(' ,;"\t\r\n'):
             filled.append((number, line))
@@ -94,6 +93,13 @@ def _find_layout(
     if format_ is None and (statements := _env_statements(seen, lines)):
         return None, separator + statements  # there, SEP=, is an assignment
     return _without_header(filled, delimiters, notes, format_), seen
+
+
+def _note_header(header: _Line, titles: list[_Line], notes: Notes) -> None:
+    for number, _ in titles:
+        notes.add(number, "skipped text above the header")
+    if ASSIGNMENT.match(header[1]):
+        notes.add(header[0], "taken for a header: a .env file needs --format=env")
 
 
 def _without_header(

@@ -32,6 +32,8 @@ from kvtwist.node.limits import Limits
 CHUNK_BYTES: Final = 8 << 20
 """A chunk ends after so many bytes, or `AT_ONCE` records."""
 PUTS_IN_FLIGHT: Final = 256
+GETS_AT_ONCE: Final = 64
+"""Few, because the present values may have any size."""
 
 _NO_KEYS: Final = "the input has no keys: if it is an export, that has failed or found none"
 
@@ -137,7 +139,7 @@ class Transfer:
             raise self._source.too_long_for_memory() from None
         self._is_empty = self._is_empty and not chunk
         if self._is_empty and self._only_missing:
-            raise ConfigurationError(_NO_KEYS)
+            raise ConfigurationError("; ".join([_NO_KEYS, *self._notes.lines()]))
         return chunk
 
     async def _write(self, client: Client, chunk: _Chunk) -> None:
@@ -198,11 +200,14 @@ class Transfer:
 async def _existing(client: Client, chunk: _Chunk) -> set[bytes]:
     """One bulk read is far cheaper than a refused write of each key. It only saves work: the write
     has its own condition, and reports the error of a key that could not be read."""
-    try:
-        found = await client.get_many(chunk)
-    except ManyFailed as error:
-        found = error.results
-    return {key for key, record in found.items() if record is not None}
+    keys, existing = [*chunk], set[bytes]()
+    for at in range(0, len(keys), GETS_AT_ONCE):
+        try:
+            found = await client.get_many(keys[at : at + GETS_AT_ONCE])
+        except ManyFailed as error:
+            return existing | {key for key, record in error.results.items() if record}
+        existing |= {key for key, record in found.items() if record}
+    return existing
 
 
 def _about(record: Record) -> str:

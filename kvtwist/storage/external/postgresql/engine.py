@@ -4,6 +4,7 @@ reasons."""
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import groupby
@@ -277,10 +278,11 @@ class Postgresql:
 
     async def sweep(self) -> bool:
         """One round. If it gets nowhere, others have locked what is left, so nothing waits."""
-        has_more = await self._expire()
-        with self._old_changes.timed():
-            await self._run(sweep.TIDY.format(rows=self._old_changes.rows), is_script=True)
-        return has_more
+        try:
+            return await self._expire()
+        finally:
+            with self._old_changes.timed():
+                await self._run(sweep.TIDY.format(rows=self._old_changes.rows), is_script=True)
 
     async def _expire(self) -> bool:
         leases = [row[0] for row in await self._run(sweep.END_LEASES)]
@@ -290,7 +292,8 @@ class Postgresql:
             sweep.FIND_KEYS, bigints(leases), sweep.KEYS_PER_ROUND // len(leases)
         )
         has_deleted, batch = False, self._expired_keys
-        while rows:
+        ends_at = time.monotonic() + sweep.ROUND_SECONDS
+        while rows and time.monotonic() < ends_at:
             keys, rows = byteas([key for (key,) in rows[: batch.rows]]), rows[batch.rows :]
             with batch.timed():
                 has_deleted |= await self._write(sweep.DELETE_KEYS, keys) is not None

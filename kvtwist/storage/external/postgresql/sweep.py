@@ -20,6 +20,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from math import ceil
 from typing import Final
 
 from kvtwist.storage.external.postgresql import schema
@@ -36,7 +37,9 @@ KEYS_PER_ROUND: Final = 20_000
 during ``pg_dump`` their rows, too. So one search serves many writes."""
 KEYS_PER_WRITE: Final = 500
 OLD_CHANGES_PER_ROUND: Final = 10_000
-STATEMENT_SECONDS: Final = 0.5
+STATEMENT_SECONDS: Final = 1.0
+"""A batch shrinks if it takes longer, and otherwise grows if that leaves room."""
+ROUND_SECONDS: Final = 10.0
 
 
 class Batch:
@@ -54,7 +57,8 @@ class Batch:
             yield
         finally:
             factor = STATEMENT_SECONDS / max(time.monotonic() - began, STATEMENT_SECONDS / 2)
-            self.rows = max(1, min(int(self.rows * factor), self._rows_max))
+            least = self._rows_max // 64  # the time of a slow commit does not depend on the rows
+            self.rows = max(least, min(ceil(self.rows * factor), self._rows_max))
 
 
 _NO_WAIT: Final = "FOR UPDATE SKIP LOCKED"
