@@ -273,6 +273,7 @@ def methods(path):
         texts = [re.sub(r"-> Lock$", "-> Acquisition[HeldLock]", text) for text in texts]
         texts = [text.replace("Acquisition", "ContextManager") for text in texts]
         texts = [text.replace("AsyncIterator", "Iterator") for text in texts]
+        texts = [text.replace("give_back() -> Any", "give_back() -> None") for text in texts]
     return signatures(texts)
 
 

@@ -43,8 +43,10 @@ class FigureTests(SynchronousTestCase):
         self.assert_says(f"reaches {across} of etcd's rate, and one within a partition {local}.")
 
     def test_failover(self):
-        p50_ms, _ = measured("Failover", "kill -9", r"(\d+) ms")
-        self.assert_says(f"{p50_ms / 1000:.2f} s after its leader is killed (median)")
+        *p50_ms, _ = measured("Failover", "kill -9", r"(\d+) (?:to|ms)")
+        self.assert_says(
+            f"{span([each / 1000 for each in p50_ms])} s after its leader is killed (median)"
+        )
 
     def test_proxy(self):
         rows = "set-64", "get-64"

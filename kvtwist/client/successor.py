@@ -18,6 +18,8 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 
 
 class _Source(Protocol):
+    _links: Links
+
     def topology(self) -> Deferred[PartitionMap]: ...
     def close(self) -> Deferred[None]: ...
 
@@ -65,6 +67,9 @@ class Successor(Generic[_Client]):
             log_if_bug(result)
         elif result.cluster_id not in ("", self._cluster_id or self._links.cluster_id):
             spare, self._client, self._cluster_id = self._client, client, result.cluster_id
+            client._links.log = self._links.log
+            news = "is another one now: only mirrors and registrations follow it"
+            self._links.log_change("the cluster", news)
         callers, self._callers = self._callers, []
         if spare is not None:
             spare.close()

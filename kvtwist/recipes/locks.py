@@ -54,11 +54,12 @@ def hold(
     ttl_seconds: float,
     began: float,
     on_lost: Callable[[], None],
+    logs_loss: bool = True,
 ) -> HeldLock:
     """Keep a key that this client has just added. The arguments are those of a `Renewal`."""
     renewal = Renewal(context, what, key, version, ttl_seconds, began)
     renewal.protect()
-    renewal.logs_loss = True
+    renewal.logs_loss = logs_loss
     if on_lost is not unheard:
         renewal.when_lost().addCallback(lambda _: on_lost())
     return HeldLock(renewal)

@@ -126,7 +126,8 @@ class Permit(Acquisition[HeldLock]):
             lambda version: store.delete(key, version=version),
         )
         what = f"the place in the line of {self._what}"
-        self._ticket = hold(context, what, key, version, ttl_seconds, began, lambda: None)
+        # Its loss is no news: the waiter joins the line again.
+        self._ticket = hold(context, what, key, version, ttl_seconds, began, lambda: None, False)
 
     def _leave_line(self) -> Deferred[Any]:
         if self._taking_gate is not None:

@@ -37,8 +37,8 @@ class Watcher:
     """Watches a cluster while a page is open.
 
     :param wall_seconds: the wall clock.
-    :param facts: what does not change: ``title``, and ``from`` or ``can``. `docs/monitoring.md`
-        explains them.
+    :param facts: what does not change: ``title``, and ``from`` or ``can``.
+        `docs/internals/events.md` explains them.
 
     :ivar viewers: the resource ``/events``.
     """

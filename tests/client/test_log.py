@@ -73,6 +73,14 @@ class ChangeTests(SynchronousTestCase):
             ],
         )
 
+    def test_a_waiter_that_loses_its_place(self):
+        self.wait(self.cluster.client().semaphore("s", 1, ttl_seconds=60).take())
+        self.kv.semaphore("s", 1).take().addErrback(lambda _: None)
+        self.cluster.advance(2)
+        self.cluster.nodes[0].freeze()
+        self.cluster.advance(15)
+        self.assertEqual([each for each in self.lines.take() if "connection" not in each], [])
+
     def test_silence(self):
         """Neither a connection that comes back at once, nor the end of the client, is news."""
         self.wait(self.kv.mirror("m/"))

@@ -6,7 +6,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
+from kvtwist.recipes.log import StandardLog
 from kvtwist.testing import SimulatedCluster
+from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster
 from tests.node.test_restore import RestoreCase
 
@@ -124,6 +126,7 @@ class RestoreTests(RestoreCase):
         self.result(self.begin_backup())
         listener, network = Listener(), self.cluster.network
         client = self.cluster.client()
+        client._links.log, lines = StandardLog(), Lines(self)
         mirror = self.result(client.mirror("key-", on_change=listener))
         backed_up = mirror.copy()
         self.put("key-1", "lost")
@@ -138,6 +141,7 @@ class RestoreTests(RestoreCase):
         restored.found()
         restored.run(20)
         self.assertEqual((mirror.is_in_sync, mirror, listener.known), (True, backed_up, backed_up))
+        self.assertEqual(lines.take().count("the cluster is another one now"), 1)
         writer = restored.client()
         self.result(writer.put("key-1", "new"))
         restored.run(1)

@@ -15,7 +15,7 @@ import kvtwist
 NEVER_CONSTRUCTED = (
     *("Mirror", "RealCluster", "Scan", "SimulatedNode", "Watch", "Acquisition", "ClaimedJob"),
     *("Election", "HeldLock", "Job", "Leader", "Lease", "Lock", "Queue", "Registration"),
-    *("ChangeProbe", "RangeCopy", "Enqueue", "NamedQueue"),
+    *("ChangeProbe", "RangeCopy", "Enqueue", "NamedQueue", "DeleteRecord"),
 )
 OPAQUE = ("ExternalEngine", "Storage")
 """Programs only pass these on. Their members are internal (``docs/api.md``)."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib import import_module
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -17,13 +18,14 @@ class TypeTests(SynchronousTestCase):
     maxDiff = None
 
     def test_each_has_a_public_path(self):
-        """Export it from the module of the class that leads to it, and list it in ``api.md``."""
+        """Export it from the module of the class that leads to it."""
         self.assertEqual(without_public_path(), {})
 
     def test_the_manual_has_a_path_of_each(self):
         page = API.read_text()
-        rows = re.findall(r"(?m)^\| `(kvtwist[\w.]*)` \| (.*) \|$", page)
-        listed = {f"{where}.{name}" for where, names in rows for name in names.split("`")[1::2]}
+        modules = re.findall(r"`(kvtwist[\w.]*)`", page.partition("\n## ")[0])
+        modules.remove("kvtwist.errors")
+        listed = {f"{where}.{name}" for where in modules for name in import_module(where).__all__}
         listed |= {f"kvtwist.errors.{name}" for name in re.findall(r"`[· ]*(\w+)[`(]", page)}
         found = {signatures.definition(path) for path in listed.intersection(public_paths())}
         self.assertEqual(defined_types().keys() - {each[0] for each in found if each}, set())

@@ -35,7 +35,7 @@ class VersionTests(SynchronousTestCase):
     def test_the_manual_has_each_commit(self):
         formats = (CHECKOUT / "docs/upgrades.md").read_text().partition("\n## Formats\n")[2]
         rows = dict(re.findall(r"(?m)^\| (\d[\d.]+) \| (.*?) \|", formats))
-        self.assertEqual(rows, {**RELEASES, __version__: "this version"})
+        self.assertEqual(rows, {**RELEASES, __version__: "not released yet"})
 
     def test_each_release_is_stored(self):
         for commit in RELEASES.values():

@@ -34,7 +34,7 @@ _LAYOUTS: Final = [
 
 
 async def page_of_keys(client: Client, prefix: bytes, start: bytes) -> dict[str, Any]:
-    """The keys with *prefix*, from *start* on. `docs/monitoring.md` lists the fields.
+    """The keys with *prefix*, from *start* on. `docs/internals/events.md` lists the fields.
 
     :raises KvtwistError: when a partition that may have such keys is unavailable.
     """

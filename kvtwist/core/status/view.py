@@ -3,7 +3,7 @@
 In: a `ClusterView`, which is everything that is known about the cluster at one moment. Out: a
 message with the differences from the view before. There are a few views a second. Elections are
 faster, so each event changes the picture at once. A live page and a recording get the same
-messages. `docs/monitoring.md` lists their fields.
+messages. `docs/internals/events.md` lists their fields.
 """
 
 from __future__ import annotations
@@ -59,10 +59,10 @@ class ClusterView:
     :ivar verdicts: one for each partition, in their order.
     :ivar cuts: pairs of members that do not reach each other.
     :ivar summary: level, sentence, second sentence.
-    :ivar rates: requests per second; see `docs/monitoring.md`.
+    :ivar rates: requests per second; see `docs/internals/events.md`.
     :ivar unreached: the members that the program under test does not reach; ``None`` if there is no
         such program.
-    :ivar details: address, keys, disk, version and uptime, by member; see `docs/monitoring.md`.
+    :ivar details: address, keys, disk, version and uptime, by member.
     """
 
     members: tuple[str, ...] = ()

@@ -3,7 +3,7 @@
 /* Remembers all messages, so that the page can show any moment again.
 
    A message says what has changed at its time `t`, in seconds. The state of the cluster at a moment is
-   all messages until then, put together. `docs/monitoring.md` lists the fields. */
+   all messages until then, put together. `docs/internals/events.md` has the fields. */
 
 const FRAME_MESSAGES = 100;
 const STORY_ITEMS_MAX = 300;
