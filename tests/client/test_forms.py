@@ -201,7 +201,7 @@ class MethodTests(SynchronousTestCase):
             self.assertNotIn(word, pydoc.render_doc(blocking.Client))
 
 
-FOR_KVCLI = {"ask", "ask_leader", "change_map", "is_inherited", "status", "topology"}
+FOR_KVCLI = {"ask", "ask_leader", "change_map", "is_inherited", "scan_sizes", "status", "topology"}
 FOR_PROXIES = {"get_available", "observe", "range_copy", "change_probe"}
 
 

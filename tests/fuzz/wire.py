@@ -170,7 +170,7 @@ def valid_streams(rng: random.Random) -> Iterator[bytes]:
         "entry": encode(Resolve(1, 1, 2, 3)), "numbers": (0,), "paused": False, "pin": 1,
         "confirmed": True, "member": "node-1", "tag": b"1", "wanted": 1,
         "times": (0,), "starts": [b"a"], "ends": [b"l"], "hold": 1, "bytes_max": 999,
-        "separator": b"/", "passes_locks": False, "takes_turns": True,
+        "separator": b"/", "passes_locks": False, "takes_turns": True, "limit": 5,
         "piece": write_box({COMMAND: b"Get", b"key": b"k"}),
     }  # fmt: skip
     frequent = {name: values[name] for name in ("key", "value", "timeout_ms")}

@@ -275,7 +275,9 @@ async def repeat(
     while True:
         seconds = series.seconds_until_due(every_seconds, wall_seconds())
         if not seconds:
-            status = await once()
+            if status := await once():
+                now = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(wall_seconds()))
+                printer.error(f"{now}: the backup has failed, and is tried again within a minute")
             printer.flush()
             end_at_signals()
             seconds = every_seconds if status else 0.0

@@ -70,7 +70,7 @@ class EnvTests(RefusalTestCase):
                 ("B", "NAME=VALUE: 'B'"),
                 ("two words=1", "NAME=VALUE"),
                 ("=1", "NAME=VALUE"),
-                ("B='1", "quote"),
+                ("B='1", r"quote.*'B=\.\.\.'\Z"),
                 ("B=\udcff", "not UTF-8"),
             ),
             (None, "env"),

@@ -89,3 +89,4 @@ class SeriesTests(BackupCase):
         Deferred.fromCoroutine(repeating)
         clock.pump([60] * 20 + [DAY - 1800 - 60] + [60] * 20 + [DAY - 1200] + [60] * 20)
         self.assertEqual(tries, [0, 60, 120, DAY + 120])
+        self.assertEqual(self.console.err.count("the backup has failed"), 2)

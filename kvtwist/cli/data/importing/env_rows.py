@@ -34,7 +34,8 @@ def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> 
         if key is None or value is None:
             has_quote = re.match(r"[^=\n]+=\s*['\"]", written)
             hint = " (a quote is not closed, or text follows it)" if has_quote else ""
-            raise bad_input(number, f"expected NAME=VALUE{hint}", written)
+            shown = re.sub(r"=.*", "=...", written, flags=re.DOTALL)  # values are often secrets
+            raise bad_input(number, f"expected NAME=VALUE{hint}", shown)
         if key in names:
             notes.add(number, "this name has come before, and only one value is stored")
         names.add(key)
