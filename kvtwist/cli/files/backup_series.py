@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import time
 from calendar import timegm
 from contextlib import suppress
@@ -63,7 +64,7 @@ class Series:
         """
         stream.flush()
         sync(stream.fileno())
-        if hasattr(os, "posix_fadvise"):
+        if sys.platform == "linux":
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         with path.with_name(f"{path.name}.part").open("rb") as written:
             read_partitions(written, None, digest)
