@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from importlib.util import find_spec
 
@@ -18,7 +19,7 @@ def check_rocksdict() -> None:
 
     :raises ConfigurationError: with what to do, if rocksdict is missing.
     """
-    if sys.platform == "win32":
+    if os.name == "nt":
         raise ConfigurationError("a data directory needs Linux or macOS: on Windows, use WSL")
     if has_rocksdict():
         return
