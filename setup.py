@@ -29,8 +29,9 @@ COMPILED = {
     "core/cluster": "groups lineage partition_map",
     "core/raft": "candidate configuration elections follower leader log message_check messages "
     "progress quorum raft reads replication settings state",
-    "core/state": "answers changes commands execution fields logtime machine operations outcomes "
-    "partition_state plan records sessions snapshot sorted_map steps transactions two_phase",
+    "core/state": "answers changes commands entries execution fields joint logtime machine "
+    "one_phase operations outcomes partition_state plan records sessions snapshot sorted_map steps "
+    "transactions two_phase",
     "storage": "engine frames layout logs prefetch record_cache records states store",
     "wire": "rate_limited_log request_id",
     "wire/codecs": "fast_codec raft_codec",
@@ -41,9 +42,9 @@ COMPILED = {
     "node/membership": "liveness witness",
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
-    "node/replication": "applier backlog batches bulk_lane compaction host lagging_followers "
-    "leader_balancer lock_queue lock_waits multiraft persistence proposals raft_partitions reads "
-    "replica room snapshot_install transport",
+    "node/replication": "applier backlog batches bulk_lane compaction group_log host "
+    "lagging_followers leader_balancer lock_queue lock_waits multiraft partition persistence "
+    "proposals raft_partitions reads replica room snapshot_install transport",
     "node/observing": "partitions request",
     "client": "results",
     "client/sending": "retries runner sessions window",

@@ -3,6 +3,7 @@ x-options: &options
   KVNODE_ADDR: 0.0.0.0:8001
   KVNODE_HTTP: 0.0.0.0:8101
   KVNODE_PEERS: node-1:8001,node-2:8001,node-3:8001
+  KVNODE_GROUPS: auto # only for the bootstrap
   KVNODE_CERT: /run/secrets/node.pem
   KVNODE_DATA_DIR: /var/lib/kvtwist
 

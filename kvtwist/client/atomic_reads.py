@@ -2,10 +2,10 @@
 
 It reads all keys, and when **all** have answered, reads them again. If the second round confirms
 the first (`kvtwist.wire.observations`), all keys were so in the gap between the rounds. Otherwise
-a further round is compared with the last. One round is enough if a node has read all keys from one
-state of one partition.
+a further round is compared with the last. One round is enough if a node has read all keys at one
+index of one log.
 
-Over several partitions the first round is *tentative*: no quorum confirms its leaders, which saves
+Over several logs the first round is *tentative*: no quorum confirms its leaders, which saves
 most of its time. What it finds is committed. If that is old, the next round only has to confirm it
 for a longer time. The last round is always linearizable.
 
@@ -108,7 +108,8 @@ class AtomicReads:
 
     def _options(self, keys: Sequence[bytes]) -> Iterator[Values]:
         """Of each round."""
-        yield {"is_tentative": self._are_apart(keys)}
+        known = self.runner.leaders.maps.current
+        yield {"is_tentative": not (known and known.is_shared) and self._are_apart(keys)}
         for _ in range(PLAIN_ROUNDS - 1):
             yield {}
         while True:

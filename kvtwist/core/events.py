@@ -37,6 +37,9 @@ has no events.
 ``snapshot``
     The node has sent a snapshot of ``partition`` ``to`` a member. It had so many ``bytes``, and
     took so many ``seconds``. The ``result`` is "done", or says why it failed.
+``layout``
+    A switch of the Raft groups has ended on the node, ``seconds`` after writes began to pause.
+    Unless it ``has_switched``, it was cancelled. ``groups`` is the layout now: "each" or "one".
 ``disk``
     The ``condition`` is "full" or "failed", with a ``reason``. "open" means that there is room
     again.
@@ -85,6 +88,7 @@ _FIELDS: Final[Mapping[str, Mapping[str, type | tuple[type, ...]]]] = {
     "membership": {"partition": int, "change": str, "member": str},
     "replica_stopped": {"partition": int, "reason": str},
     "snapshot": {"partition": int, "to": str, "bytes": int, "seconds": _NUMBER, "result": str},
+    "layout": {"groups": str, "has_switched": bool, "seconds": _NUMBER},
     "disk": {"condition": str},
     "disk_space": {"is_low": bool},
     "disk_speed": {"is_slow": bool, "sync_ms": int},

@@ -10,6 +10,7 @@ from typing import Any
 
 from kvtwist.core import deprecated
 from kvtwist.core.address import LOOPBACK, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.groups import EACH, LAYOUTS
 from kvtwist.core.cluster.topology import (
     PARTITIONS_DEFAULT,
     REPLICAS_DEFAULT,
@@ -79,6 +80,7 @@ class NodeConfig:
     :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
     :ivar bootstrap_wait_seconds: how long an initial member listens for members of an existing
         cluster before it bootstraps.
+    :ivar groups: ``each``, ``one`` or ``auto``: the Raft groups of a cluster that it bootstraps.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
     :raises ConfigurationError: when a value is invalid, or two values contradict each other.
 
@@ -105,6 +107,7 @@ class NodeConfig:
     cluster_version_max: int = 0
     tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
     bootstrap_wait_seconds: float = field(default=0.0, kw_only=True)
+    groups: str = field(default=EACH, kw_only=True)
 
     def __post_init__(self) -> None:
         check_name(self.name)
@@ -116,6 +119,14 @@ class NodeConfig:
         if self.zone and self.memory:
             raise ConfigurationError(
                 "a cluster in memory has one replica of each key: leave out --zone or --memory"
+            )
+        if self.groups not in LAYOUTS:
+            raise ConfigurationError(
+                f"--groups={self.groups} is not possible: use each, one or auto"
+            )
+        if self.groups != EACH and self.memory:
+            raise ConfigurationError(
+                "a cluster in memory has no log: leave out --groups or --memory"
             )
         if self.engine:
             self._check_gateway()
@@ -174,6 +185,7 @@ class NodeConfig:
             "--data-dir": self.data_dir,
             "--partitions": self.partitions != PARTITIONS_DEFAULT,
             "--replicas": self.replicas != REPLICAS_DEFAULT,
+            "--groups": self.groups != EACH,
         }
         for option, is_given in wrong.items():
             if is_given:

@@ -7,7 +7,7 @@ counted, and make one event a second.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -45,7 +45,8 @@ class NodeEvents:
     :param seconds: a monotonic clock.
 
     :ivar latest: the number of the latest event; 0 if there is none.
-    :ivar groups: to name the partitions and members in events of replicas.
+    :ivar groups: to name the members in events of replicas.
+    :ivar shared_partitions: how many share a log; else 1. Each gets the events of its group.
     """
 
     def __init__(self, reactor: Any, name: str, seconds: Callable[[], float]) -> None:
@@ -63,6 +64,7 @@ class NodeEvents:
         self._waking: Any = None
         self.latest = 0
         self.groups: Mapping[int, Group] = {}
+        self.shared_partitions = 1
 
     def listen(self, notify: Callable[[Event], None]) -> Callable[[], None]:
         """Call *notify* with each event from now on. Returns a function that ends this.
@@ -175,20 +177,27 @@ class NodeEvents:
         self._add_of_replica("membership", group, {"change": what, "member": member})
 
     def snapshot_sent(
-        self, group: int, to: int, size_bytes: int, seconds: float, result: str
+        self, group: int, to: int, sizes_bytes: Sequence[int], seconds: float, result: str
     ) -> None:
-        """A snapshot for replica *to* has arrived or has failed."""
-        to_member, seconds = self._member(group, to), round(seconds, 3)
-        fields = {"to": to_member, "bytes": size_bytes, "seconds": seconds, "result": result}
-        self._add_of_replica("snapshot", group, fields)
+        """A snapshot for replica *to* has arrived or has failed. Each partition has a size."""
+        fields = {"to": self._member(group, to), "seconds": round(seconds, 3), "result": result}
+        for partition, size_bytes in zip(self._partitions(group), sizes_bytes, strict=False):
+            self.add("snapshot", partition=partition, bytes=size_bytes, **fields)
 
     def _add_of_replica(self, kind: str, group: int, fields: Mapping[str, Any]) -> None:
-        partition = partition_of_group(group)
-        if partition is not None:  # the meta group has no events
+        for partition in self._partitions(group):
             self.add(kind, partition=partition, **fields)
 
+    def _partitions(self, group: int) -> range:
+        """The meta group has no events, and neither has one that the layout has no more."""
+        first = partition_of_group(group)
+        if first is None or group not in self.groups:
+            return range(0)
+        return range(first, first + self.shared_partitions)
+
     def _member(self, group: int, replica: int) -> str:
-        return self.groups[group].member_of(replica) or ""
+        row = self.groups.get(group)
+        return (row.member_of(replica) if row else None) or ""
 
     # -- what the node turns away ---------------------------------------------------------------
 

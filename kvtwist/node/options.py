@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvtwist.core.address import DEFAULT_PORT, Address, parse_address, parse_addresses
+from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import (
     PARTITIONS_DEFAULT,
     REPLICAS_DEFAULT,
@@ -183,6 +184,14 @@ PARAMETERS: Final[list[list[Any]]] = [
         whole_number("replicas", 1),
     ],
     [
+        "groups",
+        None,
+        EACH,
+        "The Raft groups of a new cluster: one for each partition, one for all, or auto, which "
+        "has one while the cluster is small. Later, use kvcli cluster set groups.",
+        str,
+    ],
+    [
         "cluster-version-max",
         None,
         None,
@@ -237,6 +246,7 @@ def node_config(values: Mapping[str, Any]) -> NodeConfig:
         zone=values["zone"],
         partitions=values["partitions"],
         replicas=values["replicas"],
+        groups=values["groups"],
         memory=bool(values["memory"]),
         data_dir=values["data-dir"],
         engine=values["engine"],

@@ -116,6 +116,7 @@ def assemble(
         events=events,
         on_fatal_error=environment.on_fatal_error,
         seconds=seconds,
+        first_layout=config.groups,
     )
     host.on_tick = controller.tick
     liveness.send = controller.send_swim
@@ -172,6 +173,7 @@ def assemble(
             liveness.suspects,
             lambda: host.disk_speeds.fixed_sync_ms,
             reports.syncs,
+            host.is_switch_stuck,
         ),
         when_founded=(
             shared.arrival.warn_of_options,

@@ -188,7 +188,8 @@ class DataDirectory:
         put_map(batch, topology)
         if self.rolled_back is not None:
             for group in topology.groups:
-                remove_group(batch, group)
+                for id in topology.stored_ids(group):
+                    remove_group(batch, id)
             batch.delete(ROLLED_BACK)
             for kind in (LINEAGE, DIVERGED):
                 batch.delete_range(kind, kind + b"\xff")

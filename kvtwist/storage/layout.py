@@ -21,6 +21,9 @@ bytes, big-endian::
     0xFF M identity                      that member has diverged from this node, and why
     0xFF R                               the directory is an old copy, and waits to be replaced
 
+If the partitions share a log, only the first of them has ``h``, ``b`` and ``l``. Each keeps the
+other kinds under its own id, and all their states are at one index.
+
 Only a group whose state has version 2 has items. Earlier releases refuse that state.
 
 Keys that begin with 0xFF are optional. Release 0.1.0 never reads them, and leaves them as they are.

@@ -65,6 +65,12 @@ def save_replaced(batch: Batch, group: int, base: SnapshotMetadata) -> None:
     save_base(batch, group, base)
 
 
+def begin(batch: Batch, group: int, base: SnapshotMetadata) -> None:
+    """Make an empty log that goes on after the committed entry *base*."""
+    save_base(batch, group, base)
+    _put_hard_state(batch, group, HardState(base.term, 0, base.index))
+
+
 def load(view: EngineView, group: int, applied: int) -> Restored | None:
     """Return the state from which the replica starts. ``None`` if the store does not know the
     group.

@@ -23,8 +23,8 @@ NODE_BYTES_MAX = 64 << 20
 """For all groups of a node together: as much as the engine's cache (`storage.rocks`)."""
 
 GROUP_BYTES_MAX = 4 << 20
-"""For one group, however few a node has. Half of the cache is freed in one go, and this must not
-take much longer than 1 ms."""
+"""For one partition, however few a node has. Half of the cache is freed in one go, and this must
+not take much longer than 1 ms."""
 
 RECORD_BYTES_MAX = 4096
 """Of larger records only an `Outline` is cached. One of them would displace ten small ones."""
@@ -35,7 +35,7 @@ dictionary."""
 
 
 def cache_bytes_of_group(groups: int) -> int:
-    """Return the cache size of each group, if a node has this many groups."""
+    """Return the cache size of each partition, if a node has this many."""
     return min(GROUP_BYTES_MAX, NODE_BYTES_MAX // max(groups, 1))
 
 

@@ -203,19 +203,23 @@ class SnapshotWriter:
         :param replaced: the state that this one replaces. Take no more batches from it.
         :returns: the last index of the new log, as `logs.save` does.
         """
-        base, header = ready.snapshot, self._header
-        assert base is not None and header is not None, "finish was not called"
-        assert base.index == header.applied_index, (base.index, header.applied_index)
+        base = ready.snapshot
+        assert base is not None and base.index == self._index, (base, self._index)
+        self.replace_state(batch, replaced)
+        logs.save_replaced(batch, self._group, base)
+        return logs.save(batch, self._group, ready, base.index)
+
+    def replace_state(self, batch: Batch, replaced: StoredState) -> None:
+        """`install` without the log."""
+        assert self._header is not None, "finish was not called"
         assert self.data_version == replaced.data_version + 1, (
             "another snapshot was installed meanwhile"
         )
-        assert base.index > replaced.machine.applied_index, (
+        assert self._index > replaced.machine.applied_index, (
             "the snapshot is older than the state (R13)"
         )
-        save_header(batch, self._group, header)
+        save_header(batch, self._group, self._header)
         remove_data(batch, self._group, replaced.data_version)
-        logs.save_replaced(batch, self._group, base)
-        return logs.save(batch, self._group, ready, base.index)
 
     def discard(self) -> Batch:
         """Return a batch that deletes everything that was written."""

@@ -17,9 +17,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvtwist.core.state.answers import WriteAnswer, decode_answer, encode_answer
-from kvtwist.core.state.commands import NO_SESSION, Command, Expire, OpenSession, SinglePut
+from kvtwist.core.state.commands import NO_SESSION, Expire, Logged, OpenSession, SinglePut
 from kvtwist.core.state.commands import Write as WriteCommand
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import RecordTuple
@@ -55,7 +56,7 @@ _STATE: Final = struct.Struct(">B7Q")
 _SESSION: Final = struct.Struct(">BQQQ")
 FIRST_DATA_VERSION = 1
 
-_IN_SESSION: Final = (SinglePut, WriteCommand, Commit)
+_IN_SESSION: Final = (SinglePut, WriteCommand, Commit, JointCommit)
 
 
 class Header(NamedTuple):
@@ -122,8 +123,8 @@ class StoredState:
         self._saved_items = {name for name, _ in contents.transactions.items()}
         self._others_ended = False  # whether sessions may have ended that no command named
 
-    def note(self, index: int, command: Command | SinglePut) -> None:
-        """The machine has applied *command*, the log entry at *index*."""
+    def note(self, index: int, command: Logged) -> None:
+        """The machine has applied *command*, the log entry at *index*, as its first partition."""
         if isinstance(command, _IN_SESSION):  # `match` is much slower
             if command.session:
                 self._touched[command.session] = None
@@ -142,6 +143,10 @@ class StoredState:
     def read(self, key: bytes) -> RecordTuple | None:
         """Return the record at the current log time. *key* must not be missing in `records`."""
         return self._contents.find(key)
+
+    def follow_log(self, generation: int, index: int) -> None:
+        """Go on in another log, which begins after *index*. The caller saves the header."""
+        self._contents.generation, self._contents.applied_index = generation, index
 
     def freeze(self) -> StateView:
         return self._contents.freeze()
@@ -352,10 +357,16 @@ def remove_data(batch: Batch, group: int, data_version: int) -> None:
 
 def remove_group(batch: Batch, group: int) -> None:
     """Delete everything of a group, also its log."""
-    for kind in (HARD, BASE, STATE):
-        batch.delete(group_key(kind, group))
-    for kind in (ENTRY, *VERSIONED_KINDS):
+    remove_log(batch, group)
+    batch.delete(group_key(STATE, group))
+    for kind in VERSIONED_KINDS:
         batch.delete_range(group_key(kind, group), group_key(kind, group + 1))
+
+
+def remove_log(batch: Batch, group: int) -> None:
+    for kind in (HARD, BASE):
+        batch.delete(group_key(kind, group))
+    batch.delete_range(group_key(ENTRY, group), group_key(ENTRY, group + 1))
 
 
 def session_key(group: int, data_version: int, id: int) -> bytes:

@@ -341,6 +341,10 @@ class DescribeTopology(amp.Command):
       into ``members`` plus 1, or 0 if the node knows no leader.
     * ``replicas``: how many replicas people want of each partition.
     * ``preferred``: the setting ``leaders``, unless it is ``spread``.
+    * ``groups`` (optional): the setting of that name, if people have set it.
+    * ``is_shared`` (optional): all partitions are in one Raft group, so all rows are equal.
+    * ``is_stuck`` (optional): writes have paused for seconds, because a switch of the layout does
+      not end.
     * ``replicas_in_force``: how many each partition should have now. It is lower while there are
       too few members.
     * ``states``: for each member ``joining``, ``active``, ``lost`` or ``leaving``.
@@ -360,6 +364,9 @@ class DescribeTopology(amp.Command):
         (b"leaders", Numbers(optional=True)),
         (b"replicas_in_force", Natural()),
         (b"preferred", amp.Unicode(optional=True)),
+        (b"groups", amp.Unicode(optional=True)),
+        (b"is_shared", amp.Boolean(optional=True)),
+        (b"is_stuck", amp.Boolean(optional=True)),
         (b"states", amp.ListOf(amp.Unicode())),
         (b"zones", amp.ListOf(amp.Unicode())),
         (b"suspects", amp.ListOf(amp.Unicode(), optional=True)),
@@ -399,6 +406,8 @@ class Gossip(amp.Command):
       `kvtwist.wire.codecs.swim_codec`.
     * ``sync_ms`` and ``is_slow`` (optional): as in `Status`.
     * ``fixed_ms`` (optional): the part of ``sync_ms`` that less load would not save.
+    * ``is_ready`` (optional): the sender would soon apply a seal.
+    * ``sealed`` (optional): three numbers, as in `kvtwist.core.controller.seen.Sealed`.
     """
 
     arguments: ClassVar[_Pairs] = [
@@ -410,6 +419,8 @@ class Gossip(amp.Command):
         (b"sync_ms", Natural(optional=True)),
         (b"is_slow", amp.Boolean(optional=True)),
         (b"fixed_ms", Natural(optional=True)),
+        (b"is_ready", amp.Boolean(optional=True)),
+        (b"sealed", Numbers(optional=True)),
     ]
     response: ClassVar[_Pairs] = []
     errors: ClassVar[_Errors] = {}

@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 
 from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.bootstrap import BootstrapView
+from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import (
     SPREAD,
@@ -83,7 +84,10 @@ def read_view(answer: Arguments) -> BootstrapView:
 
 
 def write_topology(
-    topology: Topology, leaders: Sequence[str | None] = (), suspects: Sequence[str] = ()
+    topology: Topology,
+    leaders: Sequence[str | None] = (),
+    suspects: Sequence[str] = (),
+    is_stuck: bool = False,
 ) -> Arguments:
     """The answer to `kvtwist.wire.commands.DescribeTopology`.
 
@@ -106,6 +110,9 @@ def write_topology(
         "states": [member.state for member in topology.members],
         "zones": [member.zone for member in topology.members],
         "preferred": None if topology.leaders == SPREAD else topology.leaders,
+        "groups": topology.layout or None,
+        "is_shared": topology.is_shared or None,
+        "is_stuck": is_stuck or None,
         "suspects": suspects or None,
         "placement": rows,
         "leaders": [index[name] + 1 if name else 0 for name in leaders],
@@ -146,4 +153,7 @@ def read_topology(answer: Arguments) -> PartitionMap:
         answer["engine"] or "",
         frozenset(answer["suspects"] or ()),
         answer["preferred"] or "",
+        answer.get("groups") or EACH,
+        bool(answer.get("is_shared")),
+        bool(answer.get("is_stuck")),
     )

@@ -11,6 +11,7 @@ from kvtwist.cli.cluster.member_commands import timeout_option, waiting
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.quantities import DURATION, WHOLE_SECONDS, size_between
 from kvtwist.core.address import DEFAULT_PORT
+from kvtwist.core.cluster.groups import LAYOUTS
 
 
 @cli.command()
@@ -289,6 +290,11 @@ def _dashboard_port(
 @click.option(
     "--partitions", type=click.IntRange(1), help="The number of partitions, a power of two."
 )
+@click.option(
+    "--groups",
+    type=click.Choice(LAYOUTS),
+    help='The Raft groups of a new cluster: see "kvcli cluster set".  [default: each]',
+)
 @click.option("--verbose", is_flag=True, help="Show the nodes' logs.")
 @click.pass_obj
 def local(
@@ -304,6 +310,7 @@ def local(
     fresh: bool,
     replicas: int | None,
     partitions: int | None,
+    groups: str | None,
     verbose: bool,
 ) -> None:
     """Start a cluster of N nodes here, in the foreground.
@@ -342,6 +349,7 @@ def local(
             invocation.printer,
             page_port=min(port + 100, 65535) if page_port is None else page_port,
             proxies=proxies,
+            groups=groups,
             in_memory=memory,
             is_fresh=fresh,
             verbose=verbose,
@@ -371,6 +379,7 @@ _SETTING_TYPES: dict[str, Any] = {
     "replace-after": WHOLE_SECONDS,
     "rate": size_between(1, 1 << 63),
     "leaders": click.STRING,
+    "groups": click.Choice(LAYOUTS),
 }
 
 
@@ -393,6 +402,7 @@ def change_setting(invocation: Invocation, setting: str, value: int | str) -> No
     replace-after  time after which others get the replicas of a silent member: 600 (seconds), 10m
     rate           bytes that a node copies to other members in a second: 32MiB
     leaders        which members lead while they are healthy: spread, node:NAME or zone:NAME
+    groups         Raft groups: each (per partition), one (for all), or auto (one while small)
     """
     from kvtwist.cli.cluster.members import change_setting as work
 

@@ -17,7 +17,7 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
 from kvtwist.core.address import parse_addresses
-from kvtwist.core.cluster.groups import LEAVING, NEW, partition_of_group
+from kvtwist.core.cluster.groups import EACH, LEAVING, NEW
 from kvtwist.core.cluster.policy import SETTINGS
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.goal import remaining
@@ -121,9 +121,9 @@ def replicas_held(topology: Topology) -> Counter[str]:
     """The number of partitions of which each member has a replica. New ones may have no data."""
     return Counter(
         each.member
-        for group in topology.groups.values()
-        for each in group.replicas
-        if each.member is not None and each.role != NEW and partition_of_group(group.id) is not None
+        for partition in range(topology.settings.partitions)
+        for each in topology.row_of(partition).replicas
+        if each.member is not None and each.role != NEW
     )
 
 
@@ -258,8 +258,10 @@ async def show_settings(client: Client, printer: Printer, peers: str) -> int:
     _, topology = await survey_and_map(client, peers)
     values = {name: getattr(topology, field) for name, (field, *_) in SETTINGS.items()}
     values["leaders"] = topology.leaders
+    values["groups"] = topology.layout or EACH
     if printer.as_json:
-        printer.object({**values, "replicas_in_force": topology.replicas_in_force})
+        now = {"replicas_in_force": topology.replicas_in_force, "is_shared": topology.is_shared}
+        printer.object(values | now)
         return EXIT_OK
     for line in table(
         ("SETTING", "VALUE"), [(name, _shown(each)) for name, each in values.items()]

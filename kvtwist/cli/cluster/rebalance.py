@@ -11,7 +11,6 @@ from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer, counted, table
 from kvtwist.client import Client
 from kvtwist.core.address import DEFAULT_PORT, LOOPBACK, Address
-from kvtwist.core.cluster.groups import META
 from kvtwist.core.cluster.topology import ACTIVE, JOINING, Member, Topology, check_name
 from kvtwist.core.controller import members
 from kvtwist.core.controller.goal import Remaining, goal, remaining, seconds_left
@@ -128,7 +127,7 @@ async def ring_after(
     copies = Counter(name for each in changes for name in each.gets)
     copied_bytes, seconds = _bytes_to_copy(changes, sizes), seconds_left(after, changes, sizes)
     figures = {
-        "owns": Counter(each.owner for each in before.groups.values() if each.id != META),
+        "owns": Counter(before.row_of(number).owner for number in range(len(rows))),
         "will_own": Counter(row[0] for row in rows),
         "holds": replicas_held(before),
         "will_hold": Counter(name for row in rows for name in row),

@@ -21,6 +21,7 @@ from kvtwist.cli.show import Printer
 from kvtwist.cli.signals import Interruption
 from kvtwist.client import Client
 from kvtwist.core.address import LOOPBACK, Address
+from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.status.health import by_trouble
 from kvtwist.core.words import FROZEN, partitions
 from kvtwist.errors import ConfigurationError, KvtwistError
@@ -233,6 +234,7 @@ def run_local(
     *,
     page_port: int,
     proxies: Mapping[Proxy, int],
+    groups: str | None = None,
     in_memory: bool = False,
     is_fresh: bool = False,
     verbose: bool = False,
@@ -248,8 +250,10 @@ def run_local(
     """
     if not in_memory:
         check_rocksdict()
+    elif groups not in (None, EACH):
+        raise ConfigurationError("a cluster in memory has no log: leave out --groups or --memory")
     is_new = in_memory or is_fresh
-    names, joining = new_nodes(nodes) if is_new else nodes_to_start(nodes, settings)
+    names, joining = new_nodes(nodes) if is_new else nodes_to_start(nodes, settings, groups)
     members = {name: Address(LOOPBACK, port + at) for at, name in enumerate(names)}
     _check_ports(members.values())
     ports = [page_port, *proxies.values(), *(each.port for each in members.values())]
@@ -263,6 +267,7 @@ def run_local(
     if is_fresh:
         delete_old_data()
     options = [f"--{name}={number}" for name, number in settings.items()]
+    options += [f"--groups={groups}"] if groups else []
     options += ["--memory"] if in_memory else []
 
     async def work(reactor: Any) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvtwist.cli.show import counted
+from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.errors import ConfigurationError, StorageError, StoreLocked
 from kvtwist.storage.directory import NeedsMigration, NodeRecord, check_format, read_map, read_node
@@ -35,7 +36,9 @@ def new_nodes(count: int | None) -> LocalNodes:
     return LocalNodes([f"node-{at + 1}" for at in range(count or NODES_DEFAULT)])
 
 
-def nodes_to_start(count: int | None, settings: Mapping[str, int]) -> LocalNodes:
+def nodes_to_start(
+    count: int | None, settings: Mapping[str, int], groups: str | None = None
+) -> LocalNodes:
     """The nodes of the cluster whose data is here, and new ones until there are *count*.
 
     The old nodes may have other ports now.
@@ -63,6 +66,11 @@ def nodes_to_start(count: int | None, settings: Mapping[str, int]) -> LocalNodes
                 f"{path} has the data of a cluster bootstrapped with --{setting}={before}: "
                 f"leave out --{setting}{remedy}, {_OR_FRESH}"
             )
+    if groups not in (None, layout := topology.layout or EACH):
+        raise ConfigurationError(
+            f"{path} has the data of a cluster whose groups is {layout}: leave out --groups and "
+            f"use kvcli cluster set groups, {_OR_FRESH}"
+        )
     for each in topology.members:
         if each.name not in records or records[each.name][0].identity != each.identity:
             raise ConfigurationError(

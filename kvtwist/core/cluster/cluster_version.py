@@ -17,6 +17,7 @@ version release what it adds
 2       0.2.0   each member keeps lineages, so each can reveal a rollback
 3       0.2.0   transactions: their entries, and their state in stores and snapshots
 4       0.3.0   transactions in two commits, shared locks, and preferred leaders
+5       0.4.0   partitions that share a log, and the switch between the layouts
 ======= ======= ===========================================================================
 """
 
@@ -25,14 +26,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from kvtwist.core.state import commands, operations, steps
+from kvtwist.core.state import commands, joint, operations, steps
 from kvtwist.core.words import joined
 from kvtwist.errors import KvtwistError, Refused, Unavailable
 
 FIRST_VERSION: Final = 1
-CLUSTER_VERSION: Final = 4
+CLUSTER_VERSION: Final = 5
 """The highest version that this release supports."""
 LEADERS_SINCE: Final = 4
+SHARED_LOG_SINCE: Final = 5
 
 SINCE: Final[dict[type, int]] = {
     commands.Write: 1,
@@ -47,6 +49,7 @@ SINCE: Final[dict[type, int]] = {
     steps.Resolve: 3,
     steps.Forget: 3,
     steps.Commit: 4,
+    joint.JointCommit: SHARED_LOG_SINCE,
     operations.Put: 1,
     operations.Delete: 1,
     operations.Increment: 1,
@@ -88,7 +91,7 @@ class Support(NamedTuple):
         return cls(numbers.get(_SUPPORTS, FIRST_VERSION), numbers.get(_HOLDS, 0))
 
 
-def needed_by(command: commands.Command | commands.SinglePut) -> int:
+def needed_by(command: commands.Logged) -> int:
     if isinstance(command, steps.Prepare) and command.shares:
         return SINCE[steps.Commit]
     if not isinstance(command, commands.Write):

@@ -3,11 +3,14 @@
 `first_groups` makes the groups of a new cluster. All founders compute the same ids, without any
 messages:
 
-* The group of a partition is its number plus `FIRST_PARTITION_GROUP`. This never changes.
+* The group of a partition is its number plus `FIRST_PARTITION_GROUP`.
 * Its replicas are numbered from 1, in the order of the partition's row of members.
 
 Later replicas get the next free id of their group, so no id is ever used twice (M2). A replica id
 belongs to one member and one disk. Each message is checked against this (R11).
+
+**Layouts.** Either `EACH` partition has a group, or all are in `ONE`, the `SHARED` group. The store
+keeps the data of a partition under `group_of` in both. `kvtwist.core.controller.layout` switches.
 
 **The meta group** (`META`) stores the map. It has one, three or five voters: the first members by
 name, in different zones if possible. An even number would survive no more failures.
@@ -23,6 +26,15 @@ META: Final = 1
 FIRST_PARTITION_GROUP: Final = 2
 FIRST_GENERATION: Final = 1
 """The first version of a partition's membership."""
+SHARED: Final = FIRST_PARTITION_GROUP
+EACH: Final = "each"
+ONE: Final = "one"
+AUTO: Final = "auto"
+LAYOUTS: Final = (EACH, ONE, AUTO)
+"""The values of the setting ``groups``."""
+SEAL: Final = (1 << 32) - 1
+"""A generation with all these bits is a *seal*: while it is the latest one in a log, no command may
+follow it."""
 VOTER: Final = "voter"
 NEW: Final = "new"
 """The group must make this replica a voter. It may have no data yet."""
@@ -41,6 +53,20 @@ class WantedReplica(NamedTuple):
     id: int
     member: str | None
     role: str
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """Where the logs began when the layout was last switched.
+
+    :ivar generation: follows the seal of the earlier groups.
+    :ivar voters: the *heirs*: in each group, the replicas that began with the sealed states.
+    """
+
+    generation: int
+    index: int
+    term: int
+    voters: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,12 +166,16 @@ def replicas_at(member: str, groups: Mapping[int, Group]) -> dict[int, int]:
 
 
 def group_of(partition: int) -> int:
-    """The group of a partition."""
+    """The group of a partition in the layout `EACH`, and in both its id in the store."""
     return partition + FIRST_PARTITION_GROUP
 
 
+def is_seal(generation: int) -> bool:
+    return generation & SEAL == SEAL
+
+
 def partition_of_group(group: int) -> int | None:
-    """The partition of a group; ``None`` for the meta group."""
+    """The first partition of a group; ``None`` for the meta group."""
     return group - FIRST_PARTITION_GROUP if group >= FIRST_PARTITION_GROUP else None
 
 

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, astuple
 from typing import Any
 
 from kvtwist.core.address import parse_address
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
-from kvtwist.core.cluster.groups import Group, WantedReplica, partition_of_group
+from kvtwist.core.cluster.groups import Group, Origin, WantedReplica, partition_of_group
 from kvtwist.core.cluster.topology import (
     SPREAD,
     ClusterSettings,
@@ -63,6 +63,10 @@ def encode(topology: Topology) -> bytes:
     }
     if topology.leaders != SPREAD:  # founders of all releases must compute the same bytes
         fields["leaders"] = topology.leaders
+    if topology.layout:
+        fields["layout"] = topology.layout
+    if topology.origin is not None:
+        fields["origin"] = astuple(topology.origin)
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -93,6 +97,8 @@ def decode(data: bytes, epoch: int) -> Topology:
             cluster_version=fields["cluster_version"],
             revoked=tuple(fields["revoked"]) if fields["format"] > 4 else (),
             leaders=fields.get("leaders", SPREAD),
+            layout=fields.get("layout", ""),
+            origin=_origin(*fields["origin"]) if "origin" in fields else None,
             **{name: fields["settings"][name] for name in _SETTINGS},
         )
     except (ValueError, TypeError, KeyError, IndexError, RecursionError) as error:
@@ -108,6 +114,10 @@ def _members(rows: list[list[str]]) -> tuple[Member, ...]:
         Member(name, identity, parse_address(address), *state_and_zone)
         for name, identity, address, *state_and_zone in rows
     )
+
+
+def _origin(generation: int, index: int, term: int, voters: list[int]) -> Origin:
+    return Origin(generation, index, term, tuple(voters))
 
 
 def _group(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvtwist.core.address import Address
+from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.ring import partition_of
 
@@ -24,6 +25,9 @@ class PartitionMap:
     :ivar engine: the external engine that has the data, for people. Empty if the members have it.
     :ivar suspects: the names of the members that are suspect or dead, according to the node.
     :ivar preferred: where leaders should be: ``node:NAME`` or ``zone:NAME``. Empty: spread.
+    :ivar groups: the layout that people want: ``each``, ``one`` or ``auto``.
+    :ivar is_shared: whether all partitions are in one Raft group now.
+    :ivar is_stuck: whether writes pause, because a switch of the layout does not end.
     """
 
     cluster_id: str
@@ -37,6 +41,9 @@ class PartitionMap:
     engine: str = ""
     suspects: frozenset[str] = frozenset()
     preferred: str = ""
+    groups: str = EACH
+    is_shared: bool = False
+    is_stuck: bool = False
 
     def partition_of(self, key: bytes) -> int:
         return partition_of(key, self.settings.partitions)

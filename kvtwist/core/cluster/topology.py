@@ -23,7 +23,17 @@ from typing import Final
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_version import FIRST_VERSION
-from kvtwist.core.cluster.groups import LEAVING, META, Group, first_groups, group_of, meta_voters
+from kvtwist.core.cluster.groups import (
+    LEAVING,
+    META,
+    SHARED,
+    Group,
+    Origin,
+    first_groups,
+    group_of,
+    is_seal,
+    meta_voters,
+)
 from kvtwist.core.cluster.placement import Placement, place_in_zones
 from kvtwist.core.ring import TOKENS_PER_MEMBER_DEFAULT, partition_of
 from kvtwist.errors import ConfigurationError
@@ -234,6 +244,10 @@ class Topology:
     :ivar is_paused: whether no replica may be moved or replaced. Changes that have begun go on.
     :ivar revoked: the serial numbers of revoked certificates, in hexadecimal digits; sorted.
     :ivar leaders: `SPREAD`, or the place of the members that should lead (`Member.is_at`).
+    :ivar layout: the one that people want, from `kvtwist.core.cluster.groups.LAYOUTS`. Empty if
+        they have named none: then each partition has a group.
+    :ivar origin: ``None`` if the layout was never switched.
+    :ivar is_shared: whether several partitions are in one group now.
     :ivar placement: the members that hold each partition. The first should lead it.
     """
 
@@ -250,16 +264,38 @@ class Topology:
     is_paused: bool = False
     revoked: tuple[str, ...] = ()
     leaders: str = SPREAD
+    layout: str = ""
+    origin: Origin | None = None
+    is_shared: bool = field(init=False, repr=False, compare=False)
     cluster_id: str = field(init=False, compare=False)
     placement: Placement = field(init=False, repr=False, compare=False)
     _by_name: dict[str, Member] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "_by_name", {member.name: member for member in self.members})
-        groups = [self.groups[group_of(number)] for number in range(self.settings.partitions)]
+        count = self.settings.partitions
+        object.__setattr__(self, "is_shared", count > 1 and group_of(1) not in self.groups)
+        groups = [self.row_of(number) for number in range(count)]
         rows = [tuple(dict.fromkeys((*self._preferred(each), *each.members))) for each in groups]
         object.__setattr__(self, "cluster_id", self.founding.cluster_id)
         object.__setattr__(self, "placement", Placement(tuple(rows)))
+
+    def row_of(self, partition: int) -> Group:
+        return self.groups[SHARED if self.is_shared else group_of(partition)]
+
+    def stored_ids(self, group: int) -> range:
+        """The ids under which stores have the states of *group*. The first has its log, too."""
+        is_shared = self.is_shared and group == SHARED
+        return range(group, group + (self.settings.partitions if is_shared else 1))
+
+    @property
+    def seal(self) -> int:
+        """The generation of all partitions while their layout is being switched; else 0."""
+        generation = self.groups[SHARED].generation
+        return generation if is_seal(generation) else 0
+
+    def is_heir(self, group: int, replica: int | None) -> bool:
+        return self.origin is not None and group != META and replica in self.origin.voters
 
     def candidates(self, group: Group) -> tuple[str, ...]:
         """The first of these members that is healthy should lead *group*."""
@@ -299,7 +335,8 @@ class Topology:
         return replace(self, groups={**self.groups, **{group.id: group for group in groups}})
 
     def first_voters(self, group: int) -> tuple[int, ...]:
-        """The voters of a group when the cluster was founded. Its log has all later changes."""
+        """The voters of a group when the cluster was founded. Its log, or a snapshot, has all later
+        changes."""
         members = len(self.founding.members)
         count = meta_voters(members) if group == META else min(self.settings.replicas, members)
         return tuple(range(1, count + 1))

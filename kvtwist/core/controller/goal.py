@@ -12,10 +12,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvtwist.core.cluster.groups import NEW, VOTER, group_of
-from kvtwist.core.cluster.topology import ACTIVE, JOINING, Topology, place_groups
+from kvtwist.core.cluster.groups import NEW, VOTER
+from kvtwist.core.cluster.topology import ACTIVE, JOINING, Topology
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
-from kvtwist.core.controller.rows import COPIES_MAX, useful_voters
+from kvtwist.core.controller.rows import COPIES_MAX, target_rows, useful_voters
 
 SECONDS_PER_COPY: Final = 5.0
 """How long it takes to move a replica without data, as simulated clusters of 3 to 5 members say."""
@@ -42,13 +42,13 @@ def goal(topology: Topology) -> list[tuple[str, ...]]:
     names = {each.name for each in members}
     useful = useful_voters(topology.replicas_wanted, len(members))
     replicas = max(topology.replicas_in_force, useful)
-    target = place_groups(members, topology.settings, replicas)
+    target = target_rows(topology, members, replicas)
     rows = []
     for partition in range(topology.settings.partitions):
-        before = topology.groups[group_of(partition)].members
+        row = topology.row_of(partition)
         # One copy stays where it is until there are enough members for more copies.
-        stays = replicas == 1 < topology.replicas_wanted and names.issuperset(before)
-        rows.append(before if stays else target[group_of(partition)].members)
+        stays = replicas == 1 < topology.replicas_wanted and names.issuperset(row.members)
+        rows.append(row.members if stays else target[row.id].members)
     return rows
 
 
@@ -56,7 +56,7 @@ def remaining(topology: Topology) -> list[Remaining]:
     """The partitions whose replicas are not yet where they should be in the end."""
     found = []
     for partition, members in enumerate(goal(topology)):
-        row = topology.groups[group_of(partition)]
+        row = topology.row_of(partition)
         held = {each.member: each.role for each in row.replicas if each.member is not None}
         new = [name for name, role in held.items() if role == NEW]
         gets = dict.fromkeys((*new, *(name for name in members if held.get(name) != VOTER)))

@@ -20,8 +20,21 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvtwist.core.address import parse_address
-from kvtwist.core.cluster.cluster_version import LEADERS_SINCE, Support, too_low, too_old
-from kvtwist.core.cluster.groups import LEAVING, Group, WantedReplica, group_of, partition_of_group
+from kvtwist.core.cluster.cluster_version import (
+    LEADERS_SINCE,
+    SHARED_LOG_SINCE,
+    Support,
+    too_low,
+    too_old,
+)
+from kvtwist.core.cluster.groups import (
+    LAYOUTS,
+    LEAVING,
+    Group,
+    WantedReplica,
+    group_of,
+    partition_of_group,
+)
 from kvtwist.core.cluster.policy import REVOKED_MAX, SERIAL, SETTINGS
 from kvtwist.core.cluster.topology import (
     ACTIVE,
@@ -34,7 +47,7 @@ from kvtwist.core.cluster.topology import (
 from kvtwist.core.controller.seen import Seen
 from kvtwist.core.words import names as listed
 from kvtwist.core.words import partitions as listed_partitions
-from kvtwist.errors import ConfigurationError, Refused
+from kvtwist.errors import ConfigurationError, Refused, Unavailable
 
 FIXED_IN_MEMORY: Final = (
     "a cluster in memory keeps one replica of each key, and its members are fixed: bootstrap a "
@@ -57,7 +70,10 @@ def change(
     """Carry out the request that a `kvtwist.wire.commands.ChangeMap` names.
 
     :param support: of a node that joins.
+    :raises Unavailable: while the layout is being switched, which takes a moment.
     """
+    if topology.seal:
+        raise Unavailable("the partitions change their Raft groups: try again in a moment")
     match name, subjects:
         case "join", (node, identity, address, replaces):
             member = _new_member(node, identity, address)
@@ -69,10 +85,8 @@ def change(
             return recommission(topology, subjects)
         case "remove", (node,):
             return remove(topology, node, seen)
-        case "set", ("leaders", place):
-            return prefer_leaders(topology, place, seen)
         case "set", (setting, value):
-            return change_setting(topology, setting, _number(value))
+            return _set(topology, setting, value, seen)
         case "revoke", (_, *_):
             return revoke(topology, subjects)
         case "pause" | "resume", ():
@@ -80,6 +94,14 @@ def change(
         case "move", (partition, source, target):
             return move(topology, group_of(_number(partition)), source, target)
     raise Refused(f"there is no change {name!r} of the cluster with {len(subjects)} arguments")
+
+
+def _set(topology: Topology, setting: str, value: str, seen: Seen) -> Topology:
+    if setting == "leaders":
+        return prefer_leaders(topology, value, seen)
+    if setting == "groups":
+        return want_layout(topology, value, seen)
+    return change_setting(topology, setting, _number(value))
 
 
 def _check_version(topology: Topology, name: str, support: Support) -> None:
@@ -205,7 +227,9 @@ def remove(topology: Topology, name: str, seen: Seen) -> Topology:
 def change_setting(topology: Topology, name: str, value: int) -> Topology:
     """Change one of the `SETTINGS`."""
     if name not in SETTINGS:
-        raise Refused(f"there is no setting {name}: use {listed([*SETTINGS, 'leaders'], 'or')}")
+        raise Refused(
+            f"there is no setting {name}: use {listed([*SETTINGS, 'leaders', 'groups'], 'or')}"
+        )
     field, lowest, highest = SETTINGS[name]
     if not lowest <= value <= highest:
         raise Refused(f"{name}={value} is not possible: use {lowest} to {highest}")
@@ -225,6 +249,15 @@ def prefer_leaders(topology: Topology, place: str, seen: Seen) -> Topology:
             # Not `Unavailable`, which is reported as a missing majority.
             raise Refused(str(too_low(LEADERS_SINCE, topology.cluster_version, seen.supports)))
     return _with(topology, leaders=place)
+
+
+def want_layout(topology: Topology, layout: str, seen: Seen) -> Topology:
+    """`kvtwist.core.controller.layout` switches afterwards."""
+    if layout not in LAYOUTS:
+        raise Refused(f"groups cannot be {layout[:80]!r}: use {listed(LAYOUTS, 'or')}")
+    if topology.cluster_version < SHARED_LOG_SINCE:
+        raise Refused(str(too_low(SHARED_LOG_SINCE, topology.cluster_version, seen.supports)))
+    return _with(topology, layout=layout)
 
 
 def revoke(topology: Topology, serials: Collection[str]) -> Topology:
@@ -276,10 +309,8 @@ def _check_gone(topology: Topology, name: str, seen: Seen) -> None:
         raise Refused(f"{name} is alive: stop it, or use kvcli member decommission {name}")
     rows = {
         partition: row
-        for row in topology.groups.values()
-        if (partition := partition_of_group(row.id)) is not None
-        and row.replica_of(name)
-        and not seen.has_majority(row)
+        for partition in range(topology.settings.partitions)
+        if (row := topology.row_of(partition)).replica_of(name) and not seen.has_majority(row)
     }
     if not rows:
         return

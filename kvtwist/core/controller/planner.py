@@ -9,6 +9,9 @@ is the controller (`kvtwist.node.controller.meta_group`). Equal arguments give e
 3. **The number of replicas** rises when there are enough active members.
 4. **More rows change**, so replicas are repaired and moved (`kvtwist.core.controller.rows`).
 5. **The cluster version** rises when all members allow it (`kvtwist.core.cluster.cluster_version`).
+
+A switch of the layout comes before all these, and they wait for it
+(`kvtwist.core.controller.layout`).
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import Final
 from kvtwist.core.cluster.cluster_version import common_version
 from kvtwist.core.cluster.groups import LEAVING
 from kvtwist.core.cluster.topology import ACTIVE, JOINING, LOST, Member, Topology
+from kvtwist.core.controller import layout
 from kvtwist.core.controller.rows import next_rows, useful_voters
 from kvtwist.core.controller.seen import Seen
 
@@ -28,6 +32,9 @@ ACTIVE_AFTER_SECONDS: Final = 10
 
 def next_map(topology: Topology, seen: Seen) -> Topology | None:
     """The map that follows; ``None`` if nothing must change now."""
+    after = layout.next_step(topology, seen)
+    if after is not topology or topology.seal:
+        return None if after is topology else after
     after = _with_members(_with_finished_rows(topology, seen), seen)
     if not after.is_paused:
         after = _with_more_replicas(after)

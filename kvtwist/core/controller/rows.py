@@ -4,7 +4,8 @@ In: the map, and what the controller sees. Out: the rows that change now. This i
 `kvtwist.core.controller.planner` that moves data.
 
 **The target** is the placement that a new cluster of the active members would have. It depends on
-their names and zones alone, so replicas never move to and fro.
+their names and zones alone, so replicas never move to and fro. Partitions that people want in one
+group all get the members of the first.
 
 1. **Repairs.** A replica that is lost, has stopped, or is on a leaving member must go. A row with
    too few voters gets new ones. The rows with the fewest present voters come first.
@@ -23,7 +24,7 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Final
 
-from kvtwist.core.cluster.groups import LEAVING, NEW, Group, WantedReplica
+from kvtwist.core.cluster.groups import LEAVING, META, NEW, ONE, SHARED, Group, WantedReplica
 from kvtwist.core.cluster.topology import (
     ACTIVE,
     JOINING,
@@ -46,7 +47,7 @@ stopping accepts no data either, but for a shorter time."""
 
 def next_rows(topology: Topology, seen: Seen) -> list[Group]:
     """The rows that change now, in their new form."""
-    target = _target(topology.active_members, topology.settings, topology.replicas_in_force)
+    target = target_rows(topology, topology.active_members, topology.replicas_in_force)
     stopped = {group for group, _ in seen.stopped}
     rows = [
         row
@@ -65,11 +66,22 @@ def useful_voters(wanted: int, possible: int) -> int:
     return wanted if possible >= wanted else possible - (possible % 2 == 0)
 
 
+def target_rows(
+    topology: Topology, members: Iterable[Member], replicas: int
+) -> Mapping[int, Group]:
+    """The target with these *members*. Only the members of its rows matter."""
+    is_aligned = topology.is_shared or topology.layout == ONE
+    return _target(tuple(members), topology.settings, replicas, is_aligned)
+
+
 @lru_cache(maxsize=2)
 def _target(
-    members: tuple[Member, ...], settings: ClusterSettings, replicas: int
+    members: tuple[Member, ...], settings: ClusterSettings, replicas: int, is_aligned: bool
 ) -> Mapping[int, Group]:
-    return place_groups(members, settings, replicas)
+    rows = place_groups(members, settings, replicas)
+    if not is_aligned or len(members) <= replicas:
+        return rows
+    return {id: row if id == META else rows[SHARED] for id, row in rows.items()}
 
 
 class _Rows:

@@ -15,6 +15,16 @@ from kvtwist.core.raft.quorum import majority
 
 
 @dataclass(frozen=True, slots=True)
+class Sealed:
+    """A member has the states of all partitions at this seal on its disk. Its logs have no higher
+    *index*, and it is in no higher *term*."""
+
+    generation: int
+    index: int
+    term: int
+
+
+@dataclass(frozen=True, slots=True)
 class Seen:
     """What the controller sees now. Times of life and silence begin when it took this role.
 
@@ -31,6 +41,12 @@ class Seen:
         it is stopping.
     :ivar supports: what each member says of its cluster version; ``None`` without a connection.
     :ivar is_new: whether the controller has bootstrapped the cluster in the last seconds.
+    :ivar first_layout: its ``--groups``, if it has bootstrapped the cluster since its start.
+    :ivar ready: the members that would soon apply a seal (`kvtwist.core.controller.layout`).
+    :ivar sealed: the last report of each member.
+    :ivar sealed_seconds: for how long the map has had its seal.
+    :ivar unsealed_seconds: for how long it has had none.
+    :ivar small_seconds: for how long the cluster has been small; ``None`` if it is not.
     """
 
     reached: Collection[tuple[int, int]] = ()
@@ -43,6 +59,12 @@ class Seen:
     full_seconds: Mapping[str, float] = field(default_factory=dict)
     supports: Mapping[str, Support | None] = field(default_factory=dict)
     is_new: bool = False
+    first_layout: str = ""
+    ready: Collection[str] = ()
+    sealed: Mapping[str, Sealed] = field(default_factory=dict)
+    sealed_seconds: float = 0.0
+    unsealed_seconds: float = 0.0
+    small_seconds: float | None = None
 
     def is_silent(self, member: str) -> bool:
         return member in self.silent_seconds

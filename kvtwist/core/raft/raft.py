@@ -270,9 +270,10 @@ class Raft:
     def campaign(self) -> None:
         """Start an election without waiting for the election timer.
 
-        Use this for a group with a single voter. In other groups use `suspect`.
+        Use this for a group with a single voter, or a new one. In other groups use `suspect`. A
+        pre-candidate asks again.
         """
-        if self._state.role is Role.FOLLOWER:
+        if self._state.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
             elections.campaign(self._state)
 
     def suspect(self, first: int = 0) -> None:

@@ -57,7 +57,7 @@ def _begin(state: PartitionState, history: ChangeHistory | None, begin: Begin) -
     if refused := refusal(state, intent.locks(), needs_room=bool(begin.others)):
         return refused
     executed = execute_intent(state, intent)
-    answer = vote_of(intent, executed[0])
+    answer = vote_of(begin.part, intent.revision, executed[0])
     if begin.others and not (begin.fails_early and isinstance(answer, NotWritten)):
         state.transactions.lock((begin.home, index), intent)
         coordinated = Coordinated(begin.home, begin.session, begin.seq, begin.others)
@@ -84,7 +84,7 @@ def _decide(state: PartitionState, history: ChangeHistory | None, decide: Decide
         later = state.revision - intent.revision
         done = carry_out(state, history, intent)
         own = done.results if isinstance(done, Written) else ()
-        own = renumbered(own, intent, lambda version: version + later)
+        own = renumbered(own, intent.revision, lambda version: version + later)
         results.update(zip(part.operation_positions(), own, strict=False))
         answer = Written(tuple(results.values()))
     if answer is not None:

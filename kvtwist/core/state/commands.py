@@ -30,6 +30,7 @@ from kvtwist.core.state.fields import (
     pack,
     reader_of,
 )
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.operations import (
     Increment,
     Operation,
@@ -165,6 +166,8 @@ class SinglePut:
 
 
 Command: TypeAlias = Write | OpenSession | Expire | Advance | SetGeneration | Step
+Logged: TypeAlias = Command | SinglePut | JointCommit
+"""What an entry of any log can have: see `kvtwist.core.state.entries`."""
 
 
 def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
@@ -176,7 +179,7 @@ def uses_of(write: Command | SinglePut) -> dict[bytes, bool]:
     return write.part.uses() if isinstance(write, Commit) else {}
 
 
-def stored_bytes(command: Command | SinglePut) -> int:
+def stored_bytes(command: Logged) -> int:
     """About how many bytes *command* may add to the data. 0 only if it stores no value.
 
     Nodes that lack room use this before they propose. A `Resolve` counts as 0: its
@@ -184,10 +187,16 @@ def stored_bytes(command: Command | SinglePut) -> int:
     """
     if isinstance(command, SinglePut):
         return _RECORD_BYTES + len(command.key) + len(command.value)
-    if not isinstance(command, (Write, Prepare, Commit, Begin)):
-        return 0
+    if isinstance(command, JointCommit):
+        return sum([_stored_bytes(share[2].operations) for share in command.shares])
+    if isinstance(command, (Prepare, Commit, Begin)):
+        return _stored_bytes(command.part.operations)
+    return _stored_bytes(command.operations) if isinstance(command, Write) else 0
+
+
+def _stored_bytes(operations: tuple[Operation, ...]) -> int:
     size_bytes = 0
-    for each in command.operations if isinstance(command, Write) else command.part.operations:
+    for each in operations:
         if isinstance(each, Put):
             size_bytes += _RECORD_BYTES + len(each.key) + len(each.value)
         elif isinstance(each, Increment):

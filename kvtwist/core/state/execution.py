@@ -15,6 +15,7 @@ from kvtwist.core.state.answers import (
 )
 from kvtwist.core.state.changes import DELETED, PUT, ChangeHistory
 from kvtwist.core.state.commands import NO_SESSION, Write
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.operations import mismatch, perform
 from kvtwist.core.state.outcomes import FAILURES, FOUND_BYTES_MAX, Found, FoundTooMuch, Result
 from kvtwist.core.state.partition_state import PartitionState
@@ -98,7 +99,9 @@ def locked(state: PartitionState, uses: dict[bytes, bool]) -> Locked | None:
     return None
 
 
-def admit(state: PartitionState, write: Write | Commit | Begin) -> Session | Answer | None:
+def admit(
+    state: PartitionState, write: Write | Commit | Begin | JointCommit
+) -> Session | Answer | None:
     """The session of a write that may be carried out, ``None`` if it has none, or its answer."""
     if write.generation != state.generation:
         return GenerationMismatch(write.generation, state.generation)

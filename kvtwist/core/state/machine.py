@@ -1,6 +1,6 @@
 """The state machine of a partition: it applies committed log entries, and answers reads.
 
-* In: the data entries, in the order of the log (`StateMachine.apply`). For Raft's own entries, only
+* In: the data entries, in the order of the log (`StateMachine.apply`). For all other entries, only
   their index (`StateMachine.skip`).
 * Out: one `Answer` for each data entry. Reads change nothing, and depend only on applied entries.
 
@@ -120,7 +120,7 @@ class StateMachine:
     def apply_command(self, index: int, command: Command | SinglePut) -> Answer:
         """Apply the decoded entry at *index*."""
         state = self._state
-        assert index == state.applied_index + 1, (index, state.applied_index)
+        assert index > state.applied_index, (index, state.applied_index)
         state.applied_index = index
         if command.stamp_ms > state.log_time_ms:
             state.log_time_ms = command.stamp_ms
@@ -128,9 +128,16 @@ class StateMachine:
             return self._single_put(command)  # most commands
         return _APPLY[type(command)](self, command)
 
+    def enter(self, index: int, stamp_ms: int) -> tuple[PartitionState, ChangeHistory | None]:
+        """Begin an entry that is for several partitions (`kvtwist.core.state.one_phase`)."""
+        state = self._state
+        assert index > state.applied_index, (index, state.applied_index)
+        state.applied_index, state.log_time_ms = index, max(stamp_ms, state.log_time_ms)
+        return state, self.history
+
     def skip(self, index: int) -> None:
-        """Note that the entry at *index* is one of Raft's own, and has no data."""
-        assert index == self._state.applied_index + 1, (index, self._state.applied_index)
+        """Note that the entries up to *index* are Raft's own, or those of other partitions."""
+        assert index >= self._state.applied_index, (index, self._state.applied_index)
         self._state.applied_index = index
 
     def _write(self, write: Write) -> Answer:

@@ -89,7 +89,7 @@ class Transactions:
     :ivar coordinated: by the index in their id.
     :ivar locks: the holders of each locked key, each with whether its lock is exclusive.
     :ivar latest: the index of the last entry that made an intent, or carried out a part of a
-        transaction across partitions of cluster version 4; 0 if none ever did.
+        transaction across partitions since cluster version 4; 0 if none ever did.
     :ivar changed: the names of the items that have changed. Whoever stores them empties it.
     """
 

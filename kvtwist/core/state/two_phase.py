@@ -81,16 +81,16 @@ def _prepare(state: PartitionState, prepare: Prepare) -> Answer:
     if intent is not None:
         if intent.part != part:  # its records were not loaded; no correct node sends this
             return Settled(False)
-        return Voted(intent.vote, vote_of(intent, execute_intent(state, intent)[0]))
+        return Voted(intent.vote, vote_of(part, intent.revision, execute_intent(state, intent)[0]))
     intent = Intent(state.applied_index, state.revision, state.log_time_ms, part, prepare.shares)
     if refused := refusal(state, intent.locks(), needs_room=True):
         return refused
     answer = execute_intent(state, intent)[0]
     is_false = isinstance(answer, NotWritten) and answer.failures[0].index < len(part.conditions)
     if is_false and prepare.fails_early:
-        return Voted(ABORT, vote_of(intent, answer))
+        return Voted(ABORT, vote_of(part, intent.revision, answer))
     state.transactions.lock(id, intent)
-    return Voted(intent.vote, vote_of(intent, answer))
+    return Voted(intent.vote, vote_of(part, intent.revision, answer))
 
 
 def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit) -> Answer:
@@ -104,7 +104,7 @@ def _commit(state: PartitionState, history: ChangeHistory | None, commit: Commit
     if not commit.part.positions and (undecided := _undecided(state, commit)):
         return undecided
     own, changes, noted = execute(commit.part, state.get, state.revision, state.log_time_ms)
-    answer = _joined(commit, own if isinstance(own, Written) else _placed(commit.part, own))
+    answer = _joined(commit, placed(commit.part, own))
     if isinstance(answer, Written):
         store_changes(state, history, changes, noted)
         if commit.others:
@@ -180,25 +180,28 @@ def carry_out(state: PartitionState, history: ChangeHistory | None, intent: Inte
     return answer
 
 
-def vote_of(intent: Intent, answer: WriteAnswer) -> WriteAnswer:
-    """With the positions of the whole transaction, and without versions that are not final."""
+def vote_of(part: Part, revision: int, answer: WriteAnswer) -> WriteAnswer:
+    """`placed`, and without the versions after *revision*, which are not final."""
     if isinstance(answer, Written):
-        return Written(renumbered(answer.results, intent, lambda _: UNASSIGNED))
-    return _placed(intent.part, answer)
+        return Written(renumbered(answer.results, revision, lambda _: UNASSIGNED))
+    return placed(part, answer)
 
 
-def _placed(part: Part, answer: NotWritten) -> NotWritten:
+def placed(part: Part, answer: WriteAnswer) -> WriteAnswer:
+    """With the positions of the whole transaction."""
+    if isinstance(answer, Written):
+        return answer
     failures = [replace(each, index=part.positions[each.index]) for each in answer.failures]
     return NotWritten(without_large_values(tuple(failures)))
 
 
 def renumbered(
-    results: tuple[Result, ...], intent: Intent, new: Callable[[int], int]
+    results: tuple[Result, ...], revision: int, new: Callable[[int], int]
 ) -> tuple[Result, ...]:
-    """With other versions for the changes that *intent* makes."""
+    """With other versions for the changes after *revision*."""
     made: list[Result] = []
     for each in results:
-        if isinstance(each, Unchanged) or each.version <= intent.revision:
+        if isinstance(each, Unchanged) or each.version <= revision:
             made.append(each)
         elif isinstance(each, Changed):  # most results, and `replace` is slow
             made.append(Changed(new(each.version)))

@@ -25,6 +25,7 @@ from kvtwist.core.status.health import (
     judge_in_memory,
     unless_out_of_reach,
 )
+from kvtwist.core.status.layouts import layout_notes, unless_stuck, with_layout
 from kvtwist.core.status.links import Link, LinkFault, broken_links, link_faults, unreached
 from kvtwist.core.status.low_disks import (
     blame_low_disks,
@@ -242,7 +243,7 @@ class ClusterStatus:
                 else judge_in_memory(partition, members, silent)
             )
         low = low_disks(self.by_name())
-        verdicts = [blame_low_disks(each, low) for each in verdicts]
+        verdicts = [unless_stuck(blame_low_disks(each, low), partition_map) for each in verdicts]
         return [unless_out_of_reach(each, self.out_of_reach) for each in verdicts]
 
     def verdict_of_meta(self) -> Verdict | None:
@@ -306,7 +307,7 @@ class ClusterStatus:
         )
         summary = with_slow_members(summary, slow_members(self.by_name().values()))
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
-        return with_doubts(summary, self.doubts())
+        return with_layout(with_doubts(summary, self.doubts()), self.partition_map)
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
         """What people should know about members that come, go or stay away, about their links, and
@@ -332,6 +333,7 @@ class ClusterStatus:
             *notes(
                 self.partition_map, self.silent().keys() - self.out_of_reach, groups, old_copies
             ),
+            *layout_notes(self.partition_map),
             *distance_notes(self.by_name()),
         ]
 

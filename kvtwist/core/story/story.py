@@ -21,6 +21,7 @@ from kvtwist.core.story.troubles import (
     FailedCopies,
     Founding,
     Joining,
+    LayoutSwitch,
     Missed,
     RefusedEpisode,
     ReplicaStops,
@@ -59,6 +60,7 @@ class Story:
             "membership": self._membership,
             "replica_stopped": self._replica_stopped,
             "snapshot": self._snapshot,
+            "layout": self._layout,
             "disk": self._disk,
             "disk_space": self._disk_space,
             "disk_speed": self._disk_speed,
@@ -117,6 +119,10 @@ class Story:
     def _stopping(self, event: Event) -> None:
         self._silences.stopping(event.node)
         self._episodes.grow(Stopping(event.at_seconds)).nodes.add(event.node)
+
+    def _layout(self, event: Event) -> None:
+        result = "done" if event.fields["has_switched"] else "cancelled"
+        self._episodes.grow(LayoutSwitch(event.at_seconds, event.fields["groups"], result))
 
     def _disk(self, event: Event) -> None:
         """A disk that works is news only if it did not work before."""

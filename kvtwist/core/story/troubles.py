@@ -39,6 +39,26 @@ class Joining(Episode):
         return text
 
 
+class LayoutSwitch(Episode):
+    """A switch of the Raft groups has ended.
+
+    :param subject: the layout now, and "done" or "cancelled".
+    """
+
+    kind = "layout"
+
+    def __init__(self, at_seconds: float, *subject: str) -> None:
+        super().__init__(at_seconds, *subject)
+        self.level = "info" if subject[1] == "done" else "warn"
+
+    def text(self) -> str:
+        groups, result = self.subject
+        layout = "share one Raft log" if groups == "one" else "each have their own Raft log"
+        if result == "done":
+            return f"The partitions {layout} now."
+        return f"The partitions still {layout}: a member was not ready for the switch in time."
+
+
 class Stopping(Episode):
     """Nodes were asked to stop."""
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from twisted.protocols import amp
 
-from kvtwist.core.cluster.groups import META
+from kvtwist.core.cluster.groups import EACH, META
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
@@ -23,6 +23,7 @@ from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.map_requests import MapRequests
 from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.controller.reconfiguration import Reconfiguration
+from kvtwist.node.controller.sealing import Sealing
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.liveness import NodeLiveness
@@ -31,6 +32,7 @@ from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import StoreCondition
@@ -43,6 +45,7 @@ class Controller:
 
     :param on_fatal_error: called when the node cannot go on.
     :param seconds: a monotonic clock.
+    :param first_layout: for a cluster that this node bootstraps.
     """
 
     def __init__(
@@ -59,6 +62,7 @@ class Controller:
         events: NodeEvents,
         on_fatal_error: Callable[[KvtwistError], None],
         seconds: Callable[[], float],
+        first_layout: str,
     ) -> None:
         self._cluster = cluster
         self._store = storage.store
@@ -70,20 +74,22 @@ class Controller:
         self._leading_ticks = 0  # for how long this node has led the meta group
         # So many more ticks the cluster counts as new, if this node is about to bootstrap it.
         self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
+        self._first_layout = "" if cluster.saved or first_layout == EACH else first_layout
         self._is_running = False
+        self._sealing = Sealing(host, events)
         self._follower = MapFollower(cluster, peers, storage, host, revocations, on_fatal_error)
         follow = self._follower.follow
         self._reconfiguration = Reconfiguration(liveness, events, host.facts)
         self._gossip = MapGossip(cluster, peers, follow, liveness.receive)
-        self._meta_group = MetaGroup(
-            cluster, lambda: self._replicas.all().get(META), follow, on_fatal_error, self._seen
-        )
+        self._meta_group = MetaGroup(cluster, self._meta_state, follow, on_fatal_error, self._seen)
         self._map_requests = MapRequests(
             reactor, cluster, peers, self._meta_group.change, host.is_alive, seconds
         )
 
-    def start(self, _: Topology) -> None:
+    def start(self, topology: Topology) -> None:
         """The cluster is founded, and the replicas have started."""
+        if topology.epoch > 1:  # it has joined
+            self._first_layout = ""
         self._gossip.start()
         self._follower.start()
         self._is_running = True
@@ -100,6 +106,10 @@ class Controller:
             **self._map_requests.responders(),
             ReadPolicy: lambda _, __: self._policy(),
         }
+
+    def _meta_state(self) -> Partition | None:
+        replica = self._replicas.all().get(META)
+        return None if replica is None else replica.partitions[0]
 
     def _policy(self) -> Arguments:
         """A backup right after a change must have it, though no node has saved that map yet."""
@@ -122,22 +132,30 @@ class Controller:
         self._new_ticks -= 1
         meta = self._replicas.all().get(META)
         self._leading_ticks = self._leading_ticks + 1 if meta is not None and meta.leads else 0
-        if number % BALANCE_TICKS == 0:
+        self._sealing.tick()
+        is_due = number % BALANCE_TICKS == 0
+        is_looking = is_due or self._sealing.is_urgent
+        if is_looking:
             if self._store.condition is StoreCondition.OPEN:
                 self._meta_group.check()
             self._reconfiguration.look(self._host.led_groups())
+        if is_due:
             reports = self._gossip.reports.items()
             disks = {name: each.disk for name, each in reports if each.disk is not None}
             self._host.compare_disks(self._cluster.founded(), disks)
             self._host.balance_leaders(self._reconfiguration.changing)
             self._host.note_stalls(number)
+            self._sealing.look()
+        if is_looking:
             self._gossip.report(self._report())
         self._reconfiguration.tick()
 
     def _report(self) -> Report:
         stopped = [(id, each.raft.replica) for id, each in self._replicas.stopped().items()]
-        known = self._reconfiguration
-        return Report(known.reached, known.voters, tuple(stopped), self._host.disk_speeds.own)
+        known, disk, sealing = self._reconfiguration, self._host.disk_speeds.own, self._sealing
+        return Report(
+            known.reached, known.voters, tuple(stopped), disk, sealing.is_ready, sealing.sealed
+        )
 
     def _seen(self) -> Seen:
         """What this node sees, as the leader of the meta group."""
@@ -172,4 +190,10 @@ class Controller:
             full_seconds=full,
             supports=self._versions.supports(),
             is_new=self._new_ticks > 0 and self._cluster.founded().epoch == 1,
+            first_layout=self._first_layout,
+            ready={name for name, each in reports.items() if each.is_ready},
+            sealed={name: each.sealed for name, each in reports.items() if each.sealed},
+            sealed_seconds=min(self._sealing.sealed_seconds, leading_ticks * TICK_SECONDS),
+            unsealed_seconds=self._sealing.unsealed_seconds,
+            small_seconds=self._sealing.small_seconds,
         )

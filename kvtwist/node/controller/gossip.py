@@ -16,6 +16,7 @@ A cluster in memory needs none of this: its members and their addresses are fixe
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import astuple
 from typing import Final, NamedTuple
 
 from twisted.logger import Logger
@@ -26,6 +27,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.seen import Sealed
 from kvtwist.core.swim import Message
 from kvtwist.errors import ConfigurationError, KvtwistError, Unavailable
 from kvtwist.node.membership.cluster import Cluster
@@ -39,6 +41,8 @@ from kvtwist.wire.connection.link import Link
 QUIET_ROUNDS_MAX: Final = 3
 """After so many rounds without a `Gossip` from any member, a node asks for the map."""
 ANSWER_TIMEOUT_SECONDS: Final = 5.0
+_NUMBER_END: Final = 1 << 61
+"""No log gets so far. One that began there would overflow."""
 
 _log = Logger(namespace="kvtwist.node")
 
@@ -50,6 +54,8 @@ class Report(NamedTuple):
     voters: tuple[tuple[int, int], ...] = ()
     stopped: tuple[tuple[int, int], ...] = ()
     disk: DiskSpeed | None = None
+    is_ready: bool = False
+    sealed: Sealed | None = None
 
 
 class MapGossip:
@@ -140,6 +146,8 @@ class MapGossip:
             "sync_ms": report.disk and report.disk.sync_ms,
             "is_slow": (report.disk and report.disk.is_slow) or None,
             "fixed_ms": (report.disk and report.disk.fixed_ms) or None,
+            "is_ready": report.is_ready or None,
+            "sealed": report.sealed and astuple(report.sealed),
         }
 
     def _heard(self, connection: Connection, arguments: Arguments) -> Arguments:
@@ -202,8 +210,11 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     """
     sync_ms, fixed_ms = arguments["sync_ms"], arguments["fixed_ms"] or 0
     disk = None if sync_ms is None else DiskSpeed(sync_ms, bool(arguments["is_slow"]), fixed_ms)
+    told = arguments.get("sealed") or ()
+    sealed = Sealed(*told) if len(told) == 3 and max(told) < _NUMBER_END else None
+    own = Report(disk=disk, is_ready=bool(arguments.get("is_ready")), sealed=sealed)
     if not (arguments["reached"] or arguments["voters"] or arguments["stopped"]):
-        return Report(disk=disk)  # as always while no replica moves
+        return own  # as always while no replica moves
 
     def pairs(field: str) -> Iterator[tuple[Group, int]]:
         numbers = arguments[field]
@@ -215,4 +226,6 @@ def _checked_report(name: str, arguments: Arguments, topology: Topology) -> Repo
     reached = {(row.id, each) for row, each in pairs("reached") if each == row.generation}
     voters = {(row.id, each) for row, each in pairs("voters") if row.has_replica(each)}
     stopped = {(row.id, each) for row, each in pairs("stopped") if each == row.replica_of(name)}
-    return Report(tuple(sorted(reached)), tuple(sorted(voters)), tuple(sorted(stopped)), disk)
+    return own._replace(
+        reached=tuple(sorted(reached)), voters=tuple(sorted(voters)), stopped=tuple(sorted(stopped))
+    )

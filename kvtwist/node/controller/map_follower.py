@@ -61,7 +61,7 @@ class MapFollower:
         except KvtwistError as error:
             self._on_fatal_error(error)
             return
-        if self._store.condition is not StoreCondition.OPEN:
+        if self._store.condition is not StoreCondition.OPEN or not self._host.can_follow(topology):
             return
         self._is_saving = True
         batch = Batch()

@@ -44,7 +44,7 @@ from kvtwist.errors import (
     Overloaded,
 )
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 
 REQUESTS_MAX: Final = 100
 """So many requests for another map can wait."""
@@ -70,7 +70,7 @@ class MetaGroup:
     def __init__(
         self,
         cluster: Cluster,
-        replica: Callable[[], Replica | None],
+        replica: Callable[[], Partition | None],
         follow: Callable[[Topology], None],
         on_fatal_error: Callable[[KvtwistError], None],
         seen: Callable[[], Seen],
@@ -137,7 +137,7 @@ class MetaGroup:
                 self._begin(self._write(replica, wanted, epoch))
 
     def _answer_requests(
-        self, record: FoundRecord | None, replica: Replica
+        self, record: FoundRecord | None, replica: Partition
     ) -> Deferred[None] | None:
         """*record* has the map of this moment. Write the first other map that is wanted."""
         saved = self._cluster.saved
@@ -160,7 +160,7 @@ class MetaGroup:
 
     def _write(
         self,
-        replica: Replica,
+        replica: Partition,
         topology: Topology,
         epoch: int,
         done: Deferred[None] | None = None,
@@ -191,12 +191,12 @@ class MetaGroup:
             done.errback(error)
 
     def _write_command(
-        self, replica: Replica, topology: Topology, epoch: int
+        self, replica: Partition, topology: Topology, epoch: int
     ) -> Callable[[int], Command]:
         """Write *topology* only if the group still has the map of *epoch*; 0: if it has none.
         Another leader may have written one in the meantime."""
         put = Put(TOPOLOGY_KEY, encode(topology), version=epoch)
-        generation = replica.generation
+        generation = replica.log.generation
         return lambda stamp_ms: Write(stamp_ms, generation, NO_SESSION, 0, 0, (put,))
 
     def _found(self, record: FoundRecord | None) -> None:

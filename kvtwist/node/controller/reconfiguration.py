@@ -21,7 +21,6 @@ from typing import Final, Protocol
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.controller.reconfiguration import HandOverFirst, WaitFor, next_step
 from kvtwist.core.controller.succession import STABLE_TICKS, Facts, successors
-from kvtwist.core.state.commands import SetGeneration
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.replica import Replica
@@ -119,9 +118,9 @@ class Reconfiguration:
         raft = replica.raft
         if raft.log.term_at(replica.applied_index) != raft.term:
             return
-        if replica.generation < group.generation:
+        if replica.log.generation < group.generation:
             _propose_generation(replica, group.generation)
-        if replica.applied_generation != group.generation:
+        if replica.log.applied_generation != group.generation:
             return
         step = next_step(
             group.voters,
@@ -178,7 +177,7 @@ def _equals_row(group: Group, replica: Replica) -> bool:
         configuration.voters == group.voters
         and not configuration.learners
         and raft.log.configuration_index <= raft.commit_index
-        and replica.applied_generation >= group.generation
+        and replica.log.applied_generation >= group.generation
     )
 
 
@@ -187,6 +186,4 @@ def _propose_generation(replica: Replica, after: int) -> None:
 
     The log may have another one that is not applied yet: this one follows it.
     """
-    before = replica.generation
-    done = replica.propose(lambda stamp_ms: SetGeneration(stamp_ms, before, after))
-    done.addErrback(lambda failure: failure.trap(KvtwistError))
+    replica.propose_generation(after).addErrback(lambda failure: failure.trap(KvtwistError))

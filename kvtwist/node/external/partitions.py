@@ -127,7 +127,7 @@ class ExternalPartitions:
 
         async def observe() -> None:
             for position, record in enumerate(await self._records.get_together(request.keys)):
-                request.found(position, record, mark=0, revision=0, moment=0)
+                request.found(position, record, mark=0, revision=0, moment=(number, 0))
 
         Deferred.fromCoroutine(observe()).addErrback(
             lambda failure: request.fail(request.positions[number], self._error_of(failure))

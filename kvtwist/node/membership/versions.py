@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION, Support, needed_by, too_low
-from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.core.state.commands import Logged
 from kvtwist.errors import KvtwistError
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.peers import Peers
@@ -35,7 +35,7 @@ class MemberVersions:
                 found[member.name] = Support.from_features(theirs.features)
         return found
 
-    def refusal(self, command: Command | SinglePut) -> KvtwistError | None:
+    def refusal(self, command: Logged) -> KvtwistError | None:
         """Why a leader must not propose *command*; ``None`` if it may."""
         saved = self._cluster.saved
         assert saved is not None

@@ -34,6 +34,7 @@ class Reports(NamedTuple):
     :ivar suspects: the members that clients should ask last.
     :ivar sync_ms: of the disks that writes wait for; 0 if they are fast.
     :ivar syncs: the counts of the histogram of its own syncs.
+    :ivar is_switch_stuck: whether a switch of the layout does not end.
     """
 
     status: Callable[[], Arguments]
@@ -43,6 +44,7 @@ class Reports(NamedTuple):
     suspects: Callable[[], list[str]] = list
     sync_ms: Callable[[], int] = int
     syncs: Callable[[], list[int] | None] = lambda: None
+    is_switch_stuck: Callable[[], bool] = bool
 
 
 class StatusResponders:
@@ -99,7 +101,9 @@ class StatusResponders:
         topology = self._cluster.founded()
         partitions = range(topology.settings.partitions)
         leaders = [self._router.partitions.leader(each) for each in partitions]
-        return write_topology(topology, leaders, self._reports.suspects())
+        return write_topology(
+            topology, leaders, self._reports.suspects(), self._reports.is_switch_stuck()
+        )
 
     def _status(self, _: Connection, arguments: Arguments) -> Arguments:
         topology, me, support = self._cluster.topology, self._cluster.me, self._handshakes.support

@@ -19,8 +19,8 @@ from kvtwist.errors import KvtwistError
 from kvtwist.node.observing.partitions import observe_replica
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.replication.lock_queue import Claim
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.node.transactions.ages import AGE_PER_SECOND, Ages
 
 HOLD_SECONDS_MAX: Final = 0.5
@@ -37,7 +37,7 @@ _Name: TypeAlias = tuple[int, int]
 
 @dataclass(slots=True)
 class _Hold:
-    replica: Replica
+    replica: Partition
     claim: Claim
     size_bytes: int
 
@@ -102,7 +102,7 @@ class Holds:
             self._granted[number] = _Granted({}, timer)
         self._granted[number].names[name] = None
         # Entries that were proposed before the hold may still change its keys.
-        hold.replica.when_log_is_applied().addBoth(lambda _: self._read(request, number))
+        hold.replica.log.when_applied().addBoth(lambda _: self._read(request, number))
 
     def _read(self, request: ObserveRequest, number: int) -> None:
         try:

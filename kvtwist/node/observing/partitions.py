@@ -10,10 +10,10 @@ from __future__ import annotations
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.records import FoundRecord, RecordTuple
 from kvtwist.errors import KvtwistError
-from kvtwist.node.observing.request import ObserveRequest
+from kvtwist.node.observing.request import Moment, ObserveRequest
 from kvtwist.node.partitions.memory import MemoryPartitions
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.wire.amp.arguments import NATURAL_MAX
 
 
@@ -24,7 +24,7 @@ def observe_memory(partitions: MemoryPartitions, request: ObserveRequest, number
         key = request.keys[position]
         record = partition.get(key)
         mark = _mark(key, record, partition.stored(key), history)
-        request.found(position, record, mark, machine.revision, machine.applied_index)
+        request.found(position, record, mark, machine.revision, (number, machine.applied_index))
 
 
 def observe_replica(partitions: RaftPartitions, request: ObserveRequest, number: int) -> None:
@@ -39,7 +39,7 @@ class _KeyRead:
 
     __slots__ = ("_position", "_replica", "_request", "is_stale", "key")
 
-    def __init__(self, replica: Replica, request: ObserveRequest, position: int) -> None:
+    def __init__(self, replica: Partition, request: ObserveRequest, position: int) -> None:
         self._replica = replica
         self._request = request
         self._position = position
@@ -61,10 +61,10 @@ class _KeyRead:
         self._request.fail([self._position], error)
 
 
-def _moment(replica: Replica, key: bytes) -> int | None:
+def _moment(replica: Partition, key: bytes) -> Moment | None:
     """A read passes an intent that came after it. But that transaction may be decided by now, and
     other keys of this state may have later writes."""
-    return None if key in replica.transactions.locks else replica.applied_index
+    return None if key in replica.transactions.locks else (replica.log, replica.log.applied_index)
 
 
 def _mark(

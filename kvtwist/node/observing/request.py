@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
@@ -16,6 +17,8 @@ from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import ObserveKeys
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.observations import KEYS_MAX, Observation, Observed, answer_of
+
+Moment: TypeAlias = tuple[object, int]
 
 
 class ObserveRequest:
@@ -37,7 +40,7 @@ class ObserveRequest:
         self.done: Deferred[Arguments] = Deferred()
         self._known = arguments["versions"] or (0,) * len(numbers)
         self._room_bytes = {True: BYTES_MAX, False: FOUND_BYTES_MAX}
-        self._moments: set[int | None] = set()
+        self._moments: set[Moment | None] = set()
 
     def found(
         self,
@@ -45,9 +48,9 @@ class ObserveRequest:
         record: FoundRecord | None,
         mark: int,
         revision: int,
-        moment: int | None,
+        moment: Moment | None,
     ) -> None:
-        """:param moment: the same for keys that were read from one state of their partition;
+        """:param moment: the same for keys that were read at one index of one log;
         ``None`` if the key may be older than that state."""
         self._moments.add(moment)
         value, version, ttl_ms = record or (None, 0, 0)
@@ -71,7 +74,7 @@ class ObserveRequest:
     def is_atomic(self) -> bool:
         if self.arguments["is_tentative"]:
             return False
-        return len(self.positions) == len(self._moments) == 1 and None not in self._moments
+        return len(self._moments) == 1 and None not in self._moments
 
 
 class ObserveRequests:

@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 from twisted.logger import Logger
 
 from kvtwist.core.state.answers import Answer
-from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.core.state.commands import Logged
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import KvtwistError
 
@@ -42,7 +42,7 @@ class SubmittedRequest(Protocol):
     def deadline(self) -> float:
         """On the clock of the time limits."""
 
-    def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
+    def entry(self, stamp_ms: int, generation: int) -> Logged:
         """The log entry of a write."""
 
     def applied(self, answer: Answer) -> None:

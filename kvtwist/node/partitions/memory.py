@@ -12,6 +12,7 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory, NodeHistory
 from kvtwist.core.state.commands import Advance, Command, SinglePut, stored_bytes
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.logtime import LogClock
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
@@ -171,6 +172,7 @@ class MemoryPartitions:
             request.found(record)
         else:
             entry = request.entry(partition.stamp_ms(), GENERATION)
+            assert not isinstance(entry, JointCommit), "it has no transactions across partitions"
             if self._is_full and stored_bytes(entry):
                 self.check_room()
             request.applied(partition.apply_command(entry))

@@ -1,4 +1,4 @@
-"""Reads all data of a partition as it is at one moment, piece by piece.
+"""Reads all data of a partition, or of all in a shared log, as it is at one moment, piece by piece.
 
 A reader holds a view of the store, which keeps disk space in use. So `PartitionReader.close` must
 be called soon (S5).
@@ -6,7 +6,7 @@ be called soon (S5).
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 
 from twisted.internet.defer import Deferred
@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.errors import StorageError, Unavailable
 from kvtwist.storage.engine import Engine, EngineView
+from kvtwist.storage.group_snapshots import END_OF_PARTITION, framed
 from kvtwist.storage.snapshots import read_snapshot, snapshot_ends
 from kvtwist.storage.states import load_header, load_transactions
 from kvtwist.storage.store import Store
@@ -34,28 +35,33 @@ def duration_seconds_max(size_bytes: int) -> float:
 
 
 class PartitionReader:
-    """Reads one partition. `open_partition` creates it.
+    """Reads the states with these *ids* (`kvtwist.storage.group_snapshots`). `open_partition`
+    creates it.
 
     :param for_backup: as for `read_snapshot`.
 
-    :ivar header: of the state that is read.
+    :ivar header: of the first state.
+    :ivar data_bytes: of the keys and values in all.
+    :ivar read_bytes: what the pieces have had of each.
     :ivar now_ms: as for `read_snapshot`. Set it before the first piece.
     """
 
-    def __init__(self, store: Store, engine: Engine, group: int, for_backup: bool) -> None:
+    def __init__(self, store: Store, engine: Engine, ids: range, for_backup: bool) -> None:
         """Runs on the store's thread."""
         self._store = store
         self._for_backup = for_backup
         self._views = ExitStack()
-        view = self._views.enter_context(engine.view(*snapshot_ends(group)))
-        header = load_header(group, view)
-        if header is None:
-            raise Unavailable(f"group {group} has no state here")
-        self.header = header
+        view = self._views.enter_context(engine.view(*snapshot_ends(ids[-1])))
+        headers = [header for id in ids if (header := load_header(id, view)) is not None]
+        if len(headers) < len(ids):
+            raise Unavailable(f"group {ids[0]} has no state here")
+        self.header = headers[0]
+        self.data_bytes = sum(each.data_bytes for each in headers)
+        self.read_bytes = [0] * len(ids)
         self.now_ms = 0
-        self._group = group
+        self._ids = ids
         self._view: EngineView | None = view
-        self._pieces: Generator[tuple[bytes, bool], None, None] | None = self._read(view, group)
+        self._pieces: Generator[tuple[bytes, bool], None, None] | None = self._read(view)
 
     def latest(self) -> Deferred[int]:
         """`kvtwist.core.state.transactions.Transactions.latest`. Ask before the first piece."""
@@ -63,13 +69,22 @@ class PartitionReader:
 
     def _latest(self) -> int:
         assert self._view is not None, "it is closed"
-        return load_transactions(self._view, self._group, self.header).latest
+        return load_transactions(self._view, self._ids[0], self.header).latest
 
-    def _read(self, view: EngineView, group: int) -> Generator[tuple[bytes, bool], None, None]:
-        snapshot = read_snapshot(view, group, for_backup=self._for_backup, now_ms=self.now_ms)
-        assert snapshot is not None, "its header was there"
-        chunks, gathered = snapshot.chunks(_CHUNK_BYTES), []
-        for chunk in chunks:
+    def _chunks(self, view: EngineView) -> Iterator[bytes]:
+        for at, id in enumerate(self._ids):
+            snapshot = read_snapshot(view, id, for_backup=self._for_backup, now_ms=self.now_ms)
+            assert snapshot is not None, "its header was there"
+            is_last = id == self._ids[-1]
+            for chunk in snapshot.chunks(_CHUNK_BYTES):
+                self.read_bytes[at] += len(chunk)
+                yield chunk if is_last else framed(chunk)
+            if not is_last:
+                yield END_OF_PARTITION
+
+    def _read(self, view: EngineView) -> Generator[tuple[bytes, bool], None, None]:
+        gathered = []
+        for chunk in self._chunks(view):
             gathered.append(chunk)
             if len(gathered) == _CHUNKS_PER_PIECE:
                 yield b"".join(gathered), False
@@ -106,7 +121,8 @@ class PartitionReader:
 
 
 def open_partition(
-    store: Store, group: int, *, for_backup: bool = False
+    store: Store, group: int, count: int = 1, *, for_backup: bool = False
 ) -> Deferred[PartitionReader]:
-    """A reader of *group* as it is now."""
-    return store.read(lambda engine: PartitionReader(store, engine, group, for_backup))
+    """A reader of *count* states as they are now, from that with the id *group* on."""
+    ids = range(group, group + count)
+    return store.read(lambda engine: PartitionReader(store, engine, ids, for_backup))

@@ -1,37 +1,28 @@
-"""Applies the committed entries of one replica to its state, and then answers reads.
+"""Applies the committed entries of one replica to its partitions, and then answers reads.
 
 The reactor never waits for the disk. When a command needs a record that is not in memory, `apply`
 stops and names it. `kvtwist.node.replication.multiraft` then runs `fetch` on a thread, passes the
 result to `add_fetched`, and calls `apply` again. The state of a snapshot is loaded in the same way.
+
+All partitions are saved in one batch, at one index. So no disk has half of an entry.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final, TypeAlias
 
-from kvtwist.core.raft import (
-    Entry,
-    EntryKind,
-    Raft,
-)
+from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES
+from kvtwist.core.state import entries
 from kvtwist.core.state.answers import Answer
-from kvtwist.core.state.commands import (
-    Command,
-    SinglePut,
-    decode_entry,
-)
-from kvtwist.core.state.records import KEEP_TTL
+from kvtwist.core.state.commands import Logged, SetGeneration, SinglePut
 from kvtwist.core.state.steps import Decide, Resolve
-from kvtwist.node.partitions.parked_reads import ParkedReads
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
-from kvtwist.node.replication.lock_waits import LockWaits
-from kvtwist.node.replication.persistence import ReplicaPersistence
-from kvtwist.node.replication.proposals import Proposals
-from kvtwist.node.replication.reads import Reads
+from kvtwist.node.replication.group_log import GroupLog
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.snapshot_install import SnapshotInstall
 from kvtwist.storage.engine import Batch, Engine
 from kvtwist.storage.prefetch import Prefetcher
@@ -42,61 +33,50 @@ COMMANDS_PER_FETCH: Final = 64
 
 _DATA: Final = EntryKind.DATA  # faster than a look-up in the enum
 
-DecodedEntry: TypeAlias = tuple[Entry, Command | SinglePut | None]
-"""An entry and its command; ``None`` if the entry belongs to Raft itself."""
+DecodedEntry: TypeAlias = tuple[Entry, Logged | None, Partition]
+"""An entry, its command, and the first partition that it is for. The command is ``None`` if the
+entry belongs to Raft itself."""
 
 
 class Applier:
-    """The state of one replica, and the entries on their way into it.
+    """The entries of one replica on their way into its *partitions*.
 
-    :param stamp_ms: returns the current log time.
-
-    :ivar state: a snapshot replaces it, and *machine* with it.
     :ivar uncommitted: by index, the entries that were decoded before their commit.
     :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
     """
 
     def __init__(
-        self,
-        group: int,
-        raft: Raft,
-        state: StoredState,
-        *,
-        proposals: Proposals,
-        reads: Reads,
-        parked_reads: ParkedReads,
-        lock_waits: LockWaits,
-        snapshot_install: SnapshotInstall,
-        persistence: ReplicaPersistence,
-        stamp_ms: Callable[[], int],
+        self, log: GroupLog, partitions: list[Partition], snapshot_install: SnapshotInstall
     ) -> None:
-        self._group = group
-        self._raft = raft
-        self.state, self.machine = state, state.machine
-        self._proposals = proposals
-        self._reads = reads
-        self._parked_reads = parked_reads
-        self._lock_waits = lock_waits
+        self._log = log
+        self._partitions = partitions
+        self._machines = [each.machine for each in partitions]
+        self._active = log.rounds.active
         self._snapshot_install = snapshot_install
-        self._persistence = persistence
-        self._stamp_ms = stamp_ms
         self.uncommitted: dict[int, DecodedEntry] = {}
         self._to_apply: deque[DecodedEntry] = deque()
         self.unsaved_bytes = 0
 
-    def prefetch(self, prefetcher: Prefetcher, entries: Sequence[Entry]) -> None:
-        for entry in entries:
+    def decode(self, entry: Entry) -> DecodedEntry:
+        """It raises as `kvtwist.core.state.entries.route` does."""
+        if entry.kind is not _DATA:
+            return entry, None, self._partitions[0]
+        command, first = entries.route(entry.data, self._log.partition_count)
+        return entry, command, self._partitions[first]
+
+    def prefetch(self, prefetcher: Prefetcher, new: Sequence[Entry]) -> None:
+        for entry in new:
             decoded = self.uncommitted.get(entry.index)
             if decoded is None or decoded[0] is not entry:
-                decoded = self.uncommitted[entry.index] = entry, _decode(entry)
+                decoded = self.uncommitted[entry.index] = self.decode(entry)
             if isinstance(command := decoded[1], SinglePut):
-                prefetcher.want(self.state.records, command.key)
+                prefetcher.want(decoded[2].state.records, command.key)
 
-    def add_committed(self, entries: Sequence[Entry]) -> None:
-        for entry in entries:
+    def add_committed(self, committed: Sequence[Entry]) -> None:
+        for entry in committed:
             decoded = self.uncommitted.pop(entry.index, None)
             if decoded is None or decoded[0] is not entry:  # proposed here, or replaced since
-                decoded = entry, _decode(entry)
+                decoded = self.decode(entry)
             self._to_apply.append(decoded)
 
     def discard(self) -> None:
@@ -113,87 +93,126 @@ class Applier:
         """
         if self._snapshot_install.is_switching:
             return MissingRecords(is_state=True) if self._snapshot_install.is_durable else None
-        machine, records = self.machine, self.state.records
         to_apply = self._to_apply
         while to_apply:
-            entry, command = to_apply[0]
+            entry, command, partition = to_apply[0]
             if isinstance(command, SinglePut):
-                if records.is_missing(command.key, self._is_blind(command)):
+                if partition.lacks_record_for(command):
                     break
-            elif command is not None and records.missing(machine.needed_keys(command)):
+            elif command is not None and self._missing_for(command, partition):
                 break
             to_apply.popleft()
-            self._carry_out(entry, command)
+            self._carry_out(entry, command, partition)
         # Also if entries are left: there may always be some that wait for the disk.
-        missing = self._reads.answer(self.state)
-        if not self._to_apply:
-            return missing
-        return MissingRecords((*self._missing_keys(), *(missing.keys if missing else ())))
+        missing = self._answer_reads() if self._active else ()
+        if to_apply:
+            return MissingRecords((*self._missing_keys(), *missing))
+        return MissingRecords(missing) if missing else None
 
-    def _is_blind(self, put: SinglePut) -> bool:
-        """Whether nothing reads the record that *put* replaces."""
-        return put.ttl_ms != KEEP_TTL and put.key not in self._parked_reads.by_key
+    def _answer_reads(self) -> tuple[tuple[int, bytes], ...]:
+        missing: tuple[tuple[int, bytes], ...] = ()
+        for reads in [*self._active]:
+            keys = reads.answer(self._partitions[reads.position].state, self._log.applied_index)
+            if keys and len(missing) < COMMANDS_PER_FETCH:
+                missing += tuple([(reads.position, key) for key in keys])
+            if not reads.confirmed:
+                self._active.pop(reads, None)
+        return missing
 
-    def _missing_keys(self) -> tuple[bytes, ...]:
+    def _missing_for(self, command: Logged, first: Partition) -> list[tuple[int, bytes]]:
+        missing = []
+        for position, keys in entries.needed_keys(self._machines, command, first.position):
+            records = self._partitions[position].state.records
+            for key in keys:
+                if records.is_missing(key):
+                    missing.append((position, key))
+        return missing
+
+    def _missing_keys(self) -> tuple[tuple[int, bytes], ...]:
         """The records that the next commands need.
 
-        A fetch is a trip to another thread and back. One for each command would limit a partition
-        to some hundred writes a second.
+        A fetch is a trip to another thread and back. One for each command would limit a group to
+        some hundred writes a second.
         """
-        machine, records = self.machine, self.state.records
-        found: dict[bytes, None] = {}
-        for _, command in islice(self._to_apply, COMMANDS_PER_FETCH):
+        found: dict[tuple[int, bytes], None] = {}
+        for _, command, partition in islice(self._to_apply, COMMANDS_PER_FETCH):
             if isinstance(command, SinglePut):
-                if records.is_missing(command.key, self._is_blind(command)):
-                    found[command.key] = None
+                if partition.lacks_record_for(command):
+                    found[partition.position, command.key] = None
             elif command is not None:
-                found.update(dict.fromkeys(records.missing(machine.needed_keys(command))))
+                found.update(dict.fromkeys(self._missing_for(command, partition)))
             if len(found) >= COMMANDS_PER_FETCH:
                 break
         return tuple(found)
 
-    def _carry_out(self, entry: Entry, command: Command | SinglePut | None) -> None:
-        machine, parked = self.machine, self._parked_reads
+    def _carry_out(self, entry: Entry, command: Logged | None, first: Partition) -> None:
+        log, index = self._log, entry.index
+        assert index == log.applied_index + 1, (index, log.applied_index)
         answer: Answer | None = None
-        woken_keys: list[bytes] | None = None
-        if command is None:
-            machine.skip(entry.index)
-        else:
-            if parked.by_key:
-                woken_keys = parked.keys_of(command, machine)
-            answer = machine.apply_command(entry.index, command)
-            self.state.note(entry.index, command)
+        woken: Sequence[tuple[Partition, list[bytes]]] = ()
+        if isinstance(command, SinglePut) and not first.parked_reads.by_key:  # most commands
+            self._active[first.reads] = None
+            answer = first.machine.apply_command(index, command)
+            first.state.note(index, command)
+        elif command is not None:
+            woken = self._touch(command, first)
+            answer = entries.apply(self._machines, index, command, first.position)
+            first.state.note(index, command)
+            if isinstance(command, SetGeneration):
+                log.applied_generation = first.machine.generation
+        log.applied_index = index
         self.unsaved_bytes += ENTRY_OVERHEAD_BYTES + len(entry.data)
-        self._raft.applied(entry.index)
-        if self._lock_waits.waiting and isinstance(command, (Decide, Resolve)):
-            self._lock_waits.wake(machine.transactions.intents)
-        if self._proposals.waiting:
-            self._proposals.applied(entry, answer)
-        if woken_keys:
-            parked.wake(woken_keys, machine, self._stamp_ms)
+        log.raft.applied(index)
+        if first.lock_waits.waiting and isinstance(command, (Decide, Resolve)):
+            first.lock_waits.wake(first.transactions.intents)
+        if log.proposals.waiting:
+            log.proposals.applied(entry, answer)
+        for partition, keys in woken:
+            partition.parked_reads.wake(keys, partition.machine, partition.stamp_ms)
+
+    def _touch(self, command: Logged, first: Partition) -> list[tuple[Partition, list[bytes]]]:
+        """Call it before *command* is applied. Returns the keys with parked reads that it may
+        change."""
+        woken = []
+        for position in entries.positions(command, first.position):
+            partition = self._partitions[position]
+            self._active[partition.reads] = None
+            if parked := partition.parked_reads.by_key:
+                needed = dict(entries.needed_keys(self._machines, command, first.position))
+                woken.append((partition, [key for key in needed[position] if key in parked]))
+        return woken
 
     def fetch(self, engine: Engine, needed: MissingRecords) -> FetchedRecords:
         """Read the missing records, on a thread."""
-        records = self.state.records
         if needed.is_state:
-            cache_bytes_max = records.cache_bytes_max
-            return load_state(self._group, engine, engine.get_cached, cache_bytes_max)
-        return records.fetch(engine, needed.keys)
+            return [_loaded(engine, each) for each in self._partitions]
+        keys: dict[int, list[bytes]] = {}
+        for position, key in needed.keys:
+            keys.setdefault(position, []).append(key)
+        states = self.states
+        return {at: states[at].records.fetch(engine, own) for at, own in keys.items()}
+
+    @property
+    def states(self) -> list[StoredState]:
+        return [each.state for each in self._partitions]
 
     def add_fetched(self, found: FetchedRecords) -> None:
         """It was read: `apply` may go on."""
         if isinstance(found, dict):
-            self.state.records.add_fetched(found)
+            for position, records in found.items():
+                partition = self._partitions[position]
+                partition.state.records.add_fetched(records)
+                self._active[partition.reads] = None
             return
-        assert found is not None, "the state was installed just now"
         if not self._snapshot_install.is_durable:
             return  # the state was loaded before
-        history = found.machine.history = self.machine.history
-        if history is not None:
-            history.restart(found.machine.revision)
-        self.state, self.machine = found, found.machine
+        for partition, state in zip(self._partitions, found, strict=True):
+            partition.replace_state(state)
+        self._machines = [each.machine for each in found]
+        log, machine = self._log, found[0].machine
+        log.applied_index, log.applied_generation = machine.applied_index, machine.generation
         self._snapshot_install.state_loaded()
-        self._persistence.state_saved(found.machine.applied_index)
+        log.persistence.state_saved(machine.applied_index)
 
     def collect_changes(self, batch: Batch) -> BatchReceipt | None:
         """Put into *batch* the changes of applied entries. Returns ``None`` if there are none.
@@ -203,11 +222,17 @@ class Applier:
         if not self.unsaved_bytes:
             return None
         self.unsaved_bytes = 0
-        changes, number = self.state.take_batch()
-        batch.extend(changes)
-        return BatchReceipt(state=number, applied=self.machine.applied_index)
+        numbers = []
+        for partition in self._partitions:
+            partition.machine.skip(self._log.applied_index)
+            changes, number = partition.state.take_batch()
+            batch.extend(changes)
+            numbers.append(number)
+        return BatchReceipt(states=tuple(numbers), applied=self._log.applied_index)
 
 
-def _decode(entry: Entry) -> Command | SinglePut | None:
-    """The command in an entry; ``None`` if the entry belongs to Raft itself."""
-    return decode_entry(entry.data) if entry.kind is _DATA else None
+def _loaded(engine: Engine, partition: Partition) -> StoredState:
+    cache_bytes_max = partition.state.records.cache_bytes_max
+    state = load_state(partition.stored_id, engine, engine.get_cached, cache_bytes_max)
+    assert state is not None, "it was installed just now"
+    return state

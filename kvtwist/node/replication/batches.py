@@ -14,16 +14,16 @@ from kvtwist.storage.watermarks import Watermark
 class MissingRecords(NamedTuple):
     """What a replica must read from the store before it can apply the next entry or answer a read.
 
-    :ivar keys: the records to read.
-    :ivar is_state: whether to load the whole state instead, because a snapshot has replaced it.
+    :ivar keys: the records to read, each with the position of its partition in the group.
+    :ivar is_state: whether to load all states instead, because a snapshot has replaced them.
     """
 
-    keys: tuple[bytes, ...] = ()
+    keys: tuple[tuple[int, bytes], ...] = ()
     is_state: bool = False
 
 
-FetchedRecords: TypeAlias = dict[bytes, RecordTuple | None] | StoredState | None
-"""The records by key, or the whole state."""
+FetchedRecords: TypeAlias = dict[int, dict[bytes, RecordTuple | None]] | list[StoredState]
+"""The records by position and key, or all states."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -31,7 +31,7 @@ class BatchReceipt:
     """What one replica has put into a batch. The replica gets it back when the batch is committed.
 
     :ivar ready: the number of the `Ready` in the batch; ``None`` if there is none.
-    :ivar state: the number of the state changes in the batch; ``None`` if there are none.
+    :ivar states: for each partition, the number of its changes in the batch; empty without any.
     :ivar applied: the index of the last entry whose changes are in the batch.
     :ivar sync: whether the commit must be durable.
     :ivar watermark: saved together with the batch, if term or vote have changed.
@@ -39,7 +39,7 @@ class BatchReceipt:
     """
 
     ready: Final[int | None]
-    state: Final[int | None]
+    states: Final[tuple[int, ...]]
     applied: Final[int]
     sync: Final[bool]
     watermark: Final[Watermark | None]
@@ -48,14 +48,14 @@ class BatchReceipt:
     def __init__(
         self,
         ready: int | None = None,
-        state: int | None = None,
+        states: tuple[int, ...] = (),
         applied: int = 0,
         sync: bool = False,
         watermark: Watermark | None = None,
         is_switch: bool = False,
     ) -> None:
         self.ready = ready
-        self.state = state
+        self.states = states
         self.applied = applied
         self.sync = sync
         self.watermark = watermark

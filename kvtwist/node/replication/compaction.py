@@ -29,7 +29,8 @@ from kvtwist.core.raft.progress import SendMode
 
 LOG_ENTRIES_MAX = 2048
 LOG_BYTES_MAX = 1 << 20
-"""A log with more entries or more bytes is cut to half. A single entry may be larger."""
+"""A log with more entries or more bytes is cut to half. A single entry may be larger. Both are
+for each partition of its group."""
 LOW_LOG_BYTES_MAX: Final = 16 << 10
 """The limit on a low disk, where the values in old entries must not outlast their deletion."""
 HELD_LOG_FACTOR = 32
@@ -56,8 +57,11 @@ class Compaction:
     :ivar standing_back: followers that answer, but must not get the entries that they lack.
     """
 
-    def __init__(self, raft: Raft, catch_up_logs_bytes: Callable[[], int]) -> None:
+    def __init__(
+        self, raft: Raft, catch_up_logs_bytes: Callable[[], int], partitions: int = 1
+    ) -> None:
         self._raft = raft
+        self._partitions = partitions
         self._catch_up_logs_bytes = catch_up_logs_bytes
         self._log_bytes = 0
         self._ticks = 0
@@ -142,17 +146,18 @@ class Compaction:
         :param saved: the store has the changes of all entries up to this index.
         """
         log = self._raft.log
-        bytes_max = LOW_LOG_BYTES_MAX if self.is_disk_low else LOG_BYTES_MAX
+        entries_max = self._partitions * LOG_ENTRIES_MAX
+        bytes_max = LOW_LOG_BYTES_MAX if self.is_disk_low else self._partitions * LOG_BYTES_MAX
         if self.standing_back:
             bytes_max = 0  # only a snapshot can shrink its data, and entries would preclude one
-        if log.last_index - log.compacted_index <= LOG_ENTRIES_MAX and self._log_bytes <= bytes_max:
+        if log.last_index - log.compacted_index <= entries_max and self._log_bytes <= bytes_max:
             self.is_long = False
             return None
         index, left_bytes = self._find_cut(saved, bytes_max)
         self.is_long = self._exceeds(log.last_index - index, left_bytes, HELD_LOG_FACTOR)
         forgotten, forgotten_bytes = index - log.compacted_index, self._log_bytes - left_bytes
         if not forgotten or not (
-            forgotten > LOG_ENTRIES_MAX // _CUTS_PER_LIMIT
+            forgotten > min(entries_max, CUT_ENTRIES_MAX) // _CUTS_PER_LIMIT
             or forgotten_bytes > bytes_max // _CUTS_PER_LIMIT
         ):
             return None
@@ -170,14 +175,16 @@ class Compaction:
             saved = min(saved, self._needed_index(copies))
         needed_index = min(saved, self._needed_index(self._raft.configuration.replicas))
         is_held = not self._exceeds(log.last_index - index, size_bytes, HELD_LOG_FACTOR)
+        kept = self._partitions * LOG_ENTRIES_MAX // 2
         for entry in log.entries(index + 1, needed_index if is_held else saved):
             count = log.last_index - index
             if index >= needed_index and not self._exceeds(count, size_bytes, HELD_LOG_FACTOR):
                 break
-            if count <= LOG_ENTRIES_MAX // 2 and size_bytes <= bytes_max // 2:
+            if count <= kept and size_bytes <= bytes_max // 2:
                 break
             index, size_bytes = entry.index, size_bytes - entry.size_bytes
         return index, size_bytes
 
     def _exceeds(self, entries: int, size_bytes: int, factor: int) -> bool:
+        factor *= self._partitions
         return entries > factor * LOG_ENTRIES_MAX or size_bytes > factor * LOG_BYTES_MAX

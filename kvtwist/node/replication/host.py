@@ -15,14 +15,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.protocols import amp
 
-from kvtwist.core.cluster.groups import META, Group, partition_of_group, replicas_at
+from kvtwist.core.cluster.groups import FIRST_PARTITION_GROUP, META, SHARED, Group, replicas_at
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller.succession import Cause, Facts
 from kvtwist.core.raft import Message
 from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.state.changes import NodeHistory
-from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.core.state.commands import Logged
+from kvtwist.core.status.layouts import SWITCH_IS_STUCK
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.liveness import NodeLiveness
@@ -32,6 +33,7 @@ from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusP
 from kvtwist.node.replication.disk_speeds import DiskSpeed, DiskSpeeds
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.recovery import ReplicaRecovery
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.room import Room
@@ -43,7 +45,6 @@ from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.opening import Storage
-from kvtwist.storage.states import remove_group
 from kvtwist.storage.store import StoreCondition
 from kvtwist.wire.connection.connection import Connection, Responder
 from kvtwist.wire.connection.write_batch import WriteBatch
@@ -52,6 +53,9 @@ HAND_OVER_SECONDS_MAX: Final = 1.0
 """How long a node that stops waits until other nodes lead its groups."""
 BALANCED_SYNC_MS_MAX: Final = 200
 """On slower disks a transfer stops writes for seconds, which an even load is not worth."""
+STUCK_SECONDS: Final = 3.0
+HASTY_TICKS: Final = 20
+"""Members get the map of a new layout at different times, and drop requests for votes till then."""
 _POLL_SECONDS: Final = 0.02
 _OPEN: Final = StoreCondition.OPEN
 
@@ -65,9 +69,10 @@ class ReplicaHost:
     :param random: numbers from 0 to 1, for election timeouts.
     :param history: gets the changes of all partitions.
 
-    :ivar groups: those of the map that the disk has.
+    :ivar topology: the map that the disk has.
+    :ivar groups: those of that map.
     :ivar on_tick: called with the number of each tick of the replicas.
-    :ivar on_transactions: the `Replica.on_transactions` of all replicas. Set it before the start.
+    :ivar on_transactions: the `Partition.on_transactions` of all. Set it before the start.
     """
 
     def __init__(
@@ -89,7 +94,7 @@ class ReplicaHost:
     ) -> None:
         self.history = history
         self.on_tick: Callable[[int], None] = lambda number: None
-        self.on_transactions: Callable[[Replica], None] = lambda _: None
+        self.on_transactions: Callable[[Partition], None] = lambda _: None
         self._name = name
         self._events = events
         self._store = store = storage.store
@@ -102,7 +107,7 @@ class ReplicaHost:
         self._versions = versions
         self.leader_balancer = LeaderBalancer(self.facts, events)
         self._write_batch = write_batch
-        self._topology: Topology
+        self.topology: Topology
         self._snapshot_sender = SnapshotSender(reactor, store, transport.bulk_to, seconds, events)
         self._snapshot_receiver = SnapshotReceiver(reactor, store, self._snapshot_target, seconds)
         self._snapshot_receiver.check_size = self._check_snapshot_size
@@ -126,6 +131,7 @@ class ReplicaHost:
         )
         self._stalls = Stalls()
         self._was_low = False
+        self._sealed = 0, 0.0  # the seal of the map, and since when
         self.disk_speeds = DiskSpeeds(name, store, events)
         self._is_running = False
         self.groups: Mapping[int, Group] = {}
@@ -134,16 +140,20 @@ class ReplicaHost:
     @property
     def key_count(self) -> int:
         """In all partitions that this node has a replica of."""
-        replicas = self.replicas.all()
-        return sum(each.key_count for group, each in replicas.items() if group != META)
+        return sum(each.machine.key_count for each in self.replicas.partitions.values())
+
+    @property
+    def has_sound_disk(self) -> bool:
+        """Whether it accepts writes, is neither low nor slow, and the node is not stopping."""
+        is_slow = self._name in self.disk_speeds.slow_members
+        return self._transport.is_willing and not (self._space.is_low or is_slow)
 
     def start(self, topology: Topology) -> None:
         """Load or create the replicas of this node. This waits for the disk.
 
         :raises StorageError: when the store is damaged.
         """
-        self.groups = self._events.groups = topology.groups
-        self._topology = topology
+        self._use(topology)
         self.replicas.start(self._recovery.load(topology))
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
         self._snapshot_sender.start()
@@ -189,12 +199,17 @@ class ReplicaHost:
         return self._is_linked(name) and self._liveness.alive_ticks(name) > 0
 
     def node_status(self) -> NodeStatus:
-        return node_status(self.replicas.all(), self._store)
+        return node_status(self.replicas.partitions.values(), self._store)
 
     def figures(self) -> PartitionFigures:
         replicas = {**self.replicas.all(), **self.replicas.stopped()}
-        can_write = self._store.condition is _OPEN
+        can_write = self._store.condition is _OPEN and not self.is_switch_stuck()
         return partition_figures(replicas, self.groups, self._can_store, can_write, self._stalls)
+
+    def is_switch_stuck(self) -> bool:
+        """Only the meta group can end a seal."""
+        seal, since_seconds = self._sealed
+        return bool(seal) and self._seconds() - since_seconds > STUCK_SECONDS
 
     def trouble(self) -> str:
         """The disk accepts no writes, or this node does not hear a majority of the members that
@@ -208,7 +223,7 @@ class ReplicaHost:
             hears = f"{heard - 1} of the {total - 1} other members"
             advice = self._witness.trouble() or "start them, or repair the network"
             return f"{self._name} hears {hears}: {advice}"
-        return ""
+        return SWITCH_IS_STUCK if self.is_switch_stuck() else ""
 
     def responders(self) -> Mapping[type[amp.Command], Responder]:
         """For the commands that carry snapshots."""
@@ -220,6 +235,8 @@ class ReplicaHost:
         replica = self.replicas.all().get(group)
         if replica is None:
             raise Unavailable(f"{self._name} cannot take a snapshot: {self.stop_reason(group)}")
+        if replica.log.applied_generation == self.topology.seal:  # its heir needs this very state
+            raise Unavailable(f"{self._name} takes no snapshot while the layout is switched")
         return replica
 
     # -- disk space: `kvtwist.node.replication.room` ---------------------------------------------
@@ -259,7 +276,7 @@ class ReplicaHost:
         if (replica := self.replicas.all().get(id)) is not None:
             self._room.check_snapshot(self.groups[id], replica, data_bytes, received_bytes)
 
-    def _refusal(self, group: int, command: Command | SinglePut) -> KvtwistError | None:
+    def _refusal(self, group: int, command: Logged) -> KvtwistError | None:
         error = self._versions.refusal(command)
         if error is not None or self._room.admits(command):
             return error
@@ -277,7 +294,7 @@ class ReplicaHost:
         names = [each.member for each in group.replicas if each.member]
         return Facts(
             self._name,
-            self._topology.candidates(group),
+            self.topology.candidates(group),
             replica.closest_followers(),
             {name: self._liveness.alive_ticks(name) for name in names},
             {name: self._transport.round_trips(name) for name in names},
@@ -355,6 +372,7 @@ class ReplicaHost:
 
     def reload(self) -> None:
         """The disk has room again: load all replicas from it."""
+        self._recovery.inherited.clear()
         self.replicas.restart(self._recovery.held())
         self._events.add("disk", condition="open")
         self._update_willingness()
@@ -364,57 +382,85 @@ class ReplicaHost:
         Wait for both for a limited time."""
         expiring = {
             each: each.applied_ms
-            for each in self.replicas.all().values()
+            for each in self.replicas.partitions.values()
             if each.next_expiry_ms() is not None
         }
         self._is_stopping = True
         self._node_stops(self._name)
         self._hand_over_all("stopping")
         for _ in range(int(HAND_OVER_SECONDS_MAX / _POLL_SECONDS)):
-            if not any(
-                (each.leads and not each.is_alone)
-                or (each.raft.leader and each.applied_ms == expiring.get(each))
-                for each in self.replicas.all().values()
+            partitions = self.replicas.partitions.values()
+            if not (
+                any(each.leads and not each.is_alone for each in self.replicas.all().values())
+                or any(
+                    each.raft.leader and each.applied_ms == expiring.get(each)
+                    for each in partitions
+                )
             ):
                 return
             await deferLater(self._reactor, _POLL_SECONDS, lambda: None)
 
     # -- the map --------------------------------------------------------------------------------
 
+    async def sync_seal(self) -> tuple[int, int] | None:
+        """If all partitions here have applied the map's seal, make their states durable and return
+        the highest index and term. Nothing changes these states until the map has changed."""
+        seal, groups = self.topology.seal, [id for id in self.groups if id != META]
+        replicas = [each for id, each in self.replicas.all().items() if id != META]
+        if len(replicas) < len(groups) or any(
+            each.log.applied_generation != seal or each.is_installing for each in replicas
+        ):
+            return None
+        self._snapshot_receiver.end(groups)
+        await self.replicas.sync()
+        if any(each.stop_reason for each in replicas):
+            return None
+        rafts = [each.raft for each in replicas]
+        return max(each.last_index for each in rafts), max(each.term for each in rafts)
+
+    def can_follow(self, topology: Topology) -> bool:
+        """Not if it has heirs here whose sealed states the disk lacks: it has reported them."""
+        if self._recovery.has_legacy_for(topology):
+            return True
+        self._witness.rolled_back("it lacks the states that it had when the layout was switched")
+        return False
+
     def change_replicas(self, topology: Topology, batch: Batch) -> list[int]:
-        """End the replicas that *topology* no longer has here. *batch* deletes their data, and
-        creates that of the new replicas. Returns the groups of the new ones."""
+        """End the replicas that *topology* no longer has here. *batch* deletes their logs, and the
+        data that no heir takes over, and begins the new replicas. Returns the groups of these."""
         before = replicas_at(self._name, self.groups).items()
         after = replicas_at(self._name, topology.groups).items()
         ended = [group for group, _ in sorted(before - after)]
         added = [group for group, _ in sorted(after - before)]
+        states = {each.stored_id: each.state for each in self.replicas.partitions.values()}
         self._snapshot_receiver.end(ended)
         self.replicas.end(ended)
-        for partition in map(partition_of_group, ended):
-            if partition is not None:
-                self.history.end(partition)
-        for group in ended:
-            remove_group(batch, group)
-        self._recovery.create(batch, topology, added)
+        for id in self._recovery.change(batch, topology, ended, added, states):
+            if id != META:
+                self.history.end(id - FIRST_PARTITION_GROUP)
         return added
+
+    def _use(self, topology: Topology) -> None:
+        if topology.seal != self._sealed[0]:
+            self._sealed = topology.seal, self._seconds()
+        self.topology = topology
+        self.groups = self._events.groups = topology.groups
+        self._events.shared_partitions = len(topology.stored_ids(SHARED))
 
     def work_with(self, topology: Topology, added: Iterable[int] = ()) -> None:
         """The disk has this map, and the data of the replicas *added*."""
-        self.groups = self._events.groups = topology.groups
-        self._topology = topology
+        self._use(topology)
         self._recovery.follow(topology, added)
         self._room.keep_only(member.name for member in topology.members)
         self._snapshot_sender.bytes_per_second = topology.move_bytes_per_second
 
     def _make_replica(self, id: int, on_change: Callable[[Replica], None]) -> Replica:
-        raft, state = self._recovery.replica(self.groups[id])
-        partition, machine = partition_of_group(id), state.machine
-        if partition is not None:
-            machine.history = self.history.begin(partition, machine.revision)
+        group = self.groups[id]
+        raft, states = self._recovery.replica(group)
         replica = Replica(
             id,
             raft,
-            state,
+            states,
             raft.last_index,
             self._seconds,
             on_change,
@@ -423,6 +469,12 @@ class ReplicaHost:
             self.replicas.catch_up_logs_bytes,
             partial(self._refusal, id),
         )
-        replica.on_transactions = self.on_transactions
+        for partition in replica.partitions:
+            partition.on_transactions = self.on_transactions
+            if id != META and partition.history is None:  # an heir keeps it
+                partition.machine.history = self.history.begin(partition.number, partition.revision)
+        origin = self.topology.origin
+        if origin is not None and raft.last_index == origin.index and raft.term == origin.term:
+            replica.hasty_ticks = HASTY_TICKS
         on_change(replica)
         return replica

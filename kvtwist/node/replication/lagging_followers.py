@@ -35,9 +35,15 @@ class LaggingFollowers:
     """
 
     def __init__(
-        self, group: int, raft: Raft, compaction: Compaction, on_change: Callable[[], None]
+        self,
+        group: int,
+        partition_count: int,
+        raft: Raft,
+        compaction: Compaction,
+        on_change: Callable[[], None],
     ) -> None:
         self.group = group
+        self.partition_count = partition_count
         self._raft = raft
         self._compaction = compaction
         self._on_change = on_change

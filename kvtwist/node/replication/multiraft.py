@@ -53,11 +53,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvtwist.core.cluster.groups import partition_of_group
+from kvtwist.core import words
+from kvtwist.core.cluster.groups import META, SHARED, group_of
 from kvtwist.core.raft import InvalidMessage, Message
 from kvtwist.core.raft.message_check import LostEntries
 from kvtwist.errors import (
@@ -70,6 +72,7 @@ from kvtwist.errors import (
 )
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
@@ -131,6 +134,7 @@ class MultiRaft:
     :param on_tick: called at each tick, with its number.
     :param on_fatal_error: called once, when the store has failed and the node must stop.
 
+    :ivar partitions: those of the running replicas, by number. Do not change it.
     :ivar leaderless: the groups whose leader has stopped here, until a later term is heard of.
     :ivar invalid_message_count: messages that were dropped, because they break the rules of
         Raft.
@@ -159,6 +163,7 @@ class MultiRaft:
         self._on_fatal_error: Callable[[KvtwistError], None] | None = on_fatal_error
         self._replicas: dict[int, Replica] = {}
         self._stopped: dict[int, Replica] = {}
+        self.partitions: dict[int, Partition] = {}
         self.leaderless: set[int] = set()
         self._changed: dict[int, Replica] = {}
         self._unsaved: dict[int, Replica] = {}
@@ -195,6 +200,13 @@ class MultiRaft:
         for group in groups:
             replica = self._replicas[group] = self._make_replica(group, self._schedule_turn)
             replica.prefetcher = self._prefetcher
+            if group != META:
+                self.partitions.update({each.number: each for each in replica.partitions})
+
+    def _remove(self, replica: Replica) -> None:
+        del self._replicas[replica.group]
+        for partition in replica.partitions:
+            self.partitions.pop(partition.number, None)
 
     def end(self, groups: Iterable[int]) -> None:
         """The map has no replicas of these groups for this node any more. The caller deletes their
@@ -204,9 +216,19 @@ class MultiRaft:
         for group in groups:
             self.leaderless.discard(group)
             self._stopped.pop(group, None)
-            replica = self._replicas.pop(group, None)
+            replica = self._replicas.get(group)
             if replica is not None:
-                replica.give_up(Unavailable("the replica has moved to another node"))
+                self._remove(replica)
+                replica.give_up(Unavailable("the replica has moved to another node or group"))
+
+    def sync(self) -> Deferred[None]:
+        """Fires when all that the running replicas have applied is durable. Errors are those of
+        `Store.write`."""
+        self._is_save_due = True
+        self._commit()
+        batch = Batch()
+        number = self._lineages.number_sync(batch)
+        return self._store.write(batch).addCallback(lambda _: self._lineages.synced(number))
 
     def replica(self, group: int) -> Replica:
         """The replica of *group*, running or stopped.
@@ -214,6 +236,13 @@ class MultiRaft:
         :raises KeyError: when this node has none.
         """
         return self._replicas.get(group) or self._stopped[group]
+
+    def partition(self, number: int) -> Partition:
+        """`replica`, for a partition."""
+        if number in self.partitions:
+            return self.partitions[number]
+        replica = self._stopped.get(group_of(number)) or self._stopped[SHARED]
+        return replica.partitions[group_of(number) - replica.group]
 
     def all(self) -> Mapping[int, Replica]:
         """The running replicas, by group. Do not change it."""
@@ -485,8 +514,8 @@ class MultiRaft:
         if isinstance(error, StorageError) and not isinstance(error, StoreDamaged):
             self._fail(error)
             return
-        partition = partition_of_group(group)
-        name = "the meta group" if partition is None else f"partition {partition}"
+        numbers = [each.number for each in replica.partitions]
+        name = "the meta group" if group == META else words.partitions(numbers)
         _log.failure(
             "the replica of {name} has stopped. If the others have a majority, the cluster "
             "replaces it. Otherwise restart this node",
@@ -495,7 +524,7 @@ class MultiRaft:
         )
         if self._replicas.get(group) is not replica:
             return  # a callback has stopped the node in the meantime
-        del self._replicas[group]
+        self._remove(replica)
         self._stopped[group] = replica
         if replica.leads:
             self.leaderless.add(group)
@@ -527,6 +556,7 @@ class MultiRaft:
 
     def _stop_all(self, why: KvtwistError) -> None:
         replicas, self._replicas = self._replicas, {}
+        self.partitions.clear()
         self._changed.clear()
         self._delayed.clear()
         self._batch, self._receipts = Batch(), []

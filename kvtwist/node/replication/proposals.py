@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvtwist.core.raft import Dropped, Entry, EntryKind, Raft, Reason, Role
+from kvtwist.core.raft import Dropped, Entry, Raft, Reason, Role
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.logtime import LogClock
 from kvtwist.errors import KvtwistError, NotLeader, OutcomeUnknown, Overloaded, TooLarge
@@ -129,17 +129,24 @@ class Proposals:
 
 
 class LogTimestamps:
-    """Log time, as one replica counts it.
+    """The log time of a partition, as one replica counts it.
 
     Log time moves only when an entry is applied. If there are no writes for an hour, and then the
     leader fails, this hour must still count. So each replica measures how long it has applied
     nothing. Time without a leader does not count (`kvtwist.core.state.logtime`).
 
     :param seconds: a monotonic clock.
+    :param has_unapplied: whether the log has entries with stamps that are not applied yet. Then
+        nobody knows here how long log time has stood still. An earlier leader may have counted less
+        time than this replica, for example after a restart. If this replica went on from its own
+        count, the records in these entries would expire early.
     """
 
-    def __init__(self, raft: Raft, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self, raft: Raft, seconds: Callable[[], float], has_unapplied: Callable[[], bool]
+    ) -> None:
         self._raft = raft
+        self._has_unapplied = has_unapplied
         self._seconds = seconds
         self._clock: LogClock | None = None
         self._clock_term = 0
@@ -173,16 +180,6 @@ class LogTimestamps:
             clock.applied(log_time_ms, now)
             self._clock_applied_ms = log_time_ms
         return clock.stamp_ms(now)
-
-    def _has_unapplied(self) -> bool:
-        """Whether the log has entries with stamps that are not applied yet.
-
-        Then nobody knows here how long log time has stood still. An earlier leader may have counted
-        less time than this replica, for example after a restart. If this replica went on from its
-        own count, the records in these entries would expire early.
-        """
-        entries = self._raft.log.entries(self._raft.applied_index + 1, self._raft.last_index)
-        return any(entry.kind is EntryKind.DATA for entry in entries)
 
 
 def dropped_error(group: int, dropped: Dropped) -> KvtwistError:

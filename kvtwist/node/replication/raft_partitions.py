@@ -1,7 +1,7 @@
 """The data path of a node with a disk: it brings each request to the replica of its partition.
 
-Each partition is a Raft group (`kvtwist.core.cluster.groups`). The leader proposes a write. When a
-majority has it on disk, the leader applies and answers it. A read is answered when a majority has
+Each partition is in a Raft group (`kvtwist.core.cluster.groups`). The leader proposes a write. When
+a majority has it on disk, the leader applies and answers it. A read is answered when a majority has
 confirmed the leader, so it sees all earlier writes.
 
 `kvtwist.node.replication.host` has the replicas.
@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.changes import ChangeHistory
-from kvtwist.core.state.commands import Command, SinglePut, Write, uses_of
+from kvtwist.core.state.commands import Logged, SinglePut, Write, uses_of
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.operations import Delete, Touch
 from kvtwist.core.state.range_changes import is_due
@@ -29,8 +29,8 @@ from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.partition import MakeCommand, Partition
 from kvtwist.node.replication.range_reads import PageRead, PageReader, Settling, read_applied
-from kvtwist.node.replication.replica import MakeCommand, Replica
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.storage.store import Store, StoreCondition
 
@@ -52,11 +52,11 @@ class RaftPartitions:
         self._host = host
         self._store = store
         self._transport = transport
-        self._pages = PageReader(reactor, store, host.replicas)
+        self._pages = PageReader(reactor, store)
 
     def leads(self, number: int) -> bool:
         """Whether this node leads the partition, as far as it knows."""
-        replica = self.replicas.all().get(group_of(number))
+        replica = self.replicas.partitions.get(number)
         return replica is not None and replica.leads
 
     def leader(self, number: int) -> str | None:
@@ -66,10 +66,10 @@ class RaftPartitions:
         never learn of the next leader: it is not a voter yet, or has to go. The group does not tell
         a replica that it has removed it.
         """
-        id = group_of(number)
-        replica, group = self.replicas.all().get(id), self._host.groups.get(id)
-        if replica is None or group is None:
+        replica = self.replicas.partitions.get(number)
+        if replica is None:
             return None
+        group = self._host.groups[replica.group]
         leader = group.member_of(replica.raft.leader)
         if leader is None and not (replica.is_voter and replica.raft.replica in group.voters):
             return None
@@ -79,7 +79,7 @@ class RaftPartitions:
         """Propose a write, or start a read. *request* is called back.
 
         :raises NotLeader: when another node leads the partition.
-        :raises KeyLocked: when a write must wait in the `Replica.lock_queue`.
+        :raises KeyLocked: when a write must wait in the `Partition.lock_queue`.
         :raises KvtwistError: when nothing was done for another reason.
         """
         replica = self.leading_replica(number, request.is_stale)
@@ -88,7 +88,7 @@ class RaftPartitions:
         else:
             if self._store.condition is not _OPEN:
                 raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
-            entry = request.entry(replica.stamp_ms(), replica.generation)
+            entry = request.entry(replica.stamp_ms(), replica.log.generation)
             if replica.lock_queue.held:
                 _check_turn(replica, entry)
             if replica.is_overloaded and _may_shed(replica, entry):
@@ -107,19 +107,19 @@ class RaftPartitions:
             raise DiskFull(f"{self._name} cannot write: {self._store.trouble}")
         return replica.propose(make_command)
 
-    def leading_replica(self, number: int, or_voter: bool = False) -> Replica:
+    def leading_replica(self, number: int, or_voter: bool = False) -> Partition:
         """This node's replica of the partition, which must be the leader.
 
         :param or_voter: whether any voter will do.
         :raises NotLeader: when it is not.
         :raises Unavailable: when the replica has stopped, or all replicas have.
         """
-        group = group_of(number)
-        replica = self.replicas.all().get(group)
+        replica = self.replicas.partitions.get(number)
         if replica is not None and (replica.leads or (or_voter and replica.is_voter)):
             if not self._transport.has_tried_all:  # a member may know that this is an old copy
                 raise NotLeader(f"{self._name} is starting")
             return replica
+        group = self._host.topology.row_of(number).id
         if group in self.replicas.stopped() or not self.replicas.all():
             why = self._host.stop_reason(group)
             raise Unavailable(f"{self._name} cannot serve partition {number}: {why}")
@@ -132,23 +132,23 @@ class RaftPartitions:
 
     def applied_index(self, number: int) -> int | None:
         """Of the replica here, in any role; ``None`` if none runs."""
-        replica = self.replicas.all().get(group_of(number))
-        return None if replica is None else replica.applied_index
+        replica = self.replicas.partitions.get(number)
+        return None if replica is None else replica.log.applied_index
 
     def open_applied(self, number: int) -> Deferred[PartitionReader]:
         """A reader for a backup, with the entries up to `applied_index`."""
-        return self._open_reader(self.replicas.all()[group_of(number)], False)
+        return self._open_reader(self.replicas.partitions[number], False)
 
-    def _open_reader(self, replica: Replica, is_confirmed: bool) -> Deferred[PartitionReader]:
+    def _open_reader(self, replica: Partition, is_confirmed: bool) -> Deferred[PartitionReader]:
         if self._store.condition is not _OPEN:
             raise DiskFull(f"{self._name} cannot be backed up: {self._store.trouble}")
         # Before the wait: the view can lack a renewal that is answered during it.
         term, now_ms = replica.raft.term, replica.stamp_ms() if replica.leads else 0
-        saved = replica.when_saved() if is_confirmed else replica.applied_is_saved()
+        saved = replica.when_saved() if is_confirmed else replica.log.applied_is_saved()
 
         async def opened() -> PartitionReader:
             await saved
-            reader = await open_partition(self._store, replica.group, for_backup=True)
+            reader = await open_partition(self._store, replica.stored_id, for_backup=True)
             if replica.leads and replica.raft.term == term:  # another leader's clock can be behind
                 reader.now_ms = now_ms
             return reader
@@ -167,12 +167,12 @@ class RaftPartitions:
         return read_applied(self.leading_replica(number), key)
 
     def pause_expiry(self, is_paused: bool) -> None:
-        for each in self.replicas.all().values():
+        for each in self.replicas.partitions.values():
             each.expiry.is_paused = is_paused
 
     def expires_within(self, ranges: Sequence[KeyRange], span_ms: int) -> bool:
-        led = [each for each in self.replicas.all().values() if each.leads]
-        return any(is_due(each.applier.machine, ranges, each.stamp_ms() + span_ms) for each in led)
+        led = [each for each in self.replicas.partitions.values() if each.leads]
+        return any(is_due(each.machine, ranges, each.stamp_ms() + span_ms) for each in led)
 
     def changes(self, number: int, or_voter: bool = False) -> ChangeHistory | None:
         return self.leading_replica(number, or_voter).history
@@ -189,18 +189,21 @@ class RaftPartitions:
         return read
 
 
-def _may_shed(replica: Replica, entry: Command | SinglePut) -> bool:
+def _may_shed(replica: Partition, entry: Logged) -> bool:
     """Not what renews or releases a lock, nor a retry that only fetches its stored answer."""
-    if not isinstance(entry, (SinglePut, Write, Commit)):
+    if not isinstance(entry, (SinglePut, Write, Commit, JointCommit)):
         return False
     if not isinstance(entry, SinglePut):
-        part = entry.part if isinstance(entry, Commit) else entry
-        if all(isinstance(each, (Touch, Delete)) for each in part.operations):
+        if isinstance(entry, JointCommit):
+            operations = tuple([each for share in entry.shares for each in share[2].operations])
+        else:
+            operations = entry.part.operations if isinstance(entry, Commit) else entry.operations
+        if all(isinstance(each, (Touch, Delete)) for each in operations):
             return False
     return not replica.stored_answer(entry.generation, entry.session, entry.seq)
 
 
-def _check_turn(replica: Replica, entry: Command | SinglePut) -> None:
+def _check_turn(replica: Partition, entry: Logged) -> None:
     """A retry that only fetches its stored answer needs no key."""
     if isinstance(entry, (SinglePut, Write, Commit)):
         error = replica.lock_queue.refusal(uses_of(entry))

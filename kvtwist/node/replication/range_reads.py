@@ -19,8 +19,7 @@ from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, 
 from kvtwist.errors import KvtwistError, NotLeader
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
-from kvtwist.node.replication.multiraft import MultiRaft
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.states import scan_ends, scan_group
 from kvtwist.storage.store import Store
@@ -31,7 +30,7 @@ PAGES_PER_JOB_MAX = 32
 class _RangeRead(Barrier):
     """Fires with its own result, some steps after the barrier."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Partition) -> None:
         super().__init__()
         self.replica = replica
 
@@ -52,17 +51,17 @@ class _RangeRead(Barrier):
 class PageRead(_RangeRead):
     """`kvtwist.node.partitions.interface.Partitions.scan`."""
 
-    def __init__(self, replica: Replica, wanted: ScanRange, reader: PageReader) -> None:
+    def __init__(self, replica: Partition, wanted: ScanRange, reader: PageReader) -> None:
         super().__init__(replica)
         self.wanted = wanted
         self._reader = reader
         self._has_advanced = False
 
     def found(self, record: FoundRecord | None) -> None:
-        if self.replica.is_saved:
+        if self.replica.log.is_saved:
             self._reader.add(self)
         else:
-            saved = self.replica.applied_is_saved()
+            saved = self.replica.log.applied_is_saved()
             saved.addCallbacks(lambda _: self._reader.add(self), self.end)
 
     def was_read(self, page: ScanPage) -> None:
@@ -83,7 +82,7 @@ class Settling(_RangeRead):
     It passes the intents that come after the barrier: they were undecided when the request began.
     """
 
-    def __init__(self, replica: Replica, ranges: Sequence[KeyRange], advances: bool) -> None:
+    def __init__(self, replica: Partition, ranges: Sequence[KeyRange], advances: bool) -> None:
         super().__init__(replica)
         self._ranges = ranges
         self._advances = advances
@@ -91,8 +90,8 @@ class Settling(_RangeRead):
 
     def found(self, record: FoundRecord | None) -> None:
         replica = self.replica
-        self._index = replica.applied_index
-        if self._advances and is_due(replica.applier.machine, self._ranges, replica.stamp_ms()):
+        self._index = replica.log.applied_index
+        if self._advances and is_due(replica.machine, self._ranges, replica.stamp_ms()):
             advancing = Deferred.fromCoroutine(replica.advance_time())
             advancing.addCallback(lambda _: self._go_on(None)).addErrback(self.end)
         else:
@@ -100,15 +99,15 @@ class Settling(_RangeRead):
 
     def _go_on(self, error: KvtwistError | None) -> None:
         replica = self.replica
-        if error is not None or replica.stop_reason is not None:
-            self.lost(error or NotLeader(str(replica.stop_reason)))
-        elif lock := in_doubt(replica.applier.machine, self._ranges, self._index):
+        if error is not None or replica.log.stop_reason is not None:
+            self.lost(error or NotLeader(str(replica.log.stop_reason)))
+        elif lock := in_doubt(replica.machine, self._ranges, self._index):
             replica.lock_waits.wait(lock, self._go_on)
         else:
-            self.end(replica.applier.machine)
+            self.end(replica.machine)
 
 
-def read_applied(replica: Replica, key: bytes) -> Deferred[FoundRecord | None]:
+def read_applied(replica: Partition, key: bytes) -> Deferred[FoundRecord | None]:
     """A stale read, unless the record has expired under a lock: its holder may still touch it."""
 
     def checked(found: FoundRecord | None) -> Any:
@@ -128,10 +127,9 @@ class _Job(NamedTuple):
 class PageReader:
     """Small pages share a trip to the store's thread, which costs more than they do."""
 
-    def __init__(self, reactor: Any, store: Store, replicas: MultiRaft) -> None:
+    def __init__(self, reactor: Any, store: Store) -> None:
         self._reactor = reactor
         self._store = store
-        self._replicas = replicas
         self._waiting: deque[PageRead] = deque()
         self._trips = 0
 
@@ -150,7 +148,7 @@ class PageReader:
         reads: list[PageRead] = []
         while self._waiting and len(reads) < PAGES_PER_JOB_MAX:
             read = self._waiting.popleft()
-            if self._replicas.all().get(read.replica.group) is not read.replica:
+            if read.replica.log.stop_reason is not None:
                 read.lost(NotLeader("the replica has left this node"))  # its data may be gone
             elif not read.called:
                 reads.append(read)
@@ -175,11 +173,10 @@ class PageReader:
                 read.was_read(result)
 
 
-def _job(replica: Replica, wanted: ScanRange) -> _Job:
+def _job(replica: Partition, wanted: ScanRange) -> _Job:
     has_items = bool(replica.transactions.latest)
-    return _Job(
-        replica.group, wanted, scan_ends(replica.group, replica.data_version, wanted, has_items)
-    )
+    id = replica.stored_id
+    return _Job(id, wanted, scan_ends(id, replica.state.data_version, wanted, has_items))
 
 
 def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> list[ScanPage | Failure]:

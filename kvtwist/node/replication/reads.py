@@ -1,4 +1,4 @@
-"""The reads of one replica.
+"""The reads of one partition in a replica.
 
 ::
 
@@ -18,7 +18,8 @@ wait for a lock that came after its index: that transaction was undecided when t
 a busy key starves no reader. A shared lock holds it up only if the record has expired under it.
 
 Reads that arrive before the next `Ready` share one round of confirmation, and its *context* (an
-id). That is correct because the round begins with the `Ready`, after all these reads (R5).
+id), whatever their partitions in the group. That is correct because the round begins with the
+`Ready`, after all these reads (R5).
 """
 
 from __future__ import annotations
@@ -36,7 +37,6 @@ from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.partitions.callbacks import ReadCallback, notify
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.expiry import ExpiringGroup
-from kvtwist.node.replication.batches import MissingRecords
 from kvtwist.node.replication.lock_waits import LockWaits
 from kvtwist.node.replication.proposals import dropped_error
 from kvtwist.storage.records import StoredRecords
@@ -90,83 +90,115 @@ class ExpiredReads:
             notify(callback.lost, Unavailable(str(error)))
 
 
-class Reads:
-    """The waiting reads of one replica.
+class ReadRounds:
+    """The reads of one replica that wait until a majority confirms that it leads.
 
-    :param on_change: called when a round of confirmation must begin.
-    :param replica: the replica itself.
+    :param on_change: called when a round must begin.
+
+    :ivar active: the partitions that have confirmed reads, or records to forget.
+    """
+
+    def __init__(self, group: int, raft: Raft, on_change: Callable[[], None]) -> None:
+        self._group = group
+        self._raft = raft
+        self.on_change = on_change
+        self._contexts = count()
+        self._next: list[tuple[Reads, list[ReadCallback]]] = []  # since the last Ready
+        self._unconfirmed: dict[bytes, list[tuple[Reads, list[ReadCallback]]]] = {}
+        self.active: dict[Reads, None] = {}
+
+    def join(self, reads: Reads, callbacks: list[ReadCallback]) -> KvtwistError | None:
+        """The next round confirms all that *callbacks* has by then. Returns the error if not."""
+        if not self._next:
+            context = next(self._contexts).to_bytes(8, "big")
+            dropped = self._raft.read_index(context)
+            if dropped is not None:
+                return dropped_error(self._group, dropped)
+            self._unconfirmed[context] = self._next
+            self.on_change()
+        self._next.append((reads, callbacks))
+        return None
+
+    def end_round(self) -> None:
+        """The round begins with this `Ready`. Later reads need another round."""
+        if self._next:
+            for reads, _ in self._next:
+                reads.next_round = None
+            self._next = []
+
+    def confirm(self, read: ReadState) -> None:
+        """A majority has confirmed that this replica is the leader."""
+        for reads, callbacks in self._unconfirmed.pop(read.context, ()):
+            self.active[reads] = None
+            for start in range(0, len(callbacks), READS_PER_FETCH):
+                reads.confirmed.append((read.index, callbacks[start : start + READS_PER_FETCH]))
+
+    def fail(self, context: bytes, why: str = "") -> None:
+        """This replica is no longer the leader."""
+        lost = Unavailable(why or f"group {self._group} has changed its leader")
+        for _, callbacks in self._unconfirmed.pop(context, ()):
+            for callback in callbacks:
+                notify(callback.lost, lost)
+
+    def give_up(self, error: KvtwistError) -> None:
+        """The replica has stopped."""
+        self.end_round()
+        for context in [*self._unconfirmed]:
+            self.fail(context, str(error))
+
+
+class Reads:
+    """The waiting reads of one partition.
+
+    :param position: of the partition in its group.
 
     :ivar expired: reads whose records have expired by the leader's clock only.
+    :ivar next_round: those since the last `Ready`.
     :ivar confirmed: confirmed reads, each list with the index that must be applied before they are
         answered.
     """
 
     def __init__(
-        self,
-        group: int,
-        raft: Raft,
-        on_change: Callable[[], None],
-        replica: ExpiringGroup,
-        lock_waits: LockWaits,
+        self, position: int, rounds: ReadRounds, partition: ExpiringGroup, lock_waits: LockWaits
     ) -> None:
+        self.position = position
+        self._rounds = rounds
         self._lock_waits = lock_waits
-        self._group = group
-        self._raft = raft
-        self._on_change = on_change
-        self._contexts = count()
-        # The reads since the last Ready. They share a context.
-        self._next_round: list[ReadCallback] | None = None
-        self._unconfirmed: dict[bytes, list[ReadCallback]] = {}
+        self.next_round: list[ReadCallback] | None = None
         self.confirmed: deque[tuple[int, list[ReadCallback]]] = deque()
-        self.expired = ExpiredReads(replica, self._read_again)
+        self.expired = ExpiredReads(partition, self._read_again)
 
     def submit(self, callback: ReadCallback) -> KvtwistError | None:
         """Start a read. Returns the error if that fails."""
         if callback.is_stale:
             self.confirmed.append((0, [callback]))
-            self._on_change()
+            self._rounds.active[self] = None
+            self._rounds.on_change()
             return None
-        if self._next_round is None:
-            context = next(self._contexts).to_bytes(8, "big")
-            dropped = self._raft.read_index(context)
-            if dropped is not None:
-                return dropped_error(self._group, dropped)
-            self._next_round = self._unconfirmed[context] = []
-            self._on_change()
-        self._next_round.append(callback)
+        if self.next_round is None:
+            callbacks: list[ReadCallback] = []
+            if error := self._rounds.join(self, callbacks):
+                return error
+            self.next_round = callbacks
+        self.next_round.append(callback)
         return None
-
-    def end_round(self) -> None:
-        """The round begins with this `Ready`. Later reads need another round."""
-        self._next_round = None
-
-    def confirm(self, read: ReadState) -> None:
-        """A majority has confirmed that this replica is the leader."""
-        callbacks = self._unconfirmed.pop(read.context, [])
-        for start in range(0, len(callbacks), READS_PER_FETCH):
-            self.confirmed.append((read.index, callbacks[start : start + READS_PER_FETCH]))
 
     def _read_again(self, callbacks: list[ReadCallback]) -> None:
         """These reads were confirmed before, so they need no later index."""
+        self._rounds.active[self] = None
         for start in range(0, len(callbacks), READS_PER_FETCH):
             self.confirmed.appendleft((0, callbacks[start : start + READS_PER_FETCH]))
 
-    def fail(self, context: bytes) -> None:
-        """This replica is no longer the leader."""
-        lost = Unavailable(f"group {self._group} has changed its leader")
-        for callback in self._unconfirmed.pop(context, ()):
-            notify(callback.lost, lost)
-
-    def answer(self, state: StoredState) -> MissingRecords | None:
-        """Answer the reads whose index *state* has reached.
+    def answer(self, state: StoredState, applied_index: int) -> tuple[bytes, ...]:
+        """Answer the reads whose index the group has applied.
 
         Returns the records that must be read from the store before it can go on.
         """
         records, locks = state.records, state.machine.locks
-        while self.confirmed and self.confirmed[0][0] <= state.machine.applied_index:
+        while self.confirmed and self.confirmed[0][0] <= applied_index:
             index, callbacks = self.confirmed[0]
             if records.missing([callback.key for callback in callbacks]):
-                return MissingRecords(self._missing_keys(records))
+                return self._missing_keys(records)
             self.confirmed.popleft()
             for callback in callbacks:
                 record = state.read(callback.key)
@@ -178,12 +210,12 @@ class Reads:
                 else:
                     notify(callback.found, record)
         records.forget_fetched()
-        return None
+        return ()
 
     def _resume(self, callback: ReadCallback, error: KvtwistError | None) -> None:
         if error is None:
             self._read_again([callback])
-            self._on_change()
+            self._rounds.on_change()
         else:
             callback.lost(error)
 
@@ -197,11 +229,8 @@ class Reads:
         return tuple(found)
 
     def give_up(self, error: KvtwistError) -> None:
-        """The replica has stopped: report an error to all reads."""
-        callbacks = [callback for waiting in self._unconfirmed.values() for callback in waiting]
-        callbacks += [callback for _, confirmed in self.confirmed for callback in confirmed]
-        self._next_round = None
-        self._unconfirmed.clear()
+        """The replica has stopped: report an error to all confirmed reads."""
+        callbacks = [callback for _, confirmed in self.confirmed for callback in confirmed]
         self.confirmed.clear()
         for callback in callbacks:
             notify(callback.lost, Unavailable(str(error)))

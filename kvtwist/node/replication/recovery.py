@@ -10,12 +10,15 @@ Everything else comes from the disk. A disk is refused if it is older than the w
 **A new replica** begins with the voters that its group had when the cluster was founded. Its log
 brings all later changes. It is not one of the first voters, so it cannot start an election before
 its group has made it a voter.
+
+**An heir** begins with the states that the replicas of the other layout have sealed
+(`kvtwist.core.controller.layout`). They stay where they are, on the disk and in memory.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
 from twisted.logger import Logger
@@ -31,6 +34,7 @@ from kvtwist.core.raft import (
     Restored,
     SnapshotMetadata,
 )
+from kvtwist.errors import StoreDamaged
 from kvtwist.storage import logs
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
@@ -43,6 +47,7 @@ from kvtwist.storage.states import (
     load_state,
     new_state,
     remove_group,
+    remove_log,
     save_header,
 )
 
@@ -64,6 +69,8 @@ class ReplicaRecovery:
 
     :param name: of the node.
     :param random: numbers from 0 to 1, for election timeouts.
+
+    :ivar inherited: the states that heirs will begin with, by stored id.
     """
 
     def __init__(self, name: str, directory: DataDirectory, random: Callable[[], float]) -> None:
@@ -75,6 +82,7 @@ class ReplicaRecovery:
         self._is_new: set[int] = set()
         self._load_counts: Counter[int] = Counter()
         self._cache_bytes_max = 0
+        self.inherited: dict[int, StoredState] = {}
 
     def load(self, topology: Topology) -> list[int]:
         """Load or create the logs of the groups that this node has a replica of. Returns the ids of
@@ -88,7 +96,9 @@ class ReplicaRecovery:
         loaded = {group: self._load(group) for group in local}
         batch = remove_orphans(self._directory.engine)
         new = [group for group, restored in loaded.items() if restored is None]
-        self.create(batch, topology, new)
+        if lost := [group for group in new if topology.is_heir(group, local[group])]:
+            raise StoreDamaged(f"the log of group {lost[0]} is missing")
+        self._create(batch, topology, new)
         if batch:
             self._directory.engine.commit(batch, sync=True)
         self._loaded = {group: restored or self._load(group) for group, restored in loaded.items()}
@@ -103,43 +113,111 @@ class ReplicaRecovery:
         :param added: groups of which this node has a new replica. Their first records are stored.
         """
         self._topology = topology
-        self._is_new = {*added}
-        self._cache_bytes_max = cache_bytes_of_group(len(self.held()))
+        held = self.held()
+        self._is_new = {group for group in added if not topology.is_heir(group, held[group])}
+        count = sum(len(topology.stored_ids(group)) for group in held)
+        self._cache_bytes_max = cache_bytes_of_group(count)
 
     def held(self) -> dict[int, int]:
         """The replicas of this node, by group."""
         return replicas_at(self._name, self._topology.groups)
 
-    def create(self, batch: Batch, topology: Topology, groups: Iterable[int]) -> None:
-        """Put into *batch* the first records of replicas that are new in *topology*."""
+    def _new_heirs(self, topology: Topology) -> list[int]:
+        held = self.held()
+        return [
+            group
+            for group, id in replicas_at(self._name, topology.groups).items()
+            if topology.is_heir(group, id) and held.get(group) != id
+        ]
+
+    def has_legacy_for(self, topology: Topology) -> bool:
+        """Whether the disk has the sealed states for all heirs that the later *topology* adds."""
+        ids = [id for group in self._new_heirs(topology) for id in topology.stored_ids(group)]
+        headers = [load_header(id, self._directory.engine) for id in ids]
+        seal = topology.origin.generation - 1 if topology.origin else 0
+        return all(each is not None and each.generation == seal for each in headers)
+
+    def change(
+        self,
+        batch: Batch,
+        topology: Topology,
+        ended: Iterable[int],
+        added: Iterable[int],
+        states: Mapping[int, StoredState],
+    ) -> list[int]:
+        """Put into *batch* what the later *topology* changes in the replicas of this node.
+
+        :param states: of the partitions that have run until now, by stored id.
+        :returns: the stored ids of the states that it deletes.
+        """
+        heirs = self._new_heirs(topology)
+        kept = {id for group in heirs for id in topology.stored_ids(group)}
+        ids = [id for group in ended for id in self._topology.stored_ids(group)]
+        for id in ids:
+            (remove_log if id in kept else remove_group)(batch, id)
+        for group in heirs:
+            self._inherit(batch, topology, group, states)
+        self._create(batch, topology, [group for group in added if group not in heirs])
+        return [id for id in ids if id not in kept]
+
+    def _inherit(
+        self, batch: Batch, topology: Topology, group: int, states: Mapping[int, StoredState]
+    ) -> None:
+        origin = topology.origin
+        assert origin is not None
+        generation, index = origin.generation, origin.index
+        logs.begin(batch, group, SnapshotMetadata(index, origin.term, Configuration(origin.voters)))
+        for id in topology.stored_ids(group):
+            header = load_header(id, self._directory.engine)
+            assert header is not None, "see `has_legacy_for`"
+            save_header(batch, id, header._replace(generation=generation, applied_index=index))
+            if id in states:
+                states[id].follow_log(generation, index)
+                self.inherited[id] = states[id]
+
+    def _create(self, batch: Batch, topology: Topology, groups: Iterable[int]) -> None:
+        """Put into *batch* the first records of replicas that begin empty."""
         for group in groups:
             configuration = Configuration(topology.first_voters(group))
             logs.save_base(batch, group, SnapshotMetadata(0, 0, configuration))
-            changes, _ = self._new_state(group).take_batch()
-            batch.extend(changes)
+            for id in topology.stored_ids(group):
+                changes, _ = self._new_state(id).take_batch()
+                batch.extend(changes)
 
-    def replica(self, group: Group) -> tuple[Raft, StoredState]:
-        """The Raft core and the state of this node's replica of *group*."""
+    def replica(self, group: Group) -> tuple[Raft, list[StoredState]]:
+        """The Raft core and the states of this node's replica of *group*.
+
+        :raises StoreDamaged: when they are not at one index.
+        """
         me = group.replica_of(self._name)
-        restored, state = self._restored(group.id)
+        restored, states = self._restored(group.id)
         assert me is not None
-        restored = replace(restored, applied=state.machine.applied_index)
+        applied = states[0].machine.applied_index
+        if any(each.machine.applied_index != applied for each in states):
+            raise StoreDamaged(f"the partitions of group {group.id} are at different entries")
+        restored = replace(restored, applied=applied)
         raft = Raft(me, SETTINGS, restored, self._random, self._start_number(group.id))
         if self._topology.candidates(group)[0] == self._name and me in raft.configuration.voters:
             raft.campaign()  # this does no harm: replicas that have a leader refuse to vote
-        return raft, state
+        return raft, states
 
-    def _restored(self, group: int) -> tuple[Restored, StoredState]:
-        """The log and the state of a replica. Those of a new one are empty: do not read them."""
+    def _restored(self, group: int) -> tuple[Restored, list[StoredState]]:
+        """The log and the states of a replica. Those of a new one are empty: do not read them."""
+        ids = self._topology.stored_ids(group)
         if group in self._is_new:
             self._is_new.discard(group)
             configuration = Configuration(self._topology.first_voters(group))
-            return Restored(configuration, HardState()), self._new_state(group)
-        engine = self._directory.engine
-        state = load_state(group, engine, engine.get_cached, self._cache_bytes_max)
+            return Restored(configuration, HardState()), [*map(self._new_state, ids)]
         restored = self._loaded.pop(group, None) or self._load(group)
         assert restored is not None
-        return restored, state or self._new_state(group)
+        return restored, [*map(self._state, ids)]
+
+    def _state(self, id: int) -> StoredState:
+        if id in self.inherited:
+            return self.inherited.pop(id)
+        engine = self._directory.engine
+        state = load_state(id, engine, engine.get_cached, self._cache_bytes_max)
+        return state or self._new_state(id)
 
     def _start_number(self, group: int) -> int:
         """A number that grows each time the replica is loaded, also without a restart of the node.

@@ -1,19 +1,13 @@
-"""One replica of a group: its Raft core, its state machine, and the requests that wait for it.
+"""One replica of a group: its Raft core, its log in the store, and its partitions.
 
 A replica does nothing by itself. `kvtwist.node.replication.multiraft` collects the work of all
 replicas, does it together, and reports back.
 
-A write ends in one of three ways:
-
-* with its answer, once the entry is applied;
-* with a `NotDone`, if the entry was not proposed;
-* with `OutcomeUnknown`, if another leader's entry took its place in the log, the disk failed, or
-  the replica stopped.
-
 The parts of a replica:
 
-* `proposals`, `reads`, `lock_queue` and `lock_waits`: the requests that wait.
-* `applier`: its state, and the committed entries that wait to be applied.
+* `partition`: one, or all of the cluster. Requests go there.
+* `group_log`: what they have in common, with the `proposals` and the rounds of `reads`.
+* `applier`: the committed entries that wait to be applied.
 * `persistence` and `compaction`: its log in the store.
 * `snapshot_install`: a snapshot that replaces its state.
 * `lagging_followers`: the followers that need a snapshot from it.
@@ -23,272 +17,96 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.core.raft import (
-    Change,
-    Entry,
-    EntryKind,
-    InvalidMessage,
-    Message,
-    Proposed,
-    Raft,
-    Ready,
-    Role,
-)
+from kvtwist.core.raft import Change, InvalidMessage, Message, Proposed, Raft, Ready, Role
 from kvtwist.core.raft.messages import AppendRequest, InstallSnapshot, TimeoutNow
-from kvtwist.core.state.answers import Answer, WriteAnswer
-from kvtwist.core.state.changes import ChangeHistory
-from kvtwist.core.state.commands import (
-    GENERATION_KIND,
-    Advance,
-    Command,
-    SetGeneration,
-    SinglePut,
-    decode_entry,
-    encode,
-)
+from kvtwist.core.state.answers import Answer
+from kvtwist.core.state.commands import SetGeneration
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
-from kvtwist.core.state.records import FoundRecord, RecordTuple
-from kvtwist.core.state.steps import Resolve
-from kvtwist.core.state.transactions import Transactions
-from kvtwist.errors import KvtwistError, OutcomeUnknown, Unavailable
-from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
-from kvtwist.node.partitions.deferreds import Barrier, DeferredReader, DeferredWriter
-from kvtwist.node.partitions.expiry import Expiry
-from kvtwist.node.partitions.parked_reads import ParkedReads
+from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.replication.applier import Applier, DecodedEntry
-from kvtwist.node.replication.backlog import Backlog
 from kvtwist.node.replication.batches import BatchReceipt
 from kvtwist.node.replication.compaction import Compaction
+from kvtwist.node.replication.group_log import GroupLog, Refusal
 from kvtwist.node.replication.lagging_followers import LaggingFollowers
-from kvtwist.node.replication.lock_queue import LockQueue
-from kvtwist.node.replication.lock_waits import LockWaits
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.persistence import ReplicaPersistence
-from kvtwist.node.replication.proposals import LogTimestamps, Proposals
-from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.snapshot_install import SnapshotInstall
 from kvtwist.storage.engine import Batch
+from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.prefetch import Prefetcher
-from kvtwist.storage.snapshots import SnapshotWriter
 from kvtwist.storage.states import StoredState
 from kvtwist.storage.watermarks import Watermark
 
-# Python 3.11 needs 0.1 us to look up a member of an enum.
-_DATA: Final = EntryKind.DATA
-_LEADER: Final = Role.LEADER
-
-MakeCommand = Callable[[int], Command | SinglePut]
-"""Makes a command from its timestamp in log time (ms)."""
+_LEADER: Final = Role.LEADER  # Python 3.11 needs 0.1 us to look up a member of an enum
 
 
 class Replica:
     """A replica.
 
+    :param states: of its partitions, all at the applied index of *raft*.
     :param last_written: the index of the last entry in the stored log.
     :param seconds: a monotonic clock.
     :param on_change: called when the replica may have work for `MultiRaft`.
     :param send: sends a message to another replica.
     :param on_snapshot_needed: called with the id of a replica that needs a snapshot.
     :param catch_up_logs_bytes: returns the sum of `catch_up_log_bytes` over the whole node.
-    :param refusal: why the cluster version, or the room on the disks, does not allow a command.
 
     :ivar followers: the leader's view of followers that need a snapshot.
-    :ivar parked_reads: the leader's reads that wait until their keys change.
-    :ivar lock_queue: whose turn it is to propose an entry for a key.
-    :ivar lock_waits: the requests whose keys a transaction has locked.
-    :ivar on_transactions: called at each tick at which it leads, and has open transactions.
-    :ivar stop_reason: why the replica has stopped; ``None`` while it runs.
+    :ivar hasty_ticks: for so many more ticks, it asks at each whether the others would elect it.
     """
 
     def __init__(
         self,
         group: int,
         raft: Raft,
-        state: StoredState,
+        states: Sequence[StoredState],
         last_written: int,
         seconds: Callable[[], float],
         on_change: Callable[[Replica], None],
         send: Callable[[int, Message], None],
         on_snapshot_needed: Callable[[LaggingFollowers, int], None],
         catch_up_logs_bytes: Callable[[], int],
-        refusal: Callable[[Command | SinglePut], KvtwistError | None] = lambda _: None,
+        refusal: Refusal = lambda _: None,
     ) -> None:
         self.group = group
         self.raft = raft
         self._log = raft.log
         self._on_change = on_change
         self._send = send
-        self._refusal = refusal
         self._on_snapshot_needed = on_snapshot_needed
-        self._compaction = Compaction(raft, catch_up_logs_bytes)
+        count, first, changed = len(states), states[0].machine, partial(on_change, self)
+        self._compaction = Compaction(raft, catch_up_logs_bytes, count)
         self._snapshot_install = SnapshotInstall(raft)
-        self.followers = LaggingFollowers(group, raft, self._compaction, lambda: on_change(self))
+        self.followers = LaggingFollowers(group, count, raft, self._compaction, changed)
         self._persistence = ReplicaPersistence(
-            group, raft, self._compaction, last_written, state.machine.applied_index
+            group, raft, self._compaction, last_written, first.applied_index
         )
-        self._proposals = Proposals(group, raft)
-        self._backlog = Backlog()
-        self.lock_queue = LockQueue()
-        self.lock_waits = LockWaits()
-        self._reads = Reads(group, raft, lambda: on_change(self), self, self.lock_waits)
-        self._timestamps = LogTimestamps(raft, seconds)
-        self._generation_entry = _latest_generation(
-            raft.log.entries(raft.applied_index + 1, last_written)
+        self.log = log = GroupLog(
+            group, count, raft, self._persistence, first.generation, changed, refusal
         )
-        self.stop_reason: KvtwistError | None = None
-        self.expiry = Expiry(self)
-        self._may_write = True
-        self.parked_reads = ParkedReads()
-        self.applier = Applier(
-            group,
-            raft,
-            state,
-            proposals=self._proposals,
-            reads=self._reads,
-            parked_reads=self.parked_reads,
-            lock_waits=self.lock_waits,
-            snapshot_install=self._snapshot_install,
-            persistence=self._persistence,
-            stamp_ms=self.stamp_ms,
-        )
+        self._proposals, self._rounds = log.proposals, log.rounds
+        self.partitions = [
+            Partition(group, at, log, state, seconds) for at, state in enumerate(states)
+        ]
+        self.applier = Applier(log, self.partitions, self._snapshot_install)
         self.prefetcher: Prefetcher | None = None
-        self.on_transactions: Callable[[Replica], None] = lambda _: None
-
-    # -- writes and reads -----------------------------------------------------------------------
-
-    def propose(self, make_command: MakeCommand) -> Deferred[Answer]:
-        """Propose a command. Fires as the docstring of this module says."""
-        callback = DeferredWriter()
-        error = self.submit_write(make_command(self.stamp_ms()), callback)
-        return callback if error is None else fail(error)
-
-    def submit_write(
-        self, command: Command | SinglePut, callback: WriteCallback
-    ) -> KvtwistError | None:
-        """Propose *command*. Returns the error if that fails: then nothing was done, and there is
-        no callback.
-
-        :param command: has a timestamp of `stamp_ms`.
-        """
-        if self.stop_reason is not None:
-            return Unavailable(str(self.stop_reason))
-        error = self._refusal(command)
-        if error is None:
-            error = self._proposals.propose(encode(command), callback)
-        if error is None:
-            if isinstance(command, SetGeneration):
-                last = self.raft.last_index
-                self._generation_entry = _latest_generation(self.raft.log.entries(last, last))
-            if type(command) is not Resolve or self._is_awaited():
-                self._on_change(self)
-        return error
-
-    def _is_awaited(self) -> bool:
-        """If not, a `Resolve` leaves with the next entry, read or tick, and saves a sync."""
-        history = self.history
-        is_watched = history is not None and history.is_watched
-        return is_watched or bool(self.lock_waits.waiting or self.parked_reads.by_key)
-
-    def read(self, key: bytes, is_stale: bool = False) -> Deferred[FoundRecord | None]:
-        """The record of *key*, with all writes that were answered before, unless it *is_stale*."""
-        return self._started(DeferredReader(key, is_stale))
-
-    def catch_up(self) -> Deferred[None]:
-        """Fires when it has applied all writes that were answered before this call."""
-        return self._started(Barrier()).addCallback(lambda _: None)
-
-    def when_log_is_applied(self) -> Deferred[None]:
-        """Fires when the last write that it has proposed is applied or lost."""
-        ended: Deferred[None] = Deferred()
-        self._proposals.after_all(ended.callback)
-        self._report_ready()
-        return ended
-
-    def _started(self, reader: DeferredReader) -> Deferred[FoundRecord | None]:
-        error = self.submit_read(reader)
-        return reader if error is None else fail(error)
-
-    def submit_read(self, reader: ReadCallback) -> KvtwistError | None:
-        """Start a read. Returns the error if that fails: then there is no callback."""
-        if self.stop_reason is not None:
-            return Unavailable(str(self.stop_reason))
-        return self._reads.submit(reader)
-
-    def when_saved(self) -> Deferred[None]:
-        """Fires when the store has all changes that were answered before this call."""
-        return self.catch_up().addCallback(lambda _: self.applied_is_saved())
-
-    async def advance_time(self) -> bool:
-        """Make log time reach `stamp_ms`. Returns false if no entry can be proposed now."""
-        applied = DeferredWriter()
-        if not self._may_write or self.submit_write(Advance(self.stamp_ms()), applied) is not None:
-            return False
-        try:
-            await applied
-        except KvtwistError as error:  # whatever became of the entry, a read may be repeated
-            raise Unavailable(str(error)) from error
-        return True
-
-    @property
-    def is_saved(self) -> bool:
-        """Whether the store has the changes of all applied entries."""
-        return self._persistence.saved_index >= self.applied_index
-
-    def applied_is_saved(self) -> Deferred[None]:
-        saved = self._persistence.when_saved(self.applied_index)
-        if not saved.called:
-            self._on_change(self)
-        return saved
-
-    def stamp_ms(self) -> int:
-        """The current log time, as the leader counts it."""
-        return self._timestamps.stamp_ms(self.applier.machine.log_time_ms)
-
-    @property
-    def applied_ms(self) -> int:
-        """The log time of the last applied entry."""
-        return self.applier.machine.log_time_ms
-
-    def next_expiry_ms(self) -> int | None:
-        """The log time at which the next session or record expires."""
-        return self.applier.machine.next_expiry_ms()
-
-    def save_time(self) -> None:
-        """A leader puts the present log time into the log, where it survives a restart."""
-        if self._may_write:
-            self.expiry.save_time()
+        self.hasty_ticks = 0
 
     # -- state ----------------------------------------------------------------------------------
 
     @property
-    def revision(self) -> int:
-        """The version of the latest change."""
-        return self.applier.machine.revision
-
-    @property
-    def history(self) -> ChangeHistory | None:
-        """The latest changes that it has applied; ``None`` in the meta group."""
-        return self.applier.machine.history
-
-    @property
-    def transactions(self) -> Transactions:
-        """As far as it has applied them."""
-        return self.applier.machine.transactions
-
-    def stored(self, key: bytes) -> RecordTuple | None:
-        """Also a record that has expired. Only for a key that a read has just found."""
-        return self.applier.state.records.get(key)
-
-    def stored_answer(self, generation: int, session: int, seq: int) -> WriteAnswer | None:
-        """Of a write that it has applied."""
-        return self.applier.machine.stored_answer(generation, session, seq)
+    def stop_reason(self) -> KvtwistError | None:
+        """Why the replica has stopped; ``None`` while it runs."""
+        return self.log.stop_reason
 
     @property
     def applied_index(self) -> int:
-        return self.applier.machine.applied_index
+        return self.log.applied_index
 
     @property
     def must_save_now(self) -> bool:
@@ -302,14 +120,9 @@ class Replica:
         That is so for a leader, because clients wait. It is also so when reads, a caller of
         `when_saved` or a snapshot wait.
         """
-        if self._proposals.waiting or self._reads.confirmed or self._persistence.waiting:
+        if self._proposals.waiting or self._rounds.active or self._persistence.waiting:
             return True
         return self._snapshot_install.is_switching or self.raft.role is _LEADER
-
-    @property
-    def is_overloaded(self) -> bool:
-        """Whether too many writes wait in its log."""
-        return len(self._proposals.waiting) >= self._backlog.writes_max
 
     @property
     def has_unsaved_entries(self) -> bool:
@@ -322,34 +135,9 @@ class Replica:
         return self.raft.role is _LEADER
 
     @property
-    def is_voter(self) -> bool:
-        """Whether it counts for majorities. A learner may still lack most of the data."""
-        return self.raft.replica in self.raft.configuration.voters
-
-    @property
     def is_alone(self) -> bool:
         """Whether it is the only replica of its group."""
         return self.raft.configuration.replicas == (self.raft.replica,)
-
-    @property
-    def generation(self) -> int:
-        """The version of the partition's membership after the last entry of the log, applied or
-        not. A write that the leader proposes now has this one."""
-        log = self._log
-        while self._generation_entry is not None:
-            entry, generation = self._generation_entry
-            if entry.index <= self.applied_index:
-                self._generation_entry = None
-            elif log.has(entry.index, entry.term):
-                return generation
-            else:  # another entry has replaced it, but there may be one before it
-                self._find_generation()
-        return self.applier.machine.generation
-
-    @property
-    def applied_generation(self) -> int:
-        """The version of the partition's membership, as far as this replica has applied it."""
-        return self.applier.machine.generation
 
     @property
     def catch_up_log_bytes(self) -> int:
@@ -358,12 +146,27 @@ class Replica:
 
     @property
     def key_count(self) -> int:
-        return self.applier.machine.key_count
+        return sum([each.machine.key_count for each in self.partitions])
 
     @property
     def data_bytes(self) -> int:
         """The sum over all keys and values."""
-        return self.applier.machine.data_bytes
+        return sum([each.machine.data_bytes for each in self.partitions])
+
+    def save_time(self) -> None:
+        """`Partition.save_time` in all."""
+        for partition in self.partitions:
+            partition.save_time()
+
+    def propose_generation(self, generation: int) -> Deferred[Answer]:
+        """The entry has one stamp, and each partition has its own log time. So several of them save
+        theirs before it."""
+        before, is_shared = self.log.generation, len(self.partitions) > 1
+        if is_shared:
+            self.save_time()
+        return self.partitions[0].propose(
+            lambda stamp_ms: SetGeneration(0 if is_shared else stamp_ms, before, generation)
+        )
 
     # -- time and messages ----------------------------------------------------------------------
 
@@ -374,26 +177,18 @@ class Replica:
         :param may_write: whether the store accepts writes.
         """
         self.raft.tick()
+        if self.hasty_ticks:
+            self.hasty_ticks -= 1
+            if self.raft.role is Role.PRE_CANDIDATE:
+                self.raft.campaign()
         self._compaction.tick()
         self._report_ready()
         self._proposals.tick()
-        self._backlog.tick(self.applied_index, self._log.last_index)
-        self._timestamps.tick(self.applied_ms)
-        self._may_write = self._reads.expired.may_write = may_write
-        if self.parked_reads.by_key and not self.leads:
-            self.parked_reads.end()
-        if may_write:
-            self.expiry.tick(number + self.group)
-            if self._compaction.is_long:  # it must shrink without further writes, too
-                self._compact()
-        transactions = self.transactions
-        if self.lock_queue.held:
-            self.lock_queue.tick(transactions.intents)
-        if self.lock_waits.waiting:
-            self.lock_waits.wake(transactions.intents)  # a snapshot may have ended them
-            self.lock_waits.tick()
-        if (transactions.intents or transactions.coordinated) and self.leads:
-            self.on_transactions(self)
+        self.log.backlog.tick(self.log.applied_index, self._log.last_index)
+        for partition in self.partitions:
+            partition.tick(number, may_write)
+        if may_write and self._compaction.is_long:  # it must shrink without further writes, too
+            self._compact()
 
     def suspect(self) -> None:
         """The leader's node is silent, so the leader may be gone."""
@@ -430,10 +225,13 @@ class Replica:
         decoded: list[DecodedEntry] = []
         has_generation = False
         for entry in request.entries:
-            command = _decode_received(entry)
-            if isinstance(command, SetGeneration):
+            try:
+                each = self.applier.decode(entry)
+            except (MalformedBytes, UnknownKind) as problem:
+                raise InvalidMessage(f"entry {entry.index} cannot be decoded: {problem}") from None
+            if isinstance(each[1], SetGeneration):
                 has_generation = True
-            decoded.append((entry, command))
+            decoded.append(each)
         last_index = self._log.last_index
         self.raft.step(request)
         if request.prev_index == last_index < self._log.last_index:
@@ -444,12 +242,7 @@ class Replica:
         elif self._log.last_index < last_index:
             self._proposals.log_truncated()
         if has_generation:  # the request may be late or rejected, so only the log counts
-            self._find_generation()
-
-    def _find_generation(self) -> None:
-        log = self._log
-        first = max(self.applied_index + 1, log.first_index)
-        self._generation_entry = _latest_generation(log.entries(first, log.last_index))
+            self.log.find_generation()
 
     def _report_ready(self) -> None:
         if self.raft.has_ready():
@@ -500,9 +293,9 @@ class Replica:
     # -- incoming snapshots: `kvtwist.node.snapshots.receiver.SnapshotTarget` -------------------
 
     @property
-    def data_version(self) -> int:
-        """Where the store has the data of this replica."""
-        return self.applier.state.data_version
+    def data_versions(self) -> list[int]:
+        """Where the store has the data of each partition."""
+        return [each.state.data_version for each in self.partitions]
 
     @property
     def is_installing(self) -> bool:
@@ -519,7 +312,7 @@ class Replica:
             self._report_ready()
         return False
 
-    def install(self, message: InstallSnapshot, incoming: SnapshotWriter) -> Deferred[bool]:
+    def install(self, message: InstallSnapshot, incoming: GroupWriter) -> Deferred[bool]:
         """Give a complete snapshot to the Raft core.
 
         Fires with ``True`` when the snapshot has replaced the state. Fires with ``False`` if the
@@ -539,9 +332,11 @@ class Replica:
 
         Returns a receipt for `batch_written`; ``None`` if the replica needs no report.
         """
-        self._reads.end_round()
+        self._rounds.end_round()
         ready = self.raft.ready() if self.raft.has_ready() else None
-        last_installed = self._snapshot_install.collect(batch, ready, self.applier.state)
+        last_installed = None
+        if not self._snapshot_install.is_free:
+            last_installed = self._snapshot_install.collect(batch, ready, self.applier.states)
         if last_installed is not None:
             self.applier.discard()
             self._persistence.log_replaced(last_installed)
@@ -551,7 +346,7 @@ class Replica:
         is_switch = last_installed is not None
         if ready is not None and (ready.must_sync or is_switch):
             watermark, sync = self._persistence.new_watermark(), ready.must_sync
-            return BatchReceipt(ready.number, None, 0, sync, watermark, is_switch)
+            return BatchReceipt(ready.number, (), 0, sync, watermark, is_switch)
         # No receipt for a Ready that saves nothing: its number would also confirm earlier ones,
         # which may still be on their way to the disk.
         return None
@@ -579,9 +374,9 @@ class Replica:
         if ready.committed:
             self.applier.add_committed(ready.committed)
         for read in ready.reads:
-            self._reads.confirm(read)
+            self._rounds.confirm(read)
         for context in ready.reads_lost:
-            self._reads.fail(context)
+            self._rounds.fail(context)
 
     def batch_written(self, receipt: BatchReceipt) -> None:
         """The batch with this receipt is in the store, and durable if the receipt asks for that."""
@@ -590,8 +385,9 @@ class Replica:
         if receipt.is_switch:
             self._snapshot_install.mark_durable()
             self._on_change(self)
-        if receipt.state is not None:
-            self.applier.state.committed(receipt.state)
+        if receipt.states:
+            for at, number in enumerate(receipt.states):
+                self.partitions[at].state.committed(number)
             self._persistence.state_saved(receipt.applied)
             if self._persistence.compact(receipt.applied):
                 self._on_change(self)
@@ -605,33 +401,11 @@ class Replica:
 
     def give_up(self, why: KvtwistError) -> None:
         """Stop this replica. The outcome of its unanswered writes is unknown."""
-        self.stop_reason = why
+        self.log.stop_reason = why
         self.followers.give_up()
         self._snapshot_install.give_up(why)
         self.lose_proposals(OutcomeUnknown(str(why)))
-        self._reads.give_up(why)
-        self.lock_queue.give_up(Unavailable(str(why)))
-        self.lock_waits.give_up(Unavailable(str(why)))
-        self.parked_reads.end()
+        self._rounds.give_up(why)
+        for partition in self.partitions:
+            partition.give_up(why)
         self._persistence.give_up(why)
-
-
-def _latest_generation(entries: Sequence[Entry]) -> tuple[Entry, int] | None:
-    """The last entry that changes the generation of the partition, with the new generation."""
-    for entry in reversed(entries):
-        if entry.kind is _DATA and entry.data.startswith(GENERATION_KIND):
-            command = decode_entry(entry.data)
-            assert isinstance(command, SetGeneration)
-            return entry, command.new_generation
-    return None
-
-
-def _decode_received(entry: Entry) -> Command | SinglePut | None:
-    """The command in an entry from another node; ``None`` if the entry belongs to Raft itself.
-
-    :raises InvalidMessage: when it cannot be decoded.
-    """
-    try:
-        return decode_entry(entry.data) if entry.kind is _DATA else None
-    except (MalformedBytes, UnknownKind) as problem:
-        raise InvalidMessage(f"entry {entry.index} cannot be decoded: {problem}") from None

@@ -19,7 +19,8 @@ from kvtwist.core.cluster.groups import META, Group
 from kvtwist.core.raft import Entry, EntryKind, Raft
 from kvtwist.core.raft.log import total_bytes
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.state.commands import Command, SinglePut, decode_entry, stored_bytes
+from kvtwist.core.state.commands import Logged, stored_bytes
+from kvtwist.core.state.entries import command_in
 from kvtwist.core.words import names
 from kvtwist.errors import DiskFull, KvtwistError, Unavailable
 from kvtwist.node.membership.liveness import NodeLiveness
@@ -87,7 +88,7 @@ class Room:
 
     # -- as a leader ----------------------------------------------------------------------------
 
-    def admits(self, command: Command | SinglePut) -> bool:
+    def admits(self, command: Logged) -> bool:
         """Whether all disks have room for *command*. If not, ask `refusal`."""
         size_bytes = stored_bytes(command)
         if size_bytes and AMPLIFICATION * (self._in_flight_bytes + size_bytes) > self._least_bytes:
@@ -95,9 +96,7 @@ class Room:
         self._in_flight_bytes += size_bytes
         return True
 
-    def refusal(
-        self, group: Group, replica: Replica, command: Command | SinglePut
-    ) -> KvtwistError | None:
+    def refusal(self, group: Group, replica: Replica, command: Logged) -> KvtwistError | None:
         """Why *replica* must not propose *command*; ``None`` if it may."""
         if group.id == META:
             return None
@@ -185,7 +184,7 @@ def _entries_after(raft: Raft, index: int) -> tuple[Entry, ...]:
 
 
 def _stores_value(entry: Entry) -> bool:
-    return entry.kind is EntryKind.DATA and stored_bytes(decode_entry(entry.data)) > 0
+    return entry.kind is EntryKind.DATA and stored_bytes(command_in(entry.data)) > 0
 
 
 def _voters(group: Group, replica: Replica) -> list[str]:

@@ -11,6 +11,7 @@ because the data of its state in memory is being removed from the store.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -20,7 +21,7 @@ from kvtwist.core.raft import InvalidMessage, Raft, Ready
 from kvtwist.core.raft.messages import InstallSnapshot
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.snapshots import SnapshotWriter
+from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.states import StoredState
 
 
@@ -33,7 +34,7 @@ class _Pending:
         loaded yet.
     """
 
-    incoming: SnapshotWriter
+    incoming: GroupWriter
     accepted: Deferred[bool]
     is_durable: bool = False
 
@@ -73,7 +74,7 @@ class SnapshotInstall:
             and not log.has(snapshot.index, snapshot.term)
         )
 
-    def install(self, message: InstallSnapshot, incoming: SnapshotWriter) -> Deferred[bool]:
+    def install(self, message: InstallSnapshot, incoming: GroupWriter) -> Deferred[bool]:
         """All data is in the store: give the message to the core. The caller must call `collect`
         next."""
         assert self._pending is None, "one at a time"
@@ -83,7 +84,9 @@ class SnapshotInstall:
             self._raft.step(message)
         return accepted
 
-    def collect(self, batch: Batch, ready: Ready | None, replaced: StoredState) -> int | None:
+    def collect(
+        self, batch: Batch, ready: Ready | None, replaced: Sequence[StoredState]
+    ) -> int | None:
         """If the core has accepted the snapshot, put into *batch* what makes it the state of the
         group, with all of *ready*. If not, report that.
 

@@ -5,13 +5,15 @@ Nothing else depends on it. It is computed only on request.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 
 from kvtwist.core.cluster.groups import META, Group, partition_of_group
 from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.stalls import COMMIT, Stalls
 from kvtwist.storage.store import Store, StoreCondition
@@ -28,21 +30,26 @@ def status_page(
     count: int,
     stalls: Stalls,
 ) -> StatusPage:
-    """Describe *count* replicas, from the group *first* on, in the order of their groups."""
-    numbers = sorted(group for group in replicas if group >= first)
-    page, rest = numbers[:count], numbers[count:]
-    rows = [describe(replicas[group], groups[group], is_alive, stalls) for group in page]
-    return StatusPage(rows, rest[0] if rest else 0)
+    """Describe *count* partitions by their stored ids, from *first* on. Those that share a log
+    differ only in their data."""
+    found = {each.stored_id: each for replica in replicas.values() for each in replica.partitions}
+    ids = sorted(id for id in found if id >= first)
+    described: dict[int, ReplicaStatus] = {}
+    rows = []
+    for id in ids[:count]:
+        group, machine = found[id].group, found[id].machine
+        if group not in described:
+            described[group] = describe(replicas[group], groups[group], is_alive, stalls)
+        row = replace(described[group], key_count=machine.key_count, data_bytes=machine.data_bytes)
+        rows.append(replace(row, group=id, partition=partition_of_group(id)))
+    return StatusPage(rows, ids[count] if ids[count:] else 0)
 
 
-def node_status(replicas: Mapping[int, Replica], store: Store) -> NodeStatus:
-    """Describe the node that holds *replicas*."""
-    of_partitions = [
-        replica for group, replica in replicas.items() if partition_of_group(group) is not None
-    ]
-    leads = sum(replica.raft.role is Role.LEADER for replica in of_partitions)
+def node_status(partitions: Collection[Partition], store: Store) -> NodeStatus:
+    """Describe the node that holds *partitions*."""
+    leads = sum(each.leads for each in partitions)
     trouble = "" if store.condition is StoreCondition.OPEN else store.trouble
-    return NodeStatus(leads, len(of_partitions), store.condition.value, trouble)
+    return NodeStatus(leads, len(partitions), store.condition.value, trouble)
 
 
 def partition_figures(
@@ -80,8 +87,8 @@ def partition_figures(
         # A new replica is missing only if there are too few others.
         current = status.is_voter + sum(each.has_caught_up for each in alive)
         is_complete = current == voters >= len(group.voters)
-        complete += is_complete
-        missing += not is_complete
+        complete += is_complete * len(replica.partitions)
+        missing += (not is_complete) * len(replica.partitions)
     return PartitionFigures(complete, missing, key_count, waiting, applied, synced, lags)
 
 

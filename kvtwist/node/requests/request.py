@@ -28,7 +28,7 @@ from twisted.internet.defer import Deferred
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.state import operations
 from kvtwist.core.state.answers import Answer, Locked, Written
-from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.core.state.commands import Logged
 from kvtwist.core.state.outcomes import Changed
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.errors import KvtwistError
@@ -125,8 +125,8 @@ class DataRequest(PendingRequest):
         request_id = self.arguments.get("request_id")
         return (self.partition, request_id[:_WRITE_ID_BYTES]) if request_id else None
 
-    def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
-        entry: Command | SinglePut = self.command.entry(self.arguments, stamp_ms, generation)
+    def entry(self, stamp_ms: int, generation: int) -> Logged:
+        entry: Logged = self.command.entry(self.arguments, stamp_ms, generation)
         return entry
 
     def begin(self) -> None:

@@ -170,7 +170,8 @@ class Router:
         """Nothing was done. Begin *request* again when the key is free."""
         assert self.transactions is not None
         request.is_sent, request.last_error = False, error_of(locked)
-        self.transactions.when_released(request.partition, locked, partial(self.resume, request))
+        number = partition_of(locked.key, len(self._is_owned))
+        self.transactions.when_released(number, locked, partial(self.resume, request))
 
     def resume(self, request: DataRequest, error: KvtwistError | None) -> None:
         """A wait for a lock is over, with *error* if in vain. Begin again if there is time."""

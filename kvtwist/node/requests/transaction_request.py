@@ -1,4 +1,4 @@
-"""The request of a transaction. In one partition it is like any write."""
+"""The request of a transaction. In one partition, or in a shared log, it is like any write."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from kvtwist.core.state.answers import Locked
-from kvtwist.core.state.commands import Command, SinglePut
+from kvtwist.core.state.commands import Logged
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import Commit, Part
 from kvtwist.errors import DifferentTags, KvtwistError
@@ -50,10 +51,11 @@ class TransactionRequest(DataRequest):
 
     :ivar age: its place in lock queues; 0 before its first attempt.
     :ivar conflicts: how often it was aborted, because another one had a key.
+    :ivar stamps: for an entry in a shared log, the log time of each partition.
     :ivar on_abandon: aborts the attempt that is running.
     """
 
-    __slots__ = ("_coordinator", "age", "conflicts", "on_abandon", "parts")
+    __slots__ = ("_coordinator", "age", "conflicts", "on_abandon", "parts", "stamps")
 
     def __init__(
         self,
@@ -65,6 +67,7 @@ class TransactionRequest(DataRequest):
     ) -> None:
         super().__init__(router, partition, Transaction, arguments)
         self.parts = parts
+        self.stamps: dict[int, int] = {}
         self.age = self.conflicts = 0
         self.on_abandon: Callable[[], None] | None = None
         self._coordinator = coordinator
@@ -80,9 +83,13 @@ class TransactionRequest(DataRequest):
     def whose(self, generation: int) -> tuple[int, int, int, int]:
         return whose_write(self.arguments["request_id"], generation)
 
-    def entry(self, stamp_ms: int, generation: int) -> Command | SinglePut:
-        (part,) = self.parts.values()
-        return Commit(stamp_ms, *self.whose(generation), part, len(part.conditions))
+    def entry(self, stamp_ms: int, generation: int) -> Logged:
+        home, parts, whose = self.partition, self.parts, self.whose(generation)
+        count = len(self.arguments["conditions"])
+        if len(parts) == 1:
+            return Commit(stamp_ms, *whose, parts[home], count)
+        others = [(each, self.stamps[each], part) for each, part in parts.items() if each != home]
+        return JointCommit(*whose, count, ((home, stamp_ms, parts[home]), *others))
 
     def begin(self) -> None:
         try:

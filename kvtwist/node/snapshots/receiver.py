@@ -43,7 +43,8 @@ from kvtwist.errors import (
 )
 from kvtwist.node.partitions.reader import PIECE_BYTES_MAX, duration_seconds_max
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.snapshots import BATCH_BYTES, SnapshotWriter, remove_orphans
+from kvtwist.storage.group_snapshots import GroupWriter
+from kvtwist.storage.snapshots import BATCH_BYTES, remove_orphans
 from kvtwist.storage.store import Store, StoreCondition
 from kvtwist.wire import commands
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
@@ -63,8 +64,8 @@ class SnapshotTarget(Protocol):
     group: int
 
     @property
-    def data_version(self) -> int:
-        """Where the store has the data of the replica."""
+    def data_versions(self) -> list[int]:
+        """Where the store has the data of each partition of the replica."""
 
     @property
     def is_installing(self) -> bool:
@@ -74,7 +75,7 @@ class SnapshotTarget(Protocol):
         """Whether the replica needs the data of the snapshot. If not, the answer of the Raft core
         tells the leader how far the log of the replica is."""
 
-    def install(self, message: InstallSnapshot, incoming: SnapshotWriter) -> Deferred[bool]:
+    def install(self, message: InstallSnapshot, incoming: GroupWriter) -> Deferred[bool]:
         """Give a complete snapshot to the Raft core.
 
         Fires with ``True`` when the snapshot has replaced the state. Fires with ``False`` if the
@@ -105,7 +106,7 @@ class _Transfer:
     connection: Connection
     target: SnapshotTarget
     message: InstallSnapshot
-    incoming: SnapshotWriter
+    incoming: GroupWriter
     started_seconds: float
     data_bytes: int = 0
     next_piece: int = 0
@@ -169,7 +170,7 @@ class SnapshotReceiver:
         self.check_size(target.group, data_bytes, 0)
         self._check_room(target, message)
         index = message.snapshot.index
-        incoming = SnapshotWriter(target.group, target.data_version, index, BATCH_BYTES)
+        incoming = GroupWriter(target.group, target.data_versions, index, BATCH_BYTES)
         transfer = _Transfer(
             next(self._ids), connection, target, message, incoming, self._seconds(), data_bytes
         )

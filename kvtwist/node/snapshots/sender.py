@@ -71,6 +71,7 @@ class SnapshotSource(Protocol):
     `kvtwist.node.replication.lagging_followers.LaggingFollowers`."""
 
     group: int
+    partition_count: int
 
     def wants_snapshot(self, to: int) -> int:
         """The term of this leader, if *to* needs a snapshot from it; else 0."""
@@ -248,7 +249,7 @@ class SnapshotSender:
     async def _send(self, transfer: _Transfer) -> int:
         """Send the snapshot. Returns the number of bytes; 0 if the replica did not need it."""
         source, to = transfer.source, transfer.to
-        reader = await open_partition(self._store, source.group)
+        reader = await open_partition(self._store, source.group, source.partition_count)
         if transfer.has_ended:
             reader.close()  # the transfer has ended in the meantime
         else:
@@ -260,7 +261,7 @@ class SnapshotSender:
         link = self._link_to(source.group, to)
         window = self._windows.setdefault(link, PieceWindow(self._seconds))
         offered_at = self._seconds()
-        offered = await self._offer(link, source.group, message, reader.header.data_bytes)
+        offered = await self._offer(link, source.group, message, reader.data_bytes)
         window.offer_answered(self._seconds() - offered_at)
         if not offered["transfer"]:
             return 0
@@ -354,7 +355,9 @@ class SnapshotSender:
 
     def _add_event(self, transfer: _Transfer, sent_bytes: int, result: str) -> None:
         seconds = self._seconds() - transfer.started_seconds
-        self._events.snapshot_sent(transfer.source.group, transfer.to, sent_bytes, seconds, result)
+        source, reader = transfer.source, transfer.reader
+        sizes = reader.read_bytes if reader and sent_bytes else [0] * source.partition_count
+        self._events.snapshot_sent(source.group, transfer.to, sizes, seconds, result)
 
     def _end(self, transfer: _Transfer, delivered: bool) -> None:
         """End the transfer, even if an answer is still missing: the core may want another one."""

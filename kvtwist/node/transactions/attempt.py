@@ -227,11 +227,11 @@ class Attempt:
         request, led, count = self._request, self._led, self._condition_count
         for voted in self._votes.values():
             if voted.index == ABORT:  # it has failed early, so only the session is asked
-                whose = request.whose(led.replica.generation)
+                whose = request.whose(led.replica.log.generation)
                 return await self._propose(Commit(0, *whose, NO_PART, count, rest=voted.answer))
         part = request.parts[self._home]
         await self._wait_at_home()
-        whose, id = request.whose(led.replica.generation), (self._home, self._index)
+        whose, id = request.whose(led.replica.log.generation), (self._home, self._index)
         votes = tuple([self._votes[number].index for number in self._others])
         now_ms, rest, forgotten = led.replica.stamp_ms(), self._joined(), led.take_resolved()
         try:

@@ -14,7 +14,7 @@ from kvtwist.node.transactions.leaderships import Leadership
 
 
 async def begin(tools: Tools, led: Leadership, request: TransactionRequest) -> None:
-    whose, home = request.whose(led.replica.generation), led.number
+    whose, home = request.whose(led.replica.log.generation), led.number
     others = tuple([number for number in request.parts if number != home])
     fails_early = bool(request.arguments["fails_early"])
     request.is_sent = True

@@ -3,29 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
 from kvtwist.core.cluster.cluster_version import SINCE
-from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.groups import is_seal
 from kvtwist.core.state.answers import Locked
 from kvtwist.core.state.commands import uses_of
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import Begin, Commit
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.versions import MemberVersions
+from kvtwist.node.replication.group_log import SWITCHING
 from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.lock_waits import Resume
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.node.ticks import LOCK_WAIT_TICKS
 from kvtwist.node.transactions import begin_decide
 from kvtwist.node.transactions.attempt import Attempt, Tools
-from kvtwist.node.transactions.leaderships import Leaderships
+from kvtwist.node.transactions.leaderships import Leadership, Leaderships
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.node.transactions.recovery import InDoubt, Recovery
 from kvtwist.node.transactions.work import Work
@@ -59,8 +62,8 @@ class Coordinator:
     def responders(self) -> Mapping[type[amp.Command], Responder]:
         return self._participants.responders()
 
-    def look(self, replica: Replica) -> None:
-        """The `Replica.on_transactions` of all replicas."""
+    def look(self, replica: Partition) -> None:
+        """The `Partition.on_transactions` of all."""
         led = self._leaderships.of(replica)
         begin_decide.abort_undecided(self._tools, led)
         self._recovery.look(led, self._router.seconds() < self.paused_until)
@@ -76,8 +79,11 @@ class Coordinator:
         if error := self._versions.lack_of(SINCE[Begin]):
             raise error
 
-    def open_in(self, replica: Replica) -> list[int]:
-        return self._leaderships.of(replica).open()
+    def count_open(self, replica: Partition) -> int:
+        """The transactions across partitions that it may still commit, or has to resolve."""
+        led = self._leaderships.of(replica)
+        is_in_log = min(led.last_joint, replica.raft.last_index) > replica.log.applied_index
+        return len(led.open()) + is_in_log
 
     def pause(self, until: float) -> None:
         """Those that wait for a lock begin again afterwards: a long queue would outlast it."""
@@ -91,17 +97,24 @@ class Coordinator:
             raise Unavailable("transactions pause for a moment, because a backup begins")
 
     def when_its_turn(self, request: DataRequest, resume: Resume) -> None:
-        number, name = request.partition, request.write_id or (request.key, request.began)
-        age = self.ages.of(name, number)
+        entry = request.entry(0, 0)
+        assert not isinstance(entry, JointCommit), "`take_over` has queued it"
+        self._queue(request, request.partition, uses_of(entry), resume)
+
+    def _queue(
+        self, request: DataRequest, number: int, uses: dict[bytes, bool], resume: Resume
+    ) -> None:
+        home, name = request.partition, request.write_id or (request.key, request.began)
+        age = self.ages.of(name, home)
         self.ages.remember(name, age)
-        claim = Claim(uses_of(request.entry(0, 0)), age, (number, 0), resume)
-        self._partitions.replicas.replica(group_of(number)).lock_queue.add(claim, LOCK_WAIT_TICKS)
+        claim = Claim(uses, age, (home, 0), resume)
+        self._partitions.replicas.partition(number).lock_queue.add(claim, LOCK_WAIT_TICKS)
 
     def when_released(self, number: int, locked: Locked, resume: Resume) -> None:
-        self._partitions.replicas.replica(group_of(number)).lock_waits.wait(locked, resume)
+        self._partitions.replicas.partition(number).lock_waits.wait(locked, resume)
 
     def lock_error(self, number: int, key: bytes) -> KvtwistError | None:
-        replica = self._partitions.replicas.all().get(group_of(number))
+        replica = self._partitions.replicas.partitions.get(number)
         if replica is None or not replica.leads or key not in replica.transactions.locks:
             return None
         holder = replica.transactions.holder(key)
@@ -111,7 +124,7 @@ class Coordinator:
     def read(self, number: int, key: bytes) -> Deferred[FoundRecord | None]:
         return self._partitions.leading_replica(number).read(key)
 
-    def leading_replica(self, number: int) -> Replica:
+    def leading_replica(self, number: int) -> Partition:
         return self._partitions.leading_replica(number)
 
     def take_over(self, request: TransactionRequest) -> bool:
@@ -119,16 +132,34 @@ class Coordinator:
         if not (is_old or is_across):
             return False
         replica = self._partitions.leading_replica(request.partition)
-        if answer := replica.stored_answer(*request.whose(replica.generation)[:3]):
+        generation = replica.log.generation
+        if answer := replica.stored_answer(*request.whose(generation)[:3]):
             request.conclude(answer)
             return True
+        if is_seal(generation):  # an id has the term, which an heir may repeat
+            raise Unavailable(SWITCHING)
         if is_across:
             self.check_not_paused()
         led = self._leaderships.of(replica)
+        if is_across and replica.log.partition_count > 1:
+            return not self._is_ready_for_one_entry(request, led)
         request.target = None
         if is_old:
             self._work.run(begin_decide.begin(self._tools, led, request))
         else:
             request.age = request.age or self.ages.of(request.write_id, led.number)
             self._work.run(Attempt(self._tools, led, request, led.new_index()).run())
+        return True
+
+    def _is_ready_for_one_entry(self, request: TransactionRequest, led: Leadership) -> bool:
+        """Otherwise it waits for its turn. Two phases would only make more locks to wait for."""
+        partitions = self._partitions.replicas.partitions
+        for number, part in request.parts.items():
+            queue = partitions[number].lock_queue
+            if queue.held and (locked := queue.refusal(part.uses())):
+                request.last_error = locked
+                self._queue(request, number, part.uses(), partial(self._router.resume, request))
+                return False
+        request.stamps = {number: partitions[number].stamp_ms() for number in request.parts}
+        led.last_joint = led.replica.raft.last_index + 1
         return True

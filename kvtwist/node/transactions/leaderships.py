@@ -14,11 +14,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
-from kvtwist.core.cluster.groups import partition_of_group
 from kvtwist.core.state.answers import TransactionId
 from kvtwist.core.state.transactions import attempt_index
 from kvtwist.errors import NotLeader
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.transactions.gate import Gate
 
 
@@ -39,11 +38,12 @@ class Leadership:
     :ivar resolved: those of them that wait only for `Forget`.
     :ivar had_quorum_at: when a quorum has last answered for a transaction.
     :ivar since: when it first saw each transaction in the replicated state.
+    :ivar last_joint: no `JointCommit` with this home has a later index in the log.
     :ivar next_question: by home partition, when it may be asked for its transactions.
     """
 
-    def __init__(self, number: int, replica: Replica) -> None:
-        self.number = number
+    def __init__(self, replica: Partition) -> None:
+        self.number = replica.number
         self.replica = replica
         self.term = replica.raft.term
         self.running: dict[int, Running] = {}
@@ -54,12 +54,12 @@ class Leadership:
         self._unknown: dict[int, int] = {}  # with a log index at or after that of the decision
         self.had_quorum_at = float("-inf")
         self.gate = Gate()
-        self._count = 0
+        self._count = self.last_joint = 0
 
     @property
     def is_current(self) -> bool:
         replica = self.replica
-        return replica.leads and replica.raft.term == self.term and not replica.stop_reason
+        return replica.leads and replica.raft.term == self.term and not replica.log.stop_reason
 
     def check_current(self) -> None:
         if not self.is_current:
@@ -68,7 +68,7 @@ class Leadership:
     def new_index(self) -> int:
         """:raises NotLeader: until an entry has the term, which a crash could otherwise repeat."""
         replica = self.replica
-        if not self._count and not replica.raft.log.has(replica.applied_index, self.term):
+        if not self._count and not replica.raft.log.has(replica.log.applied_index, self.term):
             raise NotLeader(f"partition {self.number} has just elected its leader")
         self._count += 1
         return attempt_index(self.term, self._count)
@@ -79,7 +79,7 @@ class Leadership:
 
     def open(self) -> list[int]:
         """Those that are committed and not forgotten, or may still be committed."""
-        applied = self.replica.applied_index
+        applied = self.replica.log.applied_index
         self._unknown = {index: last for index, last in self._unknown.items() if last > applied}
         return sorted({*self.replica.transactions.coordinated, *self.running, *self._unknown})
 
@@ -97,15 +97,13 @@ class Leaderships:
     """Those of one node."""
 
     def __init__(self) -> None:
-        self._by_group: dict[int, Leadership] = {}
+        self._by_number: dict[int, Leadership] = {}
 
-    def of(self, replica: Replica) -> Leadership:
-        led = self._by_group.get(replica.group)
+    def of(self, replica: Partition) -> Leadership:
+        led = self._by_number.get(replica.number)
         if led is None or led.replica is not replica or led.term != replica.raft.term:
-            number = partition_of_group(replica.group)
-            assert number is not None
-            led = self._by_group[replica.group] = Leadership(number, replica)
+            led = self._by_number[replica.number] = Leadership(replica)
         return led
 
     def current(self) -> list[Leadership]:
-        return [each for each in self._by_group.values() if each.is_current]
+        return [each for each in self._by_number.values() if each.is_current]

@@ -13,6 +13,9 @@ from weakref import WeakSet
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.protocols import amp
 
+from kvtwist.core.cluster.groups import is_seal
+from kvtwist.errors import Unavailable
+from kvtwist.node.replication.group_log import SWITCHING
 from kvtwist.node.requests.backup_server import check_partitions
 from kvtwist.node.requests.router import Router
 from kvtwist.node.transactions.coordinator import Coordinator
@@ -63,11 +66,13 @@ class Pauses:
         check_partitions(self._router, connection, numbers)
 
         replicas = [self._coordinator.leading_replica(number) for number in numbers]
+        if any(is_seal(each.log.generation) for each in replicas):  # heirs may repeat these terms
+            raise Unavailable(SWITCHING)
         answer = {
             "terms": [each.raft.term for each in replicas],
             "indexes": [each.transactions.latest for each in replicas],
-            "applied": [each.applied_index for each in replicas],
-            "counts": [len(self._coordinator.open_in(each)) for each in replicas],
+            "applied": [each.log.applied_index for each in replicas],
+            "counts": [self._coordinator.count_open(each) for each in replicas],
         }
         rounds = [each.catch_up() for each in replicas if arguments["confirmed"]]
         return gatherResults(rounds, consumeErrors=True).addCallbacks(

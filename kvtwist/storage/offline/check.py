@@ -6,6 +6,7 @@ files. It does this:
 1. Read every key, verify its checksum, and decode its value.
 2. Compare the parts of each group. The log must have no gaps. The state must have as many records
    as its header says. Log and state must overlap. No watermark may be ahead of them.
+   Partitions that share a log must all be there, at the same entry.
 
 `check` reads a damaged database as far as possible. Where RocksDB cannot continue, it reports the
 damage and skips the group's remaining keys of that kind.
@@ -22,10 +23,10 @@ from pathlib import Path
 from typing import TypeAlias
 
 from kvtwist.core.cluster import lineage
-from kvtwist.core.cluster.groups import partition_of_group
+from kvtwist.core.cluster.groups import SHARED, partition_of_group
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, EntryKind, HardState
-from kvtwist.core.state.commands import decode
+from kvtwist.core.state.entries import command_in
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import NEVER
 from kvtwist.core.state.transactions import Transactions
@@ -199,12 +200,26 @@ def check_view(view: EngineView, watch: Watch = lambda _: None) -> Report:
         if report.keys % WATCH_KEYS == 0:
             watch(report)
     if report.is_complete:
-        for number, group in sorted(report.groups.items()):
-            if number not in walk.broken:
-                of_transactions = _transaction_problems(number, group)
-                for what in (*_log_problems(group), *_data_problems(group), *of_transactions):
-                    report.add("group", number, what)
+        _compare(report, _sharing(view, report), walk.broken)
     return report
+
+
+def _sharing(view: EngineView, report: Report) -> range:
+    """The partitions here that use the log of `SHARED`, apart from the first."""
+    try:
+        topology = read_map(view)
+    except (ConfigurationError, StorageError):  # `_check_directory` reports it
+        return range(0)
+    return topology.stored_ids(SHARED)[1:] if topology and SHARED in report.groups else range(0)
+
+
+def _compare(report: Report, sharing: range, broken: set[int]) -> None:
+    for number in sorted({*report.groups, *sharing} - broken):
+        group = report.groups.get(number, CheckedGroup())
+        is_guest = number in sharing
+        of_log = _guest_problems(group, report.groups[SHARED]) if is_guest else _log_problems(group)
+        for what in (*of_log, *_data_problems(group), *_transaction_problems(number, group)):
+            report.add("group", number, what)
 
 
 def _format_problem(view: EngineView, directory: Path) -> StorageError | None:
@@ -363,7 +378,7 @@ class _Walk:
         before, group.last = group.last or group.base, (entry.index, entry.term)
         group.entries += 1
         if entry.kind is EntryKind.DATA:
-            decode(entry.data)
+            command_in(entry.data)
         elif entry.kind is EntryKind.CONFIGURATION:
             Configuration.decode(entry.data)
         if before is None or number in self.broken:
@@ -423,6 +438,16 @@ def _log_problems(group: CheckedGroup) -> Iterator[str]:
     applied = group.header.applied_index if group.header else 0
     if not group.base[0] <= applied <= group.last_index:
         yield f"its state is at {applied}, but its log from {group.base[0]} to {group.last_index}"
+
+
+def _guest_problems(group: CheckedGroup, first: CheckedGroup) -> Iterator[str]:
+    if group.base is not None or group.entries:
+        yield "it has a log of its own, although the partitions share one"
+    if group.header is None:
+        yield "its state is missing"
+    elif first.header is not None and group.header.applied_index != first.header.applied_index:
+        own, others = group.header.applied_index, first.header.applied_index
+        yield f"its state is at {own}, but that of the first partition in its log at {others}"
 
 
 def _data_problems(group: CheckedGroup) -> Iterator[str]:

@@ -4,6 +4,10 @@
 election. The winner has every committed entry that any of these logs has (the Raft paper, 5.4.1).
 If its data is damaged, the next best replica is used (S3).
 
+**Layouts.** Each disk is read by its own map. One that has sealed its states, and has missed the
+switch, stands for its heir. A shared log is applied to all partitions together, and all come from
+the same disk if one is sound and complete.
+
 **Which entries.** All entries of the log are applied, also those that may not be committed: a new
 leader would commit them, too. An acknowledged write can only be missing if no majority of the
 voters is left.
@@ -37,7 +41,7 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind
 from kvtwist.core.raft.log import Log
 from kvtwist.core.raft.quorum import majority
-from kvtwist.core.state.commands import decode_entry, encode
+from kvtwist.core.state.commands import encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.partition_state import PartitionState, StateView
 from kvtwist.core.state.records import StateRecord
@@ -56,10 +60,11 @@ from kvtwist.storage.directory import (
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.new_file import new_file
 from kvtwist.storage.offline.decisions import Decisions, settle
+from kvtwist.storage.offline.replay import catch_up, last_states
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.snapshots import backup_of
-from kvtwist.storage.states import StoredState, load_state
+from kvtwist.storage.states import StoredState, load_header
 from kvtwist.storage.watermarks import Watermark, groups_behind, read_watermarks
 
 _DAMAGE = (StorageError, MalformedBytes, UnknownKind, ValueError)
@@ -80,6 +85,7 @@ class Survivor(NamedTuple):
     :ivar last: term and index of its last entry.
     :ivar configuration: the latest one in its log.
     :ivar is_old: whether the disk may have lost entries or votes (S7).
+    :ivar era: the generation with which its layout began. Logs of different ones do not compare.
     """
 
     disk: int
@@ -87,9 +93,13 @@ class Survivor(NamedTuple):
     last: tuple[int, int]
     configuration: Configuration
     is_old: bool = False
+    era: int = 0
 
 
-def rank(survivors: Sequence[Survivor], wanted: Collection[int]) -> list[tuple[Survivor, bool]]:
+_Ranked: TypeAlias = list[tuple[Survivor, bool]]
+
+
+def rank(survivors: Sequence[Survivor], wanted: Collection[int]) -> _Ranked:
     """Return the replicas of a partition that can be used, the best one first. For each, say
     whether it certainly has every committed entry if those before it cannot be used.
 
@@ -101,10 +111,10 @@ def rank(survivors: Sequence[Survivor], wanted: Collection[int]) -> list[tuple[S
     """
     if not survivors:
         return []
-    newest = max(survivors, key=lambda each: each.last).configuration
+    newest = max(survivors, key=lambda each: (each.era, each.last)).configuration
     voters, ids = newest.voters, {*newest.replicas}.intersection(wanted)
     with_data = [each for each in survivors if each.last > (0, 0)]
-    with_data.sort(key=lambda each: each.last, reverse=True)
+    with_data.sort(key=lambda each: (each.era, each.last), reverse=True)
     usable = [each for each in with_data if each.id in ids]
     ranked = []
     for at, each in enumerate(usable):
@@ -208,9 +218,10 @@ def _is_old_copy(disk: Disk, disks: Sequence[Disk]) -> bool:
     )
 
 
-def _survivor(at: int, disk: Disk, group: int, is_old_copy: bool) -> Survivor | None:
-    """Return the replica of *group* on this disk; ``None`` if it has none."""
-    id = disk.topology.groups[group].replica_of(disk.name)
+def _survivor(at: int, disk: Disk, partition: int, is_old_copy: bool) -> Survivor | None:
+    """Return the replica of *partition* on this disk; ``None`` if it has none."""
+    row, origin = disk.topology.row_of(partition), disk.topology.origin
+    group, id = row.id, row.replica_of(disk.name)
     if id is None:
         return None
     restored = logs.load(disk.engine, group, applied=0)
@@ -220,43 +231,23 @@ def _survivor(at: int, disk: Disk, group: int, is_old_copy: bool) -> Survivor | 
     log = Log(restored.configuration, *base, restored.entries)
     stored = {group: watermark_of(id, restored)}
     is_old = is_old_copy or disk.marks is None or bool(groups_behind(disk.marks, stored))
-    return Survivor(at, id, (log.last_term, log.last_index), log.configuration, is_old)
+    last, era = (log.last_term, log.last_index), origin.generation if origin else 0
+    return Survivor(at, id, last, log.configuration, is_old, era)
 
 
-# -- the state of a replica -----------------------------------------------------------------------
+def _as_heir(survivor: Survivor, disk: Disk, partition: int, latest: Topology) -> Survivor:
+    """What the replica would be after the map *latest*, if that makes it an heir."""
+    row, origin = latest.row_of(partition), latest.origin
+    id, header = row.replica_of(disk.name), load_header(group_of(partition), disk.engine)
+    if origin is None or id is None or header is None or not latest.is_heir(row.id, id):
+        return survivor
+    if header.generation != origin.generation - 1:
+        return survivor
+    last, voters = (origin.term, origin.index), Configuration(origin.voters)
+    return Survivor(survivor.disk, id, last, voters, survivor.is_old, origin.generation)
 
 
-def catch_up(state: StoredState, engine: Engine, entries: Iterable[Entry]) -> None:
-    """Apply those of *entries* that *state* lacks. The changes stay in memory.
-
-    :raises StoreDamaged: an entry is missing.
-    """
-    machine, records = state.machine, state.records
-    for entry in entries:
-        if entry.index <= machine.applied_index:
-            continue
-        if entry.index != machine.applied_index + 1:
-            raise StoreDamaged(f"entry {machine.applied_index + 1} is missing")
-        if entry.kind is not EntryKind.DATA:
-            machine.skip(entry.index)
-            continue
-        command = decode_entry(entry.data)
-        missing = records.missing(machine.needed_keys(command))
-        records.add_fetched(records.fetch(engine, missing))
-        machine.apply_command(entry.index, command)
-        records.forget_fetched()
-
-
-def _last_state(engine: Engine, group: int) -> StoredState:
-    """Return the state after the last entry of the log."""
-    state, restored = load_state(group, engine, engine.get_cached), logs.load(engine, group, 0)
-    if state is None or restored is None:
-        raise StoreDamaged("its state is missing")
-    catch_up(state, engine, restored.entries)
-    applied, last = state.machine.applied_index, restored.compacted_index + len(restored.entries)
-    if applied != last:
-        raise StoreDamaged(f"its state is at entry {applied}, and its log ends at {last}")
-    return state
+# -- the backup -----------------------------------------------------------------------------------
 
 
 def _policy(disks: Sequence[Disk]) -> Policy:
@@ -264,7 +255,7 @@ def _policy(disks: Sequence[Disk]) -> Policy:
     maps = [disk.topology for disk in disks]
     for disk in disks:
         with suppress(*_DAMAGE):  # also if it has no replica of that group
-            for _, record in _last_state(disk.engine, META).records.items():
+            for _, record in last_states(disk.engine, range(META, META + 1))[0].records.items():
                 stored = StateRecord._make(record)
                 maps.append(decode(stored.value, stored.version))
     latest = max(maps, key=lambda each: each.epoch)
@@ -275,9 +266,6 @@ def _empty_state() -> StateView:
     """Return the state of a missing partition. It has one entry, because the log of a new replica
     begins at 0, and all others must begin later."""
     return PartitionState(FIRST_GENERATION).freeze()._replace(applied_index=1)
-
-
-# -- the backup -----------------------------------------------------------------------------------
 
 
 class Source(NamedTuple):
@@ -351,6 +339,7 @@ class Salvage:
         self._decisions: dict[int, Decisions] = {}
         self._unused: dict[int, Decisions] = {}  # they have committed no transaction
         self._in_doubt: list[bytes] = []
+        self._shared: dict[Path, list[StoredState]] = {}
 
     def write(self, stream: BinaryIO, created_ms: int, without_missing: bool) -> Salvaged:
         """Write the backup. The parameters and errors are those of `salvage`."""
@@ -366,14 +355,16 @@ class Salvage:
         )
         ranked = [self._rank(partition) for partition in range(settings.partitions)]
         _check_missing([not each for each in ranked], without_missing)
-        ranked = [self._collect(partition, each) for partition, each in enumerate(ranked)]
+        ranked = self._collect_all(ranked)
         writer, sources, keys = BackupWriter(stream, header), [], 0
         for partition, replicas in enumerate(ranked):
             source, key_count = self._copy(writer, partition, replicas)
             sources.append(source)
             keys += key_count
         _check_missing([each.disk is None for each in sources], without_missing)
-        may_be_torn = bool(self._decisions) and not all(each.is_complete for each in sources)
+        is_mixed = self._topology.is_shared and len({id(each.disk) for each in sources}) > 1
+        is_whole = all(each.is_complete for each in sources) and not is_mixed
+        may_be_torn = bool(self._decisions) and not is_whole
         if may_be_torn:
             self._warn(
                 "transactions may be torn, because not every partition is complete: one partition "
@@ -381,19 +372,46 @@ class Salvage:
             )
         return Salvaged(header, sources, keys, writer.finish(), sorted(self._in_doubt), may_be_torn)
 
-    def _rank(self, partition: int) -> list[tuple[Survivor, bool]]:
-        group, survivors = group_of(partition), []
+    def _rank(self, partition: int) -> _Ranked:
+        survivors = []
         for at, disk in enumerate(self._disks):
             try:
-                survivors.append(_survivor(at, disk, group, self._is_old_copy[at]))
+                if found := _survivor(at, disk, partition, self._is_old_copy[at]):
+                    survivors.append(_as_heir(found, disk, partition, self._topology))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
-        wanted = {each.id for each in self._topology.groups[group].replicas}
-        return rank([each for each in survivors if each is not None], wanted)
+        wanted = {each.id for each in self._topology.row_of(partition).replicas}
+        return rank(survivors, wanted)
 
-    def _collect(
-        self, partition: int, ranked: list[tuple[Survivor, bool]]
-    ) -> list[tuple[Survivor, bool]]:
+    def _last_state(self, disk: Disk, partition: int) -> StoredState:
+        """The state after the last entry of its log. A shared log is applied only once."""
+        ids = disk.topology.stored_ids(disk.topology.row_of(partition).id)
+        if len(ids) == 1:
+            return last_states(disk.engine, ids)[0]
+        if disk.path not in self._shared:
+            self._shared[disk.path] = last_states(disk.engine, ids)
+        return self._shared[disk.path][partition]
+
+    def _collect_all(self, ranked: list[_Ranked]) -> list[_Ranked]:
+        """The ends of two logs differ, so a transaction may be in one and not in the other."""
+        while True:
+            self._decisions, self._unused = {}, {}
+            left = [self._collect(partition, each) for partition, each in enumerate(ranked)]
+            if not (self._topology.is_shared and all(each and each[0][1] for each in left)):
+                return left
+            damaged = {
+                survivor.disk
+                for before, after in zip(ranked, left, strict=True)
+                for survivor, _ in before[: before.index(after[0])]
+            }
+            if not damaged:
+                return left
+            rest = [[each for each in own if each[0].disk not in damaged] for own in ranked]
+            if not all(each and each[0][1] for each in rest):
+                return left
+            ranked = rest
+
+    def _collect(self, partition: int, ranked: _Ranked) -> _Ranked:
         """Note the decisions of the best sound replica. Return the replicas that may be copied.
 
         Other partitions follow these decisions, so no other replica may take its place later.
@@ -401,7 +419,7 @@ class Salvage:
         for at, (survivor, is_complete) in enumerate(ranked):
             disk = self._disks[survivor.disk]
             try:
-                machine = _last_state(disk.engine, group_of(partition)).machine
+                machine = self._last_state(disk, partition).machine
                 if not machine.transactions.latest:
                     self._unused[partition] = Decisions({}, is_complete)
                     return ranked[at:]
@@ -414,14 +432,16 @@ class Salvage:
                 return [ranked[at]]
         return []
 
-    def _settled(self, partition: int, engine: Engine) -> tuple[StateView, list[bytes]]:
+    def _settled(self, partition: int, disk: Disk) -> tuple[StateView, list[bytes]]:
         """Return the last state with its committed intents carried out, and the keys in doubt."""
-        state = _last_state(engine, group_of(partition))
+        state = self._last_state(disk, partition)
         homes = self._unused | self._decisions
         resolves, in_doubt = settle(partition, state.machine.transactions, homes)
         numbered = enumerate(resolves, state.machine.applied_index + 1)
         catch_up(
-            state, engine, [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered]
+            [state],
+            disk.engine,
+            [Entry(at, 0, EntryKind.DATA, encode(each)) for at, each in numbered],
         )
         return backup_of(state.freeze()), in_doubt
 
@@ -432,12 +452,12 @@ class Salvage:
         for survivor, is_complete in ranked:
             disk = self._disks[survivor.disk]
             try:
-                state, in_doubt = self._settled(partition, disk.engine)
+                state, in_doubt = self._settled(partition, disk)
                 writer.write(partition, state.applied_index, self._chunks(partition, state))
             except _DAMAGE as error:
                 self._warn_of(partition, disk, error)
             else:
-                if not self._topology.groups[group_of(partition)].has_replica(survivor.id):
+                if not self._topology.row_of(partition).has_replica(survivor.id):
                     self._warn(
                         f"partition {partition} can be very old: {disk.path} has the only replica, "
                         "and the cluster had replaced that replica"

@@ -75,6 +75,10 @@ const REASONS = {
   snapshot:
     "A leader keeps only a list of the latest writes. A node that has missed older ones gets a copy of the " +
     "whole partition, and then the writes after it. Raft paper, section 7.",
+  layout:
+    "While every node has all data, one list of writes for all partitions is less work than one for each, " +
+    "and a transaction is a single write. Then one node leads everything. With more nodes, separate lists " +
+    "spread the work. A switch copies no data, and writes wait for a moment: kvcli cluster set groups.",
   "disk full":
     "A write is answered only when it is on disk. So a node with a full disk accepts no writes, and " +
     "other nodes lead. When there is room again, the node goes on by itself.",

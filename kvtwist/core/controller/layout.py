@@ -1,0 +1,149 @@
+"""Switches between a Raft group for each partition and one for all. No data is copied.
+
+::
+
+    each or one --begin--> sealed --all holders report--> the other layout
+                           sealed --one does not-------> the same layout
+
+1. **Begin.** All rows get one new generation, a *seal*. The map changes in no other way until 4.
+2. **Seal.** Each leader proposes that generation, and no command after it. Reads go on.
+3. **Report.** A node that has applied all seals syncs these states, and reports the highest index
+   and term that it has (`kvtwist.node.controller.sealing`).
+4. **Decide**, by one conditional write of the map. With the reports of **all** holders, it has new
+   groups, whose replicas have fresh ids: the *heirs*. Otherwise it only has the next generation.
+5. **Switch.** The batch that stores this map on a node replaces the logs, and keeps the states
+   (`kvtwist.node.replication.recovery`).
+
+So every heir begins with the same state, and finds it on its own disk after any crash. An old
+leader that misses the map commits nothing. It confirms no read once a majority has switched, and no
+new group commits before that.
+
+Session ids and votes are log indexes, and the ids of transactions contain a term. So the new logs
+begin above all reports. Open transactions name partitions, and end in the new layout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvtwist.core.backoff import backoff
+from kvtwist.core.cluster.cluster_version import SHARED_LOG_SINCE
+from kvtwist.core.cluster.groups import (
+    AUTO,
+    META,
+    ONE,
+    SEAL,
+    SHARED,
+    VOTER,
+    Group,
+    Origin,
+    WantedReplica,
+)
+from kvtwist.core.cluster.topology import Topology, place_groups
+from kvtwist.core.controller.seen import Seen
+
+SEALED_SECONDS_MAX = 2.0
+"""Then the switch is cancelled, and writes go on."""
+STEADY_SECONDS: Final = 1.0
+"""Each holder must have been alive for so long before a switch."""
+RETRY_SECONDS = 5.0
+RETRY_SECONDS_MAX = 300.0
+"""The pause after a cancelled switch doubles from the one to the other."""
+SPREAD_BYTES = 1 << 30
+SHARE_BYTES = 512 << 20
+SHARE_AFTER_SECONDS = 600.0
+"""`AUTO` gives up a shared log above `SPREAD_BYTES`. It takes one again when the cluster has been
+small for so long."""
+
+
+def is_small(topology: Topology, data_bytes: int) -> bool:
+    """Whether `AUTO` wants one log: each member has all data, and they are few.
+
+    :param data_bytes: on any member.
+    """
+    limit = SPREAD_BYTES if topology.is_shared else SHARE_BYTES
+    return len(topology.members) <= topology.replicas_wanted and data_bytes <= limit
+
+
+def next_step(topology: Topology, seen: Seen) -> Topology:
+    """The map with the next step of a switch; the same one if none is due."""
+    if topology.seal:
+        return _decided(topology, seen)
+    if topology.cluster_version < SHARED_LOG_SINCE:
+        return topology
+    if seen.first_layout and not topology.layout:
+        return replace(topology, layout=seen.first_layout)
+    if _wants_shared(topology, seen) != topology.is_shared and _may_begin(topology, seen):
+        return _with_generation(topology, _highest_generation(topology) | SEAL)
+    return topology
+
+
+def _wants_shared(topology: Topology, seen: Seen) -> bool:
+    if topology.settings.partitions == 1:
+        return False
+    if topology.layout != AUTO:
+        return topology.layout == ONE
+    if seen.small_seconds is None:
+        return False
+    is_first = topology.origin is None
+    return topology.is_shared or is_first or seen.small_seconds >= SHARE_AFTER_SECONDS
+
+
+def _may_begin(topology: Topology, seen: Seen) -> bool:
+    rows = _rows(topology)
+    names = {*rows[0].members}
+    era = topology.origin.generation if topology.origin else 0
+    cancels = (_highest_generation(topology) - era) // (SEAL + 1)
+    pause = backoff(cancels - 1, RETRY_SECONDS, RETRY_SECONDS_MAX) if cancels else 0.0
+    return (
+        not topology.is_paused
+        and seen.unsealed_seconds >= pause
+        and not any(each.is_under_way for each in rows)
+        and all({each.member for each in row.replicas} == names for row in rows)
+        and all(seen.alive_seconds.get(name, 0) >= STEADY_SECONDS for name in names)
+        and names.issubset(seen.ready)
+    )
+
+
+def _decided(topology: Topology, seen: Seen) -> Topology:
+    seal, names = topology.seal, topology.groups[SHARED].members
+    reports = [seen.sealed[name] for name in names if name in seen.sealed]
+    reports = [each for each in reports if each.generation == seal]
+    if len(reports) == len(names):
+        index, term = max(each.index for each in reports), max(each.term for each in reports)
+        return _switched(topology, index + 1, term + 1)
+    if seen.sealed_seconds > SEALED_SECONDS_MAX or any(map(seen.is_silent, names)):
+        return _with_generation(topology, seal + 1)
+    return topology
+
+
+def _switched(topology: Topology, index: int, term: int) -> Topology:
+    """Each holder has one heir id, for all groups."""
+    generation, names = topology.seal + 1, sorted(topology.groups[SHARED].members)
+    first = max(each.next_replica for each in _rows(topology))
+    ids = {name: id for id, name in enumerate(names, first)}
+    placed = place_groups([*map(topology.member, names)], topology.settings, len(names))
+    groups = {META: topology.groups[META]}
+    for id in [each for each in placed if each != META] if topology.is_shared else [SHARED]:
+        groups[id] = Group(id, generation, _voters(placed[id].members, ids), first + len(ids))
+    return replace(
+        topology, groups=groups, origin=Origin(generation, index, term, (*ids.values(),))
+    )
+
+
+def _voters(names: Sequence[str], ids: Mapping[str, int]) -> tuple[WantedReplica, ...]:
+    return tuple(WantedReplica(ids[name], name, VOTER) for name in names)
+
+
+def _rows(topology: Topology) -> list[Group]:
+    return [each for each in topology.groups.values() if each.id != META]
+
+
+def _highest_generation(topology: Topology) -> int:
+    return max(each.generation for each in _rows(topology))
+
+
+def _with_generation(topology: Topology, generation: int) -> Topology:
+    return topology.with_groups(*(replace(each, generation=generation) for each in _rows(topology)))

@@ -1,0 +1,102 @@
+"""A node's part in a switch of the layout (`kvtwist.core.controller.layout`): what it reports."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.core.cluster.groups import EACH, META, ONE
+from kvtwist.core.controller.layout import is_small
+from kvtwist.core.controller.seen import Sealed
+from kvtwist.errors import KvtwistError
+from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.ticks import TICK_SECONDS
+
+HURRY_TICKS: Final = 20
+"""The node looks at its groups at each tick for so long after a seal, which may be cancelled."""
+
+
+class Sealing:
+    """Follows the map of the *host*.
+
+    :ivar sealed: the report for its seal.
+    :ivar is_ready: whether a seal would soon be applied here, as far as this node knows.
+    """
+
+    def __init__(self, host: ReplicaHost, events: NodeEvents) -> None:
+        self._host = host
+        self._events = events
+        self._tick = 0
+        self._seal = self._changed_tick = 0
+        self._small_tick: int | None = None
+        self._is_shared: bool | None = None
+        self._is_syncing = False
+        self._hurry_tick = 0
+        self.sealed: Sealed | None = None
+        self.is_ready = False
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether writes may be waiting for the control plane."""
+        return self._tick < self._hurry_tick
+
+    @property
+    def sealed_seconds(self) -> float:
+        return self._since(self._changed_tick) if self._seal else 0.0
+
+    @property
+    def unsealed_seconds(self) -> float:
+        """Since the last seal has ended, or this node has started."""
+        return 0.0 if self._seal else self._since(self._changed_tick)
+
+    @property
+    def small_seconds(self) -> float | None:
+        return None if self._small_tick is None else self._since(self._small_tick)
+
+    def _since(self, tick: int) -> float:
+        return (self._tick - tick) * TICK_SECONDS
+
+    def tick(self) -> None:
+        self._tick += 1
+        topology = self._host.topology
+        seal, was_shared, self._is_shared = topology.seal, self._is_shared, topology.is_shared
+        has_switched = was_shared is not None and was_shared != topology.is_shared
+        if has_switched or (self._seal and seal != self._seal):
+            groups, seconds = ONE if topology.is_shared else EACH, round(self.sealed_seconds, 3)
+            self._events.add("layout", groups=groups, has_switched=has_switched, seconds=seconds)
+        if seal != self._seal:
+            self._seal, self._changed_tick, self.sealed = seal, self._tick, None
+        if seal:
+            self._hurry_tick = self._tick + HURRY_TICKS
+            if self.sealed is None and not self._is_syncing:
+                Deferred.fromCoroutine(self._sync(seal))
+
+    async def _sync(self, seal: int) -> None:
+        self._is_syncing = True
+        try:
+            highest = await self._host.sync_seal()
+        except KvtwistError:
+            return  # the disk is full, or has failed
+        finally:
+            self._is_syncing = False
+        if highest is not None and seal == self._seal:
+            self.sealed = Sealed(seal, *highest)
+
+    def look(self) -> None:
+        """Called regularly."""
+        host = self._host
+        if not host.topology.layout:
+            return
+        replicas = [each for id, each in host.replicas.all().items() if id != META]
+        if not is_small(host.topology, sum(each.data_bytes for each in replicas)):
+            self._small_tick = None
+        elif self._small_tick is None:
+            self._small_tick = self._tick
+        self.is_ready = (
+            host.has_sound_disk
+            and len(replicas) == len(host.groups) - 1
+            and all(each.raft.leader and not each.is_installing for each in replicas)
+            and all(each.raft.has_caught_up(id) for each in replicas for id in each.raft.progress())
+        )
