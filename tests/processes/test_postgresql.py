@@ -295,6 +295,8 @@ class SetupTests(PostgresqlCase):
         left = """SELECT 1 FROM kvtwist_change WHERE writer = 7
             UNION SELECT 1 FROM kvtwist_writer WHERE id = 7
             UNION SELECT 1 FROM kvtwist_expiry WHERE lease = 7"""
+        until(lambda: self.server.sql("SELECT 1 FROM kvtwist_expiry WHERE seconds = -2"))
+        self.server.sql("UPDATE kvtwist_expiry SET ends_at = now()")  # its last minute passes
         until(lambda: not self.server.sql(left))
 
     def test_options_of_the_url(self):

@@ -32,7 +32,7 @@ class SettingsWatcherTests(SynchronousTestCase):
         blocks = re.findall(
             r"```python\n(.*?)```", (CHECKOUT / "docs/clients.md").read_text(), re.S
         )
-        (recipe,) = (each for each in blocks if "kv.mirror(" in each)
+        (recipe,) = (each for each in blocks if 'kv.mirror("config/"' in each)
         program = recipe.replace(":8001,:8002,:8003", processes.peers) + REPORTING
         watcher = processes.run((sys.executable, "-c", program), "watcher")
         watcher.wait_for(re.escape("has ['config/old', 'config/theme']"))
