@@ -26,7 +26,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final
 
 from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.cluster_version import SHARED_LOG_SINCE
@@ -46,7 +45,7 @@ from kvtwist.core.controller.seen import Seen
 
 SEALED_SECONDS_MAX = 2.0
 """Then the switch is cancelled, and writes go on."""
-STEADY_SECONDS: Final = 1.0
+STEADY_SECONDS = 1.0
 """Each holder must have been alive for so long before a switch."""
 RETRY_SECONDS = 5.0
 RETRY_SECONDS_MAX = 300.0

@@ -22,12 +22,12 @@ from tests.simulation.nodes.history import History
 from tests.simulation.nodes.invariants import Breakdown, Inspector
 from tests.simulation.nodes.lasting import LastingFaults
 from tests.simulation.nodes.operator import Operator
-from tests.simulation.nodes.plan import Plan
+from tests.simulation.nodes.plan import FAULTS, Plan
 from tests.simulation.nodes.rollbacks import Rollbacks
 from tests.simulation.nodes.stock import StockProcess
 from tests.simulation.nodes.strangers import Stranger, forged
 from tests.simulation.nodes.supervised import PORT, SupervisedMachine, swap_ips
-from tests.simulation.nodes.watching import STEPS
+from tests.simulation.nodes.watching import STEPS, SWITCH_STEPS
 from tests.simulation.nodes.world import World
 from tests.simulation.raft.network import SHAPES, between
 
@@ -37,6 +37,10 @@ BREAKING_POINTS = ("tick", "step", "collect_writes", "batch_written", "apply", "
 """The methods in which a replica can meet an unexpected error."""
 AT_LEAST_ONCE = ("disk_stays_full", "double_fault", "rollback")
 """These seldom have their full effect, so each run whose plan has them tries them."""
+SWITCH_BLOWS = (
+    *("crash", "crash", "freeze", "fill", "roll back", "lose", "join"),
+    *("power_cut", "power_cut", "cut", "replica_stop"),
+)
 UNSENT_ENTRIES = 100
 """More entries than a group commits during a `Nemesis._reelection`."""
 AWAY = ("dead", "dead", "frozen", "cut off", "deaf", "walled in", "walled out", "misadvertised")
@@ -83,6 +87,7 @@ class Nemesis:
         self._cuts = 0
         self._breaking: list[tuple[object, str]] = []
         self._aims: dict[str, bool] = {}
+        self._switch_aim = ""
         self._on_removal: Callable[[str], None] | None = None
         self._full: tuple[SupervisedMachine, Disk] | None = None
         self.still_full: SupervisedMachine | None = None
@@ -97,6 +102,8 @@ class Nemesis:
         self.operator.begin()
         if self._plan.prefers_leaders:
             self._in(2.0, self.operator.prefer_leaders)
+        if self._plan.switch_seconds:
+            self._in(self._plan.switch_seconds * self._random.random(), self._switch_layout)
         if self._plan.faults or self._plan.changes:
             self._later()
         for fault in AT_LEAST_ONCE:
@@ -582,6 +589,7 @@ class Nemesis:
             for machine in self._machines
             for replica in self._inspector.present(machine.name)
             if not machine.is_frozen
+            and self._inspector.is_current(replica)
             and self._inspector.can_spare(replica.group, {replica.raft.replica})
         ]
         if not running:
@@ -608,7 +616,7 @@ class Nemesis:
             return
         group, id, inspector = replica.group, replica.raft.replica, self._inspector
         machines = {each.name: each for each in self._machines}
-        machine = machines[inspector.ledger.group(group).name_of(id)]
+        machine = machines[inspector.ledger.group_of(replica).name_of(id)]
 
         def restart(looks_left: int) -> None:
             if inspector.must_go(replica) and machine.is_up:
@@ -629,9 +637,10 @@ class Nemesis:
 
         def lose_disk(leader: str = "") -> None:
             assert inspector.topology is not None
+            row = inspector.topology.groups[group] if inspector.is_current(replica) else None
             others = [
                 machines[name]
-                for name in inspector.topology.groups[group].members
+                for name in (row.members if row else ())
                 if name not in (machine.name, leader)
                 and machines[name].is_up
                 and inspector.can_lose(name)
@@ -652,6 +661,9 @@ class Nemesis:
         """A node does this step of a move."""
         if step == "remove" and self._on_removal is not None and not self._is_over:
             self._on_removal(name)
+        if step == self._switch_aim and not self._is_over:
+            self._switch_aim = ""
+            self._disturb_switch(name, step)
         is_at_once = self._aims.pop(step, None)
         if is_at_once is None or self._is_over:
             return
@@ -667,6 +679,42 @@ class Nemesis:
                 self._down(machine, self._seconds(2.0))
 
         self._in(seconds, crash)
+
+    # -- layouts --------------------------------------------------------------------------------
+
+    def _switch_layout(self) -> None:
+        if self._plan.faults and self._random.random() < 0.6:
+            self._switch_aim = self._random.choice(SWITCH_STEPS)
+        self.operator.switch_layout()
+        self._in(2 * self._plan.switch_seconds * self._random.random(), self._switch_layout)
+
+    def _disturb_switch(self, name: str, step: str) -> None:
+        """Hit the node that does a step, or another one: at once, or soon after."""
+        random, plan = self._random, self._plan
+        here = next(each for each in self._machines if each.name == name)
+        machine, blow = random.choice((here, self._someone() or here)), random.choice(SWITCH_BLOWS)
+        delays = plan.disks.sync_seconds + 2 * plan.links.delay_seconds
+
+        def strike() -> None:
+            if not machine.is_up or machine.is_frozen:
+                return
+            self._note(f"aimed at a switch: {step}", machine.name, blow)
+            if blow == "crash":
+                self._down(machine, self._seconds(3.0))
+            elif blow == "freeze":
+                self._freeze_for(machine, self._seconds(4.0), "freeze")
+            elif blow == "fill" and machine.disk.trouble is None:
+                self._fill(machine, self._seconds(3.0))
+            elif blow == "roll back" and plan.replicas > 1:
+                self._rollbacks.snapshot(machine)
+            elif blow == "lose" and self._inspector.can_lose(machine.name):
+                self.operator.replace(machine)
+            elif blow == "join":
+                self.operator.join_or_leave()
+            elif blow in FAULTS:
+                getattr(self, f"_{blow}")()
+
+        self._in(random.choice((0.0, 2 * delays * random.random())), strike)
 
     # -- the end --------------------------------------------------------------------------------
 
@@ -767,7 +815,7 @@ class Nemesis:
 
 def _propose(replica: Replica) -> None:
     """An entry that changes no key."""
-    replica.propose(Advance).addErrback(lambda failure: failure.trap(KvtwistError))
+    replica.partitions[0].propose(Advance).addErrback(lambda failure: failure.trap(KvtwistError))
 
 
 def _reset(transport: SimulatedTransport) -> None:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from kvtwist.core.cluster.groups import FIRST_GENERATION, FIRST_PARTITION_GROUP, META, NEW, Group
+from kvtwist.core.cluster.groups import FIRST_PARTITION_GROUP, META, NEW, Group
 from kvtwist.core.cluster.meta import decode, encode
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind, Message, Role
@@ -27,15 +27,19 @@ from kvtwist.core.raft.messages import (
 )
 from kvtwist.core.state.answers import GenerationMismatch, GenerationSet
 from kvtwist.node.partitions.callbacks import ReadCallback
+from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.layout import BASE
 from kvtwist.testing.trace import Trace
+from tests.simulation.nodes.layouts import LayoutRules
 from tests.simulation.nodes.ledger import (
     GroupLedger,
     Holder,
     Ledger,
     Promises,
     Violation,
+    digest_of,
     groups_in,
     state_of,
 )
@@ -69,6 +73,8 @@ class Inspector:
         self._owners: dict[object, Replica] = {}
         self._present: dict[str, dict[int, Replica]] = {}
         self._asked: dict[ReadCallback, int] = {}
+        self._revisions: dict[ReadCallback, int] = {}
+        self._highest_revisions: dict[int, int] = {}  # in any layout
         self._answer: object = None
         self._changes: dict[bytes, set[int]] = {}
         self._maps: dict[int, bytes] = {}
@@ -77,6 +83,7 @@ class Inspector:
         self._highest: dict[tuple[str, int], int] = {}
         self._held: dict[tuple[str, int], int | None] = {}
         self.members = MemberRules(trace.clock, ledger, self.wrong)
+        self.layouts = LayoutRules(ledger, self.wrong)
         self.topology: Topology | None = None
         self.committed: Topology | None = None
         self.on_step: Callable[[str, str], None] = lambda name, step: None
@@ -103,7 +110,7 @@ class Inspector:
         return self._names[replica]
 
     def replica_of(self, part: object) -> Replica:
-        """The one that has this `Applier` or `Reads`."""
+        """The one that has this `Applier`, `Partition` or `Reads`."""
         return self._owners[part]
 
     def leading(self) -> list[Replica]:
@@ -125,14 +132,16 @@ class Inspector:
         for group in groups:
             self._present.get(name, {}).pop(group, None)
 
-    def started(self, name: str, replica: Replica) -> None:
+    def started(self, name: str, replica: Replica, topology: Topology) -> None:
         """A replica was created from the data on its disk. Only the map creates one (M7)."""
         self._names[replica] = name
-        self._owners[replica.applier] = self._owners[replica._reads] = replica
+        self._owners[replica.applier] = replica
+        for each in replica.partitions:
+            self._owners[each] = self._owners[each.reads] = replica
         if self._is_old_copy(name):
             return
         self._present.setdefault(name, {})[replica.group] = replica
-        group, raft = self.ledger.group(replica.group), replica.raft
+        group, raft = self.ledger.group_of(replica), replica.raft
         self.broken.get(replica.group, set()).discard(raft.replica)
         self._is_on_disk(name, replica.group, raft.replica, "runs")
         promises = group.promises.get(raft.replica)
@@ -144,7 +153,9 @@ class Inspector:
             and promises.vote not in (0, raft.vote)
         ):
             self.wrong("vote_is_kept", f"{name}: {replica.group}: {raft.vote} after {promises}")
-        self._same_state(name, replica, "after a restart")
+        self.layouts.started(name, replica, topology)
+        if replica.applied_index >= group.base:  # not a new one, which waits for a snapshot
+            self._same_state(name, replica, "after a restart")
 
     def _is_old_copy(self, name: str) -> bool:
         """Such a node may start, and ask who would vote for it. It must do nothing else."""
@@ -170,7 +181,7 @@ class Inspector:
         name = self._names.get(replica)
         if name is None or raft.role is not Role.LEADER:
             return
-        group, log = self.ledger.group(replica.group), raft.log
+        group, log = self.ledger.group_of(replica), raft.log
         self._leads(name, replica.group, raft.replica, raft.term)
         index = log.configuration_index
         term = log.term_at(index) or 0
@@ -197,9 +208,9 @@ class Inspector:
         :param for_good: whether it keeps this majority. If its row shrinks, a replica that had
             stopped is removed, even if it runs again.
         """
-        known = self.ledger.group(group)
+        known = self.ledger.groups[group]
         gone = {*replicas, *self.broken.get(group, ()), *self._lost(group)}
-        row = self.committed.groups[group] if self.committed and for_good else None
+        row = self.committed.groups.get(group) if self.committed and for_good else None
         if row is not None and _shrinks(row):
             gone |= {each.id for each in row.leaving}
         return all(
@@ -211,7 +222,7 @@ class Inspector:
         """The replicas whose disk is lost or given up."""
         return {
             id
-            for id, holder in self.ledger.group(group).holders.items()
+            for id, holder in self.ledger.groups[group].holders.items()
             if not self.ledger.has_disk(holder) or holder.identity in self._given_up
         }
 
@@ -226,7 +237,7 @@ class Inspector:
         return {
             group
             for group in self.at_risk
-            for each in self.ledger.group(group).configurations
+            for each in self.ledger.groups[group].configurations
             if 2 * len({*each.voters} - self._lost(group)) <= len(each.voters)
         }
 
@@ -234,7 +245,7 @@ class Inspector:
         """The nodes whose replica has stopped, in a group without a majority. The log asks people
         to restart them."""
         return {
-            self.ledger.group(group).holders[id][0]
+            self.ledger.groups[group].holders[id][0]
             for group, broken in self.broken.items()
             for id in broken
             if not self.can_spare(group, (), for_good=True)
@@ -249,15 +260,20 @@ class Inspector:
     def _on(self, name: str, group: int) -> list[int]:
         """The replicas of a group that the present disk of a node has, or had."""
         holder = (name, self.ledger.identity_on_disk(name))
-        return [id for id, each in self.ledger.group(group).holders.items() if each == holder]
+        return [id for id, each in self.ledger.groups[group].holders.items() if each == holder]
 
     def must_go(self, replica: Replica) -> bool:
         """Whether the latest map does not want this replica."""
         assert self.topology is not None
-        return replica.raft.replica not in self.topology.groups[replica.group].voters
+        row = self.topology.groups.get(replica.group)
+        return row is None or replica.raft.replica not in row.voters
+
+    def is_current(self, replica: Replica) -> bool:
+        """Whether its group is one of the latest layout."""
+        return self.ledger.groups.get(replica.group) is self.ledger.group_of(replica)
 
     def _leads(self, name: str, group: int, replica: int, term: int) -> None:
-        leaders = self.ledger.group(group).leaders
+        leaders = self.ledger.group_with(group, replica).leaders
         known = leaders.get(term)
         if known is None:
             leaders[term] = replica
@@ -307,9 +323,16 @@ class Inspector:
     def _changed(self, topology: Topology) -> None:
         """Compare the rows of a new map with those of the one before."""
         self.members.changed(self.topology, topology)
+        self.ledger.follow(topology)
+        is_switch = self.topology is not None and self.topology.origin != topology.origin
+        if is_switch:  # heirs run, whatever became of the replicas before them
+            self.counts[f"layout: {'shared' if topology.is_shared else 'spread'}"] += 1
+            self.broken, self.at_risk = {META: self.broken.get(META, set())}, self.at_risk & {META}
+        elif self.topology is not None and self.topology.seal not in (0, topology.seal):
+            self.counts["layout: cancelled"] += 1
         identities = {member.name: member.identity for member in topology.members}
         for row in topology.groups.values():
-            known = self.ledger.group(row.id)
+            known = self.ledger.groups[row.id]
             for id, member, _ in row.replicas:
                 if member is None:  # its disk is lost
                     continue
@@ -322,7 +345,7 @@ class Inspector:
             if known.wanted.setdefault(row.generation, row.voters) != row.voters:
                 what = f"group {row.id}: {row.generation} is {known.wanted[row.generation]}"
                 self.wrong("generation_has_one_row", f"{what} and {row.voters}")
-            if self.topology is not None:
+            if self.topology is not None and (row.id == META or not is_switch):
                 self._dropped(known, self.topology.groups[row.id], row)
 
     def _dropped(self, known: GroupLedger, before: Group, row: Group) -> None:
@@ -361,7 +384,7 @@ class Inspector:
         if known != replica:
             what = f"{name}: group {group}: {replica} {what}, and the disk has {known}"
             self.wrong("only_the_map_creates_a_replica", what)
-        holder = self.ledger.group(group).holders[replica]
+        holder = self.ledger.group_with(group, replica).holders[replica]
         if not self.ledger.has_disk(holder):
             what = f"{name}: group {group}: {replica} {what}, and its disk was {holder.identity}"
             self.wrong("lost_disk_never_counts", what)
@@ -370,7 +393,7 @@ class Inspector:
 
     def sending(self, name: str, group: int, message: Message) -> None:
         """A message is about to leave a node."""
-        known, sender = self.ledger.group(group), message.sender
+        known, sender = self.ledger.group_with(group, message.sender), message.sender
         self.trace.show(f"group {group}", f"{name} > {known.name_of(message.to)}", message)
         if self._is_old_copy(name) and isinstance(message, PreVoteRequest):
             return
@@ -391,7 +414,8 @@ class Inspector:
 
     def _votes(self, name: str, group: int, message: Message, vote: int) -> None:
         """A vote is on disk before it leaves, and there is one in each term (R1, R2)."""
-        known, promises = self.ledger.group(group), Promises(message.term, vote)
+        known = self.ledger.group_with(group, message.sender)
+        promises = Promises(message.term, vote)
         hard = self.ledger.hard_state(name, group)
         if hard != promises and hard.term <= message.term:
             self.wrong("vote_is_durable", f"{name}: group {group}: {message}, the disk has {hard}")
@@ -407,14 +431,15 @@ class Inspector:
         if index > log.last_index or message.term < replica.raft.term:
             return  # a later leader has truncated it
         term = log.term_at(index)
-        if term is not None and not self.ledger.has(message.sender, group, index, term):
+        known = self.ledger.group_of(replica)
+        if term is not None and not self.ledger.has(message.sender, known, index, term):
             self.wrong("acknowledged_is_durable", f"{name}: group {group}: {message}")
 
     # -- what is applied ------------------------------------------------------------------------
 
     def applying(self, replica: Replica, entry: Entry) -> None:
         """An entry is about to be applied."""
-        name, group = self._names[replica], self.ledger.group(replica.group)
+        name, group = self._names[replica], self.ledger.group_of(replica)
         known = group.committed.setdefault(entry.index, entry)
         if known != entry:
             self.wrong("committed_entries_agree", f"{name}: {replica.group}: {entry}, not {known}")
@@ -423,20 +448,20 @@ class Inspector:
                 self.wrong("applied_in_order", f"{name}: {entry.index} after {group.highest}")
             group.highest = entry.index
             if entry.kind is EntryKind.CONFIGURATION:
-                self._configures(replica.group, entry)
-            wrong = self.ledger.is_safe(replica.group, entry.index)
+                self._configures(group, entry)
+            wrong = self.ledger.is_safe(group, entry.index)
             if wrong is not None:
                 self.wrong("committed_is_on_a_majority_of_disks", f"{name} applies: {wrong}")
         self._answer = None
 
-    def _configures(self, group: int, entry: Entry) -> None:
+    def _configures(self, known: GroupLedger, entry: Entry) -> None:
         """A configuration is committed. It is one step towards the row that belongs to the
         generation of the group at this entry (M4)."""
-        known, after = self.ledger.group(group), Configuration.decode(entry.data)
+        group, after = known.id, Configuration.decode(entry.data)
         known.used(entry.index, entry.term, after)
         known.is_configured(entry.index, entry.term)
         before, known.configuration = known.configuration, after
-        generation = known.generations.get(entry.index - 1, FIRST_GENERATION)
+        generation = known.generations[entry.index - 1]
         row = set(known.wanted[generation])
         gained = {*after.replicas} - {*before.replicas} | {*after.voters} - {*before.voters}
         lost = {*before.replicas} - {*after.replicas} | {*before.voters} - {*after.voters}
@@ -448,16 +473,22 @@ class Inspector:
         """The state machine has answered an entry."""
         self._answer = answer
 
-    def applied(self, replica: Replica, entry: Entry, command: Any, revision_before: int) -> None:
-        """An entry was applied."""
-        name, group = self._names[replica], self.ledger.group(replica.group)
-        revision = replica.revision
-        for version in range(revision_before + 1, revision + 1):
-            group.index_of_version.setdefault(version, entry.index)
+    def applied(self, replica: Replica, entry: Entry, command: Any, revisions: list[int]) -> None:
+        """An entry was applied.
+
+        :param revisions: of the partitions before it.
+        """
+        name, group = self._names[replica], self.ledger.group_of(replica)
+        for partition, before in zip(replica.partitions, revisions, strict=True):
+            revision, highest = partition.revision, self._highest_revisions
+            highest[partition.number] = max(revision, highest.get(partition.number, 0))
+            for version in range(before + 1, revision + 1):
+                self.ledger.versions.setdefault((partition.number, version), (group, entry.index))
         epoch = self.committed.epoch if self.committed else 0
         if replica.group == META and revision > epoch:
             self.committed = decode(command.operations[0].value, revision)
         self._is_of_its_generation(name, replica, entry, command)
+        self.layouts.applied(replica, group, entry, command, group.generations[entry.index - 1])
         known = group.answers.setdefault(entry.index, self._answer)
         if known != self._answer:
             what = f"{name}: {replica.group}, {entry.index}: {self._answer}, not {known}"
@@ -473,8 +504,8 @@ class Inspector:
         self, name: str, replica: Replica, entry: Entry, command: Any
     ) -> None:
         """A request for another generation than the partition's is refused (C5)."""
-        group, answer = self.ledger.group(replica.group), self._answer
-        current = group.generations.setdefault(entry.index - 1, FIRST_GENERATION)
+        group, answer = self.ledger.group_of(replica), self._answer
+        current = group.generations[entry.index - 1]
         asked = getattr(command, "generation", current)
         if (asked != current) != isinstance(answer, GenerationMismatch):
             what = f"{name}: group {replica.group}, {entry.index}: {command} in {current}: {answer}"
@@ -486,7 +517,7 @@ class Inspector:
         group.generations[entry.index] = command.new_generation if is_changed else current
 
     def _same_state(self, name: str, replica: Replica, when: str) -> None:
-        group, index = self.ledger.group(replica.group), replica.applied_index
+        group, index = self.ledger.group_of(replica), replica.applied_index
         state = state_of(replica)
         known = group.states.setdefault(index, state)
         if known != state:
@@ -497,8 +528,8 @@ class Inspector:
 
     def same_digest(self, name: str, replica: Replica) -> None:
         """Compare the whole state of a replica with others at the same index."""
-        group, index = self.ledger.group(replica.group), replica.applied_index
-        digest = replica.applier.state.machine.digest()
+        group, index = self.ledger.group_of(replica), replica.applied_index
+        digest = [(each.machine.generation, digest_of(each)) for each in replica.partitions]
         if group.digests.setdefault(index, digest) != digest:
             self.wrong("same_state_everywhere", f"{name}: group {replica.group} at {index}")
 
@@ -506,32 +537,37 @@ class Inspector:
 
     def acknowledged(self, key: bytes, version: int) -> None:
         """A client was promises that its write has succeeded."""
-        number = self.ledger.group_of_key(key)
-        index = self.ledger.group(number).index_of_version.get(version)
-        if index is None:
+        made = self.ledger.versions.get((self.ledger.partition_of(key), version))
+        if made is None:
             self.wrong("answered_when_applied", f"{key!r} at {version}: nobody has applied it")
             return
-        wrong = self.ledger.is_safe(number, index)
+        wrong = self.ledger.is_safe(*made)
         if wrong is not None:
             self.wrong("acknowledged_is_on_a_majority_of_disks", f"{key!r} at {version}: {wrong}")
 
-    def asked(self, replica: Replica, reader: ReadCallback) -> None:
+    def asked(self, partition: Partition, reader: ReadCallback) -> None:
         """A read has started. Unless it is stale, it must see everything that is committed now.
         Only a voter answers a stale read, because a learner may lack most of the data."""
+        replica = self.replica_of(partition)
         if not reader.is_stale:
-            self._asked[reader] = self.ledger.group(replica.group).highest
+            self._asked[reader] = self.ledger.group_of(replica).highest
+            self._revisions[reader] = self._highest_revisions.get(partition.number, 0)
         elif replica.raft.replica not in replica.raft.configuration.voters:
             what = f"{self._names[replica]}: group {replica.group}: {replica.raft.configuration}"
             self.wrong("voters_answer_stale_reads", what)
 
-    def reading(self, replica: Replica) -> None:
+    def reading(self, reads: Reads) -> None:
         """Confirmed reads are about to be answered."""
+        replica = self.replica_of(reads)
         applied = replica.applied_index
-        for index, readers in replica._reads.confirmed:
+        for index, readers in reads.confirmed:
             if index > applied:
                 break
             for reader in readers:
                 self._shows(replica, reader)
+                revision = replica.partitions[reads.position].revision
+                if revision < self._revisions.pop(reader, 0):
+                    self.wrong("read_is_fresh", f"{self._names[replica]}: {revision} is too old")
 
     def _shows(self, replica: Replica, reader: ReadCallback) -> None:
         committed = self._asked.pop(reader, 0)

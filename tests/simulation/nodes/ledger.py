@@ -11,10 +11,12 @@ from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
-from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.groups import FIRST_GENERATION, META, Origin
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry
 from kvtwist.core.ring import partition_of
+from kvtwist.core.state.snapshot import Snapshot
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.replica import Replica
 from kvtwist.storage import logs
 from kvtwist.storage.directory import read_map, read_node
@@ -70,14 +72,15 @@ class Holder(NamedTuple):
 
 class GroupLedger:
     """The history of one group. Its replicas are known by their ids, because a member can have
-    several replicas of a group, one after the other.
+    several replicas of a group, one after the other. Each switch of the layout makes new groups.
+
+    :param origin: of the switch that has made it.
 
     :ivar committed: the term and content of each entry that any replica has applied, by index.
     :ivar highest: the last of them.
     :ivar states: revision, log time, number of keys and bytes of the state machine, by index.
     :ivar digests: the hash of its whole state, by index.
     :ivar answers: its answers, by index.
-    :ivar index_of_version: the entry that made each version.
     :ivar generations: the generation of the membership, by index.
     :ivar leaders: the replica that leads in each term.
     :ivar holders: the member of each replica that the map has ever had.
@@ -87,14 +90,15 @@ class GroupLedger:
     :ivar votes: by replica and term.
     """
 
-    def __init__(self, configuration: Configuration) -> None:
+    def __init__(self, id: int, configuration: Configuration, origin: Origin | None) -> None:
+        self.id = id
+        self.era = _era(origin)
         self.committed: dict[int, Entry] = {}
-        self.highest = 0
-        self.states: dict[int, tuple[int, ...]] = {}
-        self.digests: dict[int, bytes] = {}
+        self.highest = self.base = origin.index if origin else 0
+        self.states: dict[int, object] = {}
+        self.digests: dict[int, object] = {}
         self.answers: dict[int, object] = {}
-        self.index_of_version: dict[int, int] = {}
-        self.generations: dict[int, int] = {}
+        self.generations = {self.base: origin.generation if origin else FIRST_GENERATION}
         self.leaders: dict[int, int] = {}
         self.holders: dict[int, Holder] = {}
         self.wanted: dict[int, tuple[int, ...]] = {}
@@ -137,7 +141,7 @@ class GroupLedger:
         return tuple(each for at, each in self._used.items() if not self._is_overwritten(*at))
 
     def _is_overwritten(self, index: int, term: int) -> bool:
-        if index <= self._committed_at[0] or not self.highest:
+        if index <= self._committed_at[0] or self.highest == self.base:
             return False
         if index <= self.highest:
             return self.committed[index].term != term
@@ -149,6 +153,9 @@ class Ledger:
 
     :param disks: the disks of all nodes, by name.
     :ivar rolled_back: the identities of the disks that an old copy has replaced. They are lost.
+    :ivar groups: those of the latest layout.
+    :ivar history: those of all layouts, by era and id.
+    :ivar versions: the entry that made each version, by partition and version.
     """
 
     def __init__(self, disks: Mapping[str, Disk]) -> None:
@@ -156,6 +163,9 @@ class Ledger:
         self._earlier: dict[str, Disk] = {}  # by identity
         self.rolled_back: set[str] = set()
         self.groups: dict[int, GroupLedger] = {}
+        self.history: dict[tuple[int, int], GroupLedger] = {}
+        self.versions: dict[tuple[int, int], tuple[GroupLedger, int]] = {}
+        self._origins: list[Origin] = []
         self.topology: Topology | None = None
 
     def founded(self, topology: Topology) -> None:
@@ -163,17 +173,35 @@ class Ledger:
         if self.topology is None:
             self.topology = topology
 
-    def group(self, group: int) -> GroupLedger:
-        known = self.groups.get(group)
+    def follow(self, topology: Topology) -> None:
+        """This is the latest map."""
+        if topology.origin is not None and topology.origin not in self._origins:
+            self._origins.append(topology.origin)
+        self.groups = {id: self.group_in(topology, id) for id in topology.groups}
+
+    def group_in(self, topology: Topology, id: int) -> GroupLedger:
+        return self._group(id, topology.origin)
+
+    def group_with(self, id: int, replica: int) -> GroupLedger:
+        """The ids of heirs are above all earlier ones."""
+        origins = [each for each in self._origins if min(each.voters) <= replica]
+        return self._group(id, origins[-1] if origins else None)
+
+    def group_of(self, replica: Replica) -> GroupLedger:
+        return self.group_with(replica.group, replica.raft.replica)
+
+    def _group(self, id: int, origin: Origin | None) -> GroupLedger:
+        origin = None if id == META else origin
+        known = self.history.get((_era(origin), id))
         if known is None:
             assert self.topology is not None
-            configuration = Configuration(self.topology.first_voters(group))
-            known = self.groups[group] = GroupLedger(configuration)
+            voters = origin.voters if origin else self.topology.first_voters(id)
+            known = self.history[_era(origin), id] = GroupLedger(id, Configuration(voters), origin)
         return known
 
-    def group_of_key(self, key: bytes) -> int:
+    def partition_of(self, key: bytes) -> int:
         assert self.topology is not None
-        return group_of(partition_of(key, self.topology.settings.partitions))
+        return partition_of(key, self.topology.settings.partitions)
 
     # -- the disks ------------------------------------------------------------------------------
 
@@ -202,13 +230,17 @@ class Ledger:
         """The replica of *group* that a disk has, as its own map says."""
         return _replica_on(self.disks[name], name, group)
 
-    def has(self, replica: int, group: int, index: int, term: int) -> bool:
+    def has(self, replica: int, known: GroupLedger, index: int, term: int) -> bool:
         """Whether the disk of a replica would still have the entry after a crash, or had it when it
-        was lost. The entries of another replica on the same disk do not count."""
-        holder = self.group(group).holders[replica]
+        was lost. The entries of another replica on the same disk do not count, but the states
+        that an heir has taken over do."""
+        holder, group = known.holders[replica], known.id
         disk = self.disks[holder.name]
         if not self.has_disk(holder):
             disk = self._earlier[holder.identity]
+        topology = _map_on(disk)
+        if group != META and topology is not None and _era(topology.origin) > known.era:
+            return True
         if _replica_on(disk, holder.name, group) != replica:
             return False
         key = entry_key(group, index)
@@ -232,20 +264,23 @@ class Ledger:
         hard = logs.read_hard_state(key, frame)
         return Promises(hard.term, hard.vote)
 
-    def is_safe(self, group: int, index: int) -> str | None:
+    def is_safe(self, known: GroupLedger, index: int) -> str | None:
         """An error text if the entry at *index* is not on the disks of a majority; else
         ``None``."""
-        known = self.group(group)
         term = known.committed[index].term
         for configuration in known.configurations:
             voters = configuration.voters
-            held = [voter for voter in voters if self.has(voter, group, index, term)]
+            held = [voter for voter in voters if self.has(voter, known, index, term)]
             if 2 * len(held) > len(voters):
                 return None
         return (
-            f"group {group}: entry {index} of term {term} is on the disks of {held} only, "
+            f"group {known.id}: entry {index} of term {term} is on the disks of {held} only, "
             f"and the voters are {voters}"
         )
+
+
+def _era(origin: Origin | None) -> int:
+    return origin.generation if origin else 0
 
 
 def _map_on(disk: Disk) -> Topology | None:
@@ -255,7 +290,8 @@ def _map_on(disk: Disk) -> Topology | None:
 
 def _replica_on(disk: Disk, name: str, group: int) -> int | None:
     topology = _map_on(disk)
-    return None if topology is None else topology.groups[group].replica_of(name)
+    row = None if topology is None else topology.groups.get(group)
+    return None if row is None else row.replica_of(name)
 
 
 @lru_cache(maxsize=256)
@@ -292,7 +328,12 @@ def groups_in(view: EngineView, kinds: Iterable[bytes] = GROUP_KINDS) -> set[int
     return {group_of_stored(key) for kind in kinds for key, _ in view.scan(*groups_range(kind))}
 
 
-def state_of(replica: Replica) -> tuple[int, ...]:
-    """Some numbers about a state machine that cost little time."""
-    machine = replica.applier.state.machine
-    return (machine.revision, machine.log_time_ms, machine.key_count, machine.data_bytes)
+def state_of(replica: Replica) -> tuple[tuple[int, ...], ...]:
+    """Some numbers about its state machines that cost little time."""
+    machines = [each.machine for each in replica.partitions]
+    return tuple((e.revision, e.log_time_ms, e.key_count, e.data_bytes) for e in machines)
+
+
+def digest_of(partition: Partition) -> bytes:
+    """Of all but its index, which lags in a shared log, and its generation."""
+    return Snapshot(partition.state.freeze()._replace(applied_index=0, generation=0)).digest()

@@ -130,7 +130,7 @@ class MemberRules:
             self._wrong("member_goes_without_replicas", f"{member.name} was {member.state}")
         for id, row in after.groups.items():
             replica = row.replica_of(member.name)
-            holder = self._ledger.group(id).holders.get(replica or 0)
+            holder = self._ledger.group_in(after, id).holders.get(replica or 0)
             if holder == (member.name, member.identity):
                 self._wrong("lost_disk_never_counts", f"{member.name} keeps {replica} of {row}")
 
@@ -149,7 +149,7 @@ class MemberRules:
         if len(down) > len(topology.members) // 3:
             self._wrong("network_is_sound", f"{down} are down, and {name} is given up")
         for id, row in topology.groups.items():
-            voters = self._ledger.group(id).configuration.voters
+            voters = self._ledger.group_in(topology, id).configuration.voters
             present = [each for each in voters if row.member_of(each) not in {None, name, *down}]
             if 2 * len(present) < len(voters):  # one of them may be new
                 what = f"group {id}: {present} of {voters} without {name} and {down}"

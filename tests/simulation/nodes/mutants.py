@@ -16,7 +16,7 @@ from kvtwist.client import Client
 from kvtwist.client.scan import _Partition
 from kvtwist.client.sending.maps import Maps
 from kvtwist.client.sending.sessions import WriteAttempts
-from kvtwist.core.cluster.groups import NEW, Group, WantedReplica, group_of
+from kvtwist.core.cluster.groups import NEW, Group, WantedReplica
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller import members, planner
 from kvtwist.core.controller import reconfiguration as core_reconfiguration
@@ -43,14 +43,16 @@ from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
-from kvtwist.node.replication import host
+from kvtwist.node.replication import recovery
 from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.compaction import Compaction
+from kvtwist.node.replication.group_log import GroupLog
 from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.persistence import ReplicaPersistence
 from kvtwist.node.replication.proposals import Proposals
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.reads import ExpiredReads, Reads
+from kvtwist.node.replication.reads import ExpiredReads, ReadRounds
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests import router
@@ -149,12 +151,11 @@ def learner_answers_stale_reads(patch: Patch) -> None:
     """A learner answers a stale read. It has no data yet, so the key seems not to exist."""
 
     def made(before: Any) -> Any:
-        def _leading_replica(self: RaftPartitions, number: int, or_voter: bool = False) -> Replica:
-            replica = self.replicas.all().get(group_of(number))
+        def _leading_replica(self: RaftPartitions, number: int, or_voter: bool = False) -> Any:
+            replica = self.replicas.partitions.get(number)
             if replica is not None and or_voter:
                 return replica
-            leading: Replica = before(self, number, or_voter)
-            return leading
+            return before(self, number, or_voter)
 
         return _leading_replica
 
@@ -202,8 +203,8 @@ def change_noted_when_proposed(patch: Patch) -> None:
     entry may take its place."""
 
     def made_submit(before: Any) -> Any:
-        def submit_write(self: Replica, command: Any, callback: Any) -> Any:
-            is_next = self.raft.last_index == self.applied_index
+        def submit_write(self: Partition, command: Any, callback: Any) -> Any:
+            is_next = self.raft.last_index == self.log.applied_index
             error = before(self, command, callback)
             if error is None and is_next and self.history and isinstance(command, SinglePut):
                 self.history.note(self.revision + 1, PUT, command.key, command.value)
@@ -218,7 +219,7 @@ def change_noted_when_proposed(patch: Patch) -> None:
 
         return note
 
-    patch.replace(Replica, "submit_write", made_submit)
+    patch.replace(Partition, "submit_write", made_submit)
     patch.replace(ChangeHistory, "note", made_note)
 
 
@@ -230,12 +231,12 @@ def read_answered_before_applied(patch: Patch) -> None:
     """A read is answered when it is confirmed, although its index is not applied yet (R5)."""
 
     def made(before: Any) -> Any:
-        def confirm(self: Reads, read: Any) -> None:
+        def confirm(self: ReadRounds, read: Any) -> None:
             before(self, ReadState(read.context, 0))
 
         return confirm
 
-    patch.replace(Reads, "confirm", made)
+    patch.replace(ReadRounds, "confirm", made)
 
 
 @mutant
@@ -408,9 +409,9 @@ def recent_outlives_a_snapshot(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def add_fetched(self: Applier, found: Any) -> None:
-            recent = self.state.records._cache
+            recent = self.states[0].records._cache
             before(self, found)
-            self.state.records._cache = recent
+            self.states[0].records._cache = recent
 
         return add_fetched
 
@@ -574,7 +575,7 @@ def deleted_log_returns(patch: Patch) -> None:
 @mutant
 def old_log_kept(patch: Patch) -> None:
     """A new replica finds the log and the vote of the one before it (M3)."""
-    patch.replace(host, "remove_group", instead(lambda batch, group: None))
+    patch.replace(recovery, "remove_group", instead(lambda batch, group: None))
 
 
 @mutant
@@ -583,7 +584,7 @@ def old_map_followed(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         def _advance(self: Reconfiguration, work: Any) -> None:
-            generation = max(work.group.generation, work.replica.applied_generation)
+            generation = max(work.group.generation, work.replica.log.applied_generation)
             work.group = replace(work.group, generation=generation)
             before(self, work)
 
@@ -728,7 +729,7 @@ def sessions_left_behind(patch: Patch) -> None:
 @mutant
 def stock_client_sees_generation(patch: Patch) -> None:
     """A leader writes with the generation that it has applied, although its log has a later one."""
-    patch.replace(Replica, "generation", instead(property(lambda self: self.applied_generation)))
+    patch.replace(GroupLog, "generation", instead(property(lambda self: self.applied_generation)))
 
 
 @mutant

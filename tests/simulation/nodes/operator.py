@@ -99,6 +99,12 @@ class Operator:
         self._begin("set", "leaders", place)
         self._later(1 + 5 * self._random.random(), self.prefer_leaders)
 
+    def switch_layout(self) -> None:
+        """Mostly to the other one."""
+        assert self._inspector.topology is not None
+        other = "each" if self._inspector.topology.is_shared else "one"
+        self._begin("set", "groups", self._random.choice((other, other, other, "auto")))
+
     def join_or_leave(self) -> None:
         """Let replicas move."""
         if self._spares():

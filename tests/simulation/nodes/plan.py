@@ -92,6 +92,8 @@ class Plan:
     :ivar save_ticks: how often a group saves its state, and can cut its log.
     :ivar backlog_writes: a leader that is behind sheds the writes beyond so many.
     :ivar prefers_leaders: whether the operator keeps changing where leaders should be.
+    :ivar groups: the layout that the founders ask for.
+    :ivar switch_seconds: the operator asks for another layout so often, on average; 0: never.
     :ivar locks: whether there are programs that take locks.
     :ivar backups: whether a program makes backups, in `tests.simulation.transactions`.
     :ivar zones: how many zones the machines are in; 0: each is in its own.
@@ -141,10 +143,25 @@ class Plan:
     prefers_leaders: bool = False
     catch_up_bytes: int = 256 << 20
     once: tuple[str, ...] = ()
+    groups: str = "each"
+    switch_seconds: float = 0.0
 
 
 def draw(seed: int) -> Plan:
-    """Make the plan for *seed*."""
+    """Make the plan for *seed*. Half of all keep a group for each partition, as the default does."""
+    plan, random = _draw(seed), Random(f"layout {seed}")
+    if random.random() < 0.5:
+        return plan
+    return replace(
+        plan,
+        nodes=random.choice((plan.nodes, max(3, plan.replicas))),
+        partitions=max(2, plan.partitions),
+        groups=random.choice(("each", "one", "auto")),
+        switch_seconds=random.choice((0.7, 1.5, 4.0)),
+    )
+
+
+def _draw(seed: int) -> Plan:
     random = Random(f"plan {seed}")
     nodes = random.choices((3, 4, 5, 7), (25, 35, 30, 10))[0]
     share = random.choice((0.2, 0.4, 0.6))

@@ -6,7 +6,8 @@ from collections.abc import Collection, Sequence
 from io import BytesIO
 from pathlib import Path
 
-from kvtwist.core.cluster.groups import group_of, partition_of_group
+from kvtwist.core.cluster.groups import partition_of_group
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.storage.offline.salvage import Salvage, read_disk
 from tests.simulation.nodes.ledger import Ledger, Violation
@@ -25,7 +26,7 @@ def must_ask_for_salvage(status: ClusterStatus, groups: Collection[int]) -> None
             raise Violation("status_asks_for_salvage", f"{notes} about {verdict}")
 
 
-def salvaged(machines: Sequence[SupervisedMachine], ledger: Ledger) -> bytes:
+def salvaged(machines: Sequence[SupervisedMachine], ledger: Ledger, latest: Topology) -> bytes:
     """Stop all nodes, and return the backup that salvage makes of their disks.
 
     Each committed entry was on two disks at least, and one of them is left. So none is missing.
@@ -41,11 +42,15 @@ def salvaged(machines: Sequence[SupervisedMachine], ledger: Ledger) -> bytes:
     found = Salvage(disks, lambda _: None, lambda _, __: None).write(file, 0, False)
     for partition, source in enumerate(found.sources):
         assert source.disk is not None
-        group, name = group_of(partition), source.disk.name
-        known, replica = ledger.group(group), ledger.replica_on_disk(name, group)
+        group, name = source.disk.topology.row_of(partition).id, source.disk.name
+        replica = ledger.replica_on_disk(name, group)
         assert replica is not None
+        known = ledger.groups[latest.row_of(partition).id]
         last = known.committed.get(known.highest)
-        if last is not None and not ledger.has(replica, group, last.index, last.term):
+        is_current = ledger.group_with(group, replica) is known
+        if last is not None and not (
+            is_current and ledger.has(replica, known, last.index, last.term)
+        ):
             what = f"partition {partition} is from {name}, which lacks entry {last.index}"
             raise Violation("salvage_loses_nothing", what)
     return file.getvalue()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from kvtwist.core.cluster.groups import Group
+from kvtwist.core.cluster.groups import AUTO, ONE, Group
 from kvtwist.core.cluster.topology import ACTIVE, Topology, place_groups
 from kvtwist.core.controller.rows import useful_voters
 from kvtwist.core.raft import Configuration
@@ -52,11 +52,19 @@ def unsettled(machines: Sequence[SupervisedMachine]) -> Iterator[str]:
         if meta_group_of(machine)._requests:
             yield f"{machine.name} has requests for another map"
     yield from (f"the row is {row}" for row in latest.groups.values() if row.is_under_way)
+    yield from _unsettled_layout(latest)
     target = _target(latest)
     for id, row in latest.groups.items():
         if row.members != target[id].members:
             yield f"the row is {row}, not {target[id].members}"
         yield from _unsettled_replicas(row, machines)
+
+
+def _unsettled_layout(latest: Topology) -> Iterator[str]:
+    is_small = len(latest.members) <= latest.replicas_wanted
+    wants_one = latest.layout == ONE or (latest.layout == AUTO and is_small)
+    if latest.seal or latest.is_shared != (wants_one and latest.settings.partitions > 1):
+        yield f"the layout is not {latest.layout}: the seal is {latest.seal}"
 
 
 def _target(topology: Topology) -> Mapping[int, Group]:
@@ -92,7 +100,8 @@ def strange_data(machines: Sequence[SupervisedMachine]) -> Iterator[str]:
     for machine in machines:
         topology = machine.node.cluster.saved
         assert topology is not None
-        held = {id for id, row in topology.groups.items() if row.replica_of(machine.name)}
+        rows = (row for row in topology.groups.values() if row.replica_of(machine.name))
+        held = {id for row in rows for id in topology.stored_ids(row.id)}
         engine = partitions_of(machine.node)._store._engine
         if strange := groups_in(engine) - held:
             yield f"{machine.name} has data of groups {strange}"

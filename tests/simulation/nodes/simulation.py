@@ -259,7 +259,8 @@ class Simulation:
     def _salvage(self, groups: set[int]) -> None:
         self._rest()
         must_ask_for_salvage(self.status.survey(), groups)
-        self.backup = salvaged(self.machines, self.ledger)
+        assert self.inspector.topology is not None
+        self.backup = salvaged(self.machines, self.ledger, self.inspector.topology)
         self._judge([])  # no last read tells the sums of the counters
 
     def _before_recovery(self) -> None:
@@ -488,8 +489,8 @@ class Simulation:
             counts["starts of nodes"] += machine.start_count
             for name, count in machine.disk.counts.items():
                 counts[f"disk: {name}"] += count
-        counts["entries"] = sum(each.highest for each in self.ledger.groups.values())
-        counts["leaders"] = sum(len(each.leaders) for each in self.ledger.groups.values())
+        counts["entries"] = sum(len(each.committed) for each in self.ledger.history.values())
+        counts["leaders"] = sum(len(each.leaders) for each in self.ledger.history.values())
         return counts
 
     @property

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvtwist.errors import Unavailable
 from kvtwist.node.partitions.callbacks import notify
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.supervised import SupervisedMachine
@@ -28,14 +28,14 @@ def slow_reads(
     seconds_max = COMMITS_MAX * (plan.disks.sync_seconds + 3 * plan.links.delay_seconds)
 
     def made(before: Any) -> Any:
-        def arrive(replica: Replica, reader: Any) -> None:
+        def arrive(replica: Partition, reader: Any) -> None:
             if error := before(replica, reader):
                 notify(reader.lost, Unavailable(str(error)))
 
-        def submit_read(replica: Replica, reader: Any) -> Any:
+        def submit_read(replica: Partition, reader: Any) -> Any:
             if not (reader.key and replica.leads) or random.random() < 0.5:
                 return before(replica, reader)
-            host = by_name[inspector.name_of(replica)].host
+            host = by_name[inspector.name_of(inspector.replica_of(replica))].host
             host.callLater(seconds_max * random.random(), arrive, replica, reader)
             inspector.counts["slow reads"] += 1
             return None
@@ -43,4 +43,4 @@ def slow_reads(
         return submit_read
 
     if plan.slow_reads:
-        patch.replace(Replica, "submit_read", made)
+        patch.replace(Partition, "submit_read", made)

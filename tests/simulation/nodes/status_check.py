@@ -116,7 +116,8 @@ class StatusCheck:
             machine: replica.raft
             for machine in self._running()
             for replica in self._inspector.present(machine.name)
-            if replica.group == verdict.group and _can_write(machine)
+            if any(each.stored_id == verdict.group for each in replica.partitions)
+            and _can_write(machine)
         }
         for lost in (None, *usable):
             left = {machine: raft for machine, raft in usable.items() if machine is not lost}

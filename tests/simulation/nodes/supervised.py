@@ -63,6 +63,7 @@ class SupervisedMachine(Machine):
             replicas=plan.replicas,
             limits=Limits(watch_bytes_max=plan.watch_bytes),
             insecure=True,
+            groups=plan.groups,
         )
         random = Random(f"{config.name} {plan.seed}")
         super().__init__(config, network, random, plan.disks, clock_rate)

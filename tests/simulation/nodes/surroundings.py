@@ -14,7 +14,7 @@ from kvtwist.client import watch_polls
 from kvtwist.client.sending import sessions
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
-from kvtwist.core.controller import planner, rows
+from kvtwist.core.controller import layout, planner, rows
 from kvtwist.core.state import changes
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
@@ -57,6 +57,10 @@ def lowered(plan: Plan) -> Iterator[None]:
     try:
         patch.replace(Policy, "applied_to", _made_topology)
         patch.replace(planner, "ACTIVE_AFTER_SECONDS", instead(1))
+        patch.replace(layout, "STEADY_SECONDS", instead(0.2))
+        patch.replace(layout, "RETRY_SECONDS", instead(0.5))
+        patch.replace(layout, "RETRY_SECONDS_MAX", instead(2.0))
+        patch.replace(layout, "SHARE_AFTER_SECONDS", instead(1.0))
         patch.replace(rows, "NEW_REPLICA_SILENT_SECONDS_MAX", instead(2))
         patch.replace(rows, "FULL_SECONDS_MAX", instead(0.5))
         patch.replace(controller, "BALANCE_TICKS", instead(plan.look_ticks))

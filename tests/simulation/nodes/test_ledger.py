@@ -24,7 +24,7 @@ class ConfigurationTests(SynchronousTestCase):
             ((1, 2, 3), (first,)),
             ((1, 1, 1), (first,)),
         ):
-            group = GroupLedger(first)
+            group = GroupLedger(2, first, None)
             group.used(3, 2, second)
             group.committed = {at: SimpleNamespace(term=term) for at, term in enumerate(terms, 1)}
             group.highest = len(terms)
@@ -33,14 +33,14 @@ class ConfigurationTests(SynchronousTestCase):
 
     def test_the_committed_one_counts_without_its_term(self):
         """A leader that has compacted its entry reports term 0."""
-        group, second = GroupLedger(Configuration((1,))), Configuration((1, 2))
+        group, second = GroupLedger(2, Configuration((1,)), None), Configuration((1, 2))
         group.committed, group.highest = {1: SimpleNamespace(term=1)}, 1
         group.used(1, 0, second)
         group.is_configured(1, 0)
         self.assertEqual(group.possible_configurations, (second,))
 
     def test_the_map_must_keep_a_replica_that_may_be_added(self):
-        group = GroupLedger(Configuration((1,)))
+        group = GroupLedger(2, Configuration((1,)), None)
         group.used(1, 1, Configuration((1,), (2,)))
         replicas = [SimpleNamespace(id=id) for id in (1, 2)]
         before, after = (SimpleNamespace(id=4, replicas=replicas[:count]) for count in (2, 1))

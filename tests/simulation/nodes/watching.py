@@ -8,10 +8,11 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
-from kvtwist.core.cluster.groups import Group, replicas_at
+from kvtwist.core.cluster.groups import Group, is_seal, replicas_at
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Entry, Message
 from kvtwist.core.raft.configuration import AddLearner, Change, Promote
+from kvtwist.core.state import entries
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.node.controller import reconfiguration
 from kvtwist.node.controller.map_follower import MapFollower
@@ -21,6 +22,7 @@ from kvtwist.node.partitions.callbacks import ReadCallback
 from kvtwist.node.replication.applier import Applier
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.reads import Reads
 from kvtwist.node.replication.replica import Replica
 from kvtwist.node.replication.transport import RaftTransport
@@ -39,6 +41,7 @@ def watched(inspector: Inspector) -> Iterator[None]:
         _watch_maps(patch, inspector)
         _watch_controller(patch, inspector)
         _watch_leader(patch, inspector)
+        _watch_seals(patch, inspector)
         _watch_copies(patch, inspector)
         _watch_messages(patch, inspector)
         _watch_applying(patch, inspector)
@@ -65,7 +68,7 @@ def _watch_replicas(patch: Patch, inspector: Inspector) -> None:
     def made_replica(before: Any) -> Any:
         def _make_replica(self: ReplicaHost, group: int, changed: Any) -> Replica:
             replica: Replica = before(self, group, changed)
-            inspector.started(self._name, replica)
+            inspector.started(self._name, replica, self.topology)
             return replica
 
         return _make_replica
@@ -138,6 +141,8 @@ STEPS = (
     "delete",
 )
 """The steps of a move, in their order: `kvtwist.node.controller.reconfiguration`."""
+SWITCH_STEPS = ("begin", "seal", "report", "decide", "switch")
+"""Those of `kvtwist.core.controller.layout`."""
 
 
 def _watch_controller(patch: Patch, inspector: Inspector) -> None:
@@ -148,8 +153,11 @@ def _watch_controller(patch: Patch, inspector: Inspector) -> None:
         def _write(self: MetaGroup, replica: Any, topology: Topology, *rest: Any) -> Any:
             known = self._cluster.founded()
             inspector.members.proposed(self._cluster.me.name, known, topology)
+            inspector.layouts.proposed(known, topology)
             groups = known.groups
-            if any(_ids(groups[id]) - _ids(row) for id, row in topology.groups.items()):
+            if known.seal != topology.seal:
+                inspector.on_step(self._cluster.me.name, "decide" if known.seal else "begin")
+            elif any(_ids(groups[id]) - _ids(row) for id, row in topology.groups.items()):
                 inspector.on_step(self._cluster.me.name, "drop")
             elif groups != topology.groups:
                 inspector.on_step(self._cluster.me.name, "plan")
@@ -165,6 +173,8 @@ def _watch_controller(patch: Patch, inspector: Inspector) -> None:
             if self._is_saving and not was_saving:
                 later = replicas_at(name, topology.groups).items()
                 step = "delete" if now - later else "create" if later - now else "follow"
+                if topology.origin != self._host.topology.origin:
+                    step = "switch"
                 inspector.on_step(name, step)
 
         return follow
@@ -173,12 +183,24 @@ def _watch_controller(patch: Patch, inspector: Inspector) -> None:
     patch.replace(MapFollower, "follow", made_follow)
 
 
+def _watch_seals(patch: Patch, inspector: Inspector) -> None:
+    def made_sync(before: Any) -> Any:
+        async def sync_seal(self: ReplicaHost) -> Any:
+            if highest := await before(self):
+                inspector.on_step(self._name, "report")
+            return highest
+
+        return sync_seal
+
+    patch.replace(ReplicaHost, "sync_seal", made_sync)
+
+
 def _watch_leader(patch: Patch, inspector: Inspector) -> None:
     """Report the steps of moves that the leader of a group does."""
 
     def made_fence(before: Any) -> Any:
         def _propose_generation(replica: Replica, after: int) -> None:
-            inspector.step(replica, "fence")
+            inspector.step(replica, "seal" if is_seal(after) else "fence")
             before(replica, after)
 
         return _propose_generation
@@ -245,12 +267,12 @@ def _watch_messages(patch: Patch, inspector: Inspector) -> None:
 
 def _watch_applying(patch: Patch, inspector: Inspector) -> None:
     def made_carry_out(before: Any) -> Any:
-        def _carry_out(self: Applier, entry: Entry, command: Any) -> None:
+        def _carry_out(self: Applier, entry: Entry, command: Any, first: Partition) -> None:
             replica = inspector.replica_of(self)
             inspector.applying(replica, entry)
-            revision = replica.revision
-            before(self, entry, command)
-            inspector.applied(replica, entry, command, revision)
+            revisions = [each.revision for each in replica.partitions]
+            before(self, entry, command, first)
+            inspector.applied(replica, entry, command, revisions)
 
         return _carry_out
 
@@ -262,34 +284,43 @@ def _watch_applying(patch: Patch, inspector: Inspector) -> None:
 
         return apply_command
 
+    def made_joint(before: Any) -> Any:
+        def commit_jointly(*arguments: Any) -> Any:
+            answer = before(*arguments)
+            inspector.answered(answer)
+            return answer
+
+        return commit_jointly
+
     def made_have_fetched(before: Any) -> Any:
         def add_fetched(self: Applier, found: Any) -> None:
-            state = self.state
+            state = self.states[0]
             before(self, found)
-            if self.state is not state:
+            if self.states[0] is not state:
                 inspector.installed(inspector.replica_of(self))
 
         return add_fetched
 
     patch.replace(Applier, "_carry_out", made_carry_out)
     patch.replace(StateMachine, "apply_command", made_machine)
+    patch.replace(entries, "commit_jointly", made_joint)
     patch.replace(Applier, "add_fetched", made_have_fetched)
 
 
 def _watch_reads(patch: Patch, inspector: Inspector) -> None:
     def made_submit_read(before: Any) -> Any:
-        def submit_read(self: Replica, reader: ReadCallback) -> Any:
+        def submit_read(self: Partition, reader: ReadCallback) -> Any:
             inspector.asked(self, reader)
             return before(self, reader)
 
         return submit_read
 
     def made_answer(before: Any) -> Any:
-        def answer(self: Reads, state: Any) -> Any:
-            inspector.reading(inspector.replica_of(self))
-            return before(self, state)
+        def answer(self: Reads, *rest: Any) -> Any:
+            inspector.reading(self)
+            return before(self, *rest)
 
         return answer
 
-    patch.replace(Replica, "submit_read", made_submit_read)
+    patch.replace(Partition, "submit_read", made_submit_read)
     patch.replace(Reads, "answer", made_answer)

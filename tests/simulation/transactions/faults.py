@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.membership.versions import MemberVersions
@@ -81,8 +82,8 @@ class Saboteur(Nemesis):
             return propose
 
         def made_carry_out(before: Any) -> Any:
-            def _carry_out(applier: Applier, entry: Any, command: Any) -> None:
-                before(applier, entry, command)
+            def _carry_out(applier: Applier, entry: Any, command: Any, first: Any) -> None:
+                before(applier, entry, command, first)
                 replica = self._inspector.replica_of(applier)
                 if replica.leads:
                     self._reached(self._inspector.name_of(replica), command, "applied")
@@ -196,7 +197,7 @@ class Saboteur(Nemesis):
         if not self._is_over:
             self._losing -= 1
             self._note("lost_commits", participants._name)
-            lose = participants._partitions.leading_replica(number).lose_proposals
+            lose = participants._partitions.leading_replica(number).log.proposals.fail_all
             self._machine(participants._name).host.callLater(0, lose, OutcomeUnknown("lost"))
 
     # -- snapshots ------------------------------------------------------------------------------
@@ -244,6 +245,9 @@ class Saboteur(Nemesis):
 
     def _aimed_fault(self) -> None:
         """Hit the leader at an entry: before anything has left its memory, or soon after."""
+        topology = self._inspector.topology
+        if topology is not None and topology.is_shared:
+            self._targets.add((JointCommit, "applied"))
         self._targets.add(self._random.choice(TARGETS + 3 * OLD_TARGETS * bool(self._old)))
 
     def _reached(self, name: str, step: object, moment: str) -> None:

@@ -15,8 +15,8 @@ from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.node.replication import range_reads, reads
 from kvtwist.node.replication.lock_queue import LockQueue
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests import range_changes
 from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.leaderships import Leadership
@@ -213,7 +213,7 @@ def failure_skips_the_session(patch: Patch) -> None:
         return _commit
 
     patch.replace(two_phase, "_commit", made)
-    patch.replace(Replica, "stored_answer", instead(lambda *_: None))  # it is only a short cut
+    patch.replace(Partition, "stored_answer", instead(lambda *_: None))  # it is only a short cut
 
 
 @MUTANTS.add

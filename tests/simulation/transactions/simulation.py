@@ -14,7 +14,8 @@ from twisted.internet.task import deferLater
 from kvtwist.core.cluster.cluster_version import SINCE
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Written
-from kvtwist.core.state.commands import decode_entry
+from kvtwist.core.state.entries import command_in
+from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import ABORT, Commit, Decide, Resolve, Step
 from kvtwist.node.transactions import begin_decide
 from kvtwist.node.transactions.coordinator import Coordinator
@@ -86,11 +87,12 @@ class TransactionSimulation(Simulation):
 
     def _open(self) -> Iterator[str]:
         for name, replica in self._replicas():
-            held = replica.transactions
-            if held.locks or held.intents or held.coordinated:
-                yield f"{name}: group {replica.group}: {held.locks}, {held.coordinated}"
-            if replica.lock_queue.held:
-                yield f"{name}: group {replica.group}: claims on {[*replica.lock_queue.held]}"
+            for each in replica.partitions:
+                held = each.transactions
+                if held.locks or held.intents or held.coordinated:
+                    yield f"{name}: partition {each.number}: {held.locks}, {held.coordinated}"
+                if each.lock_queue.held:
+                    yield f"{name}: partition {each.number}: claims on {[*each.lock_queue.held]}"
 
     def _must_read_banks(self) -> None:
         """Until all leases have expired, which a lock may have put off."""
@@ -160,11 +162,11 @@ class TransactionSimulation(Simulation):
     def _counts(self) -> Counter[str]:
         counts = super()._counts() + self._recovered
         counts.update({f"request: {name}": count for name, count in self.banks.counts.items()})
-        for id, group in self.ledger.groups.items():
+        for (_, id), group in self.ledger.history.items():
             for index, answer in group.answers.items():
                 if id != META and isinstance(answer, Voted | Settled | Locked | WriteAnswer):
-                    entry = decode_entry(group.committed[index].data)
-                    if isinstance(entry, Step) or isinstance(answer, Locked):
+                    entry = command_in(group.committed[index].data)
+                    if isinstance(entry, Step | JointCommit) or isinstance(answer, Locked):
                         counts[f"log: {_told(entry, answer)}"] += 1
         return counts
 
@@ -173,7 +175,7 @@ def _told(entry: object, answer: object) -> str:
     """What an entry has done."""
     kind = type(entry).__name__
     if isinstance(answer, Locked):
-        return f"{kind if isinstance(entry, Step) else 'plain write'} met a lock"
+        return f"{kind if isinstance(entry, Step | JointCommit) else 'plain write'} met a lock"
     if answer == Settled(False):
         return f"{kind} came too late"
     if isinstance(entry, Commit) and entry.others:

@@ -20,6 +20,9 @@ MINIMUM_PER_RUN = {
     "request: update_many: done": 0.7,
     "request: snapshot: done": 2.0,
     "log: Commit committed": 6.0,
+    "log: JointCommit": 3.0,
+    "layout: shared": 0.15,
+    "layout: spread": 0.05,
     "log: Commit failed": 1.0,
     "log: Resolve discarded": 2.0,
     "log: Decide committed": 0.5,
@@ -106,6 +109,8 @@ def aim(seed: int, mutant: str) -> Plan:
     plan = replace(
         draw(seed), backups="backup" in mutant, slow_reads=False, actions=ACTIONS.get(mutant, ())
     )
+    if plan.switch_seconds:  # these mutants are in two-phase commit
+        plan = replace(plan, groups="each", switch_seconds=0, chaos_seconds=plan.chaos_seconds - 2)
     if mutant in RACES:
         busy = {"think_seconds": 0.02, "lanes": 3, "chaos_seconds": 1.0, "partitions": 4}
         links = replace(plan.links, late=0.0)
