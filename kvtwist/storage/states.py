@@ -229,16 +229,17 @@ def new_state(
     return StoredState(group, FIRST_DATA_VERSION, contents, records, write)
 
 
-def scan_ends(group: int, data_version: int, wanted: ScanRange, has_items: bool) -> list[bytes]:
-    """Where the scans of `scan_group` will end, for `kvtwist.storage.engine.Engine.view`. A wrong
-    guess only costs time.
+def scan_end(group: int, data_version: int, wanted: ScanRange) -> bytes:
+    """Where `scan_group` will end in the records, for `kvtwist.storage.engine.Engine.view`. A wrong
+    guess only costs time."""
+    if wanted.end is None:
+        return group_key(RECORD, group + 1)
+    return data_prefix(RECORD, group, data_version) + wanted.end
 
-    :param has_items: whether the group has been in a transaction.
-    """
-    end = group_key(RECORD, group + 1)
-    if wanted.end is not None:
-        end = data_prefix(RECORD, group, data_version) + wanted.end
-    return [end, group_key(TRANSACTION, group + 1)] if has_items else [end]
+
+def items_end(group: int) -> bytes:
+    """The same for the transactions of a group that has been in one."""
+    return group_key(TRANSACTION, group + 1)
 
 
 def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:

@@ -1012,7 +1012,8 @@ class ScanMany(amp.Command):
 
     ``keys``, ``values``, ``versions`` and ``ttls`` have one page after the other. Each page has an
     item in ``next_keys`` and in ``errors`` (as for `GetMany`), and four ``numbers``: its length,
-    its revision, its log time, and the count (`kvtwist.wire.pages`).
+    its revision, its log time, and the count (`kvtwist.wire.pages`). Without ``count_ms``, that
+    is 8 if the pages of all partitions are complete and of one moment, which needs a shared log.
     """
 
     arguments: ClassVar[_Pairs] = [

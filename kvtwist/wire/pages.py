@@ -23,7 +23,8 @@ MORE: Final = 2
 FORGOTTEN: Final = 4
 """The changes are unknown. The page has no keys, and the present revision and log time."""
 ATOMIC: Final = 8
-"""With these changes, the ranges are as they were at one moment in this partition."""
+"""With these changes, the ranges are as they were at one moment in this partition. Of `ScanMany`:
+the pages of all partitions are complete, and of one moment."""
 
 
 class Page(NamedTuple):
@@ -67,14 +68,15 @@ def page_of(found: FoundPage, keys_only: bool, note: int = 0) -> Page:
     return Page(keys, () if keys_only else values, versions, ttls if any(ttls) else (), *ends)
 
 
-def answer_of(results: Sequence[Paged]) -> Values:
+def answer_of(results: Sequence[Paged], note: int = 0) -> Values:
+    """:param note: for the pages that have none."""
     pages = [each if isinstance(each, Page) else _FAILED for each in results]
     answer: Values = {
         "keys": [key for each in pages for key in each.keys],
         "values": [value for each in pages for value in each.values] or None,
         "versions": [version for each in pages for version in each.versions],
         "next_keys": [each.next_key for each in pages],
-        "numbers": [n for p in pages for n in (len(p.keys), p.revision, p.time_ms, p.note)],
+        "numbers": [n for p in pages for n in (len(p.keys), p.revision, p.time_ms, p.note or note)],
     }
     if any(each.ttls for each in pages):
         answer["ttls"] = [ttl for each in pages for ttl in each.ttls or (0,) * len(each.keys)]

@@ -23,7 +23,7 @@ from kvtwist.storage.states import (
     load_header,
     remove_group,
     save_header,
-    scan_ends,
+    scan_end,
     scan_group,
 )
 from kvtwist.storage.store import Store
@@ -201,7 +201,7 @@ class EngineTests(Directories):
         for end, found in ((b"s", []), (b"t", [(prefix + b"s", b"")])):
             self.assertEqual([*engine.scan(prefix + b"r", prefix + end, reverse=True)], found)
         wanted = ScanRange(b"a", b"b")
-        with engine.view(*scan_ends(1, load_header(1, engine).data_version, wanted, False)) as view:
+        with engine.view(scan_end(1, load_header(1, engine).data_version, wanted)) as view:
             self.assertEqual(scan_group(view, 1, wanted).revision, 1)
         with engine.view() as view:
             self.assertRaises(StoreFailed, scan_group, view, 1, wanted)

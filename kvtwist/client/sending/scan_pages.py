@@ -135,8 +135,8 @@ class ScanPages:
             answer = await self._calls.ask(address, command, arguments, seconds, (number,))
         except KvtwistError as error:
             return error
-        ends = answer["next_key"], answer["revision"]
-        return Page(*checked_columns(answer), *ends, note=len(answer["keys"]))
+        ends, is_counted = (answer["next_key"], answer["revision"]), arguments.get("count_ms")
+        return Page(*checked_columns(answer), *ends, note=len(answer["keys"]) if is_counted else 0)
 
 
 async def ask_for_pages(

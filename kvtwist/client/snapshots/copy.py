@@ -10,6 +10,8 @@
 A long scan has rounds between its pages, or other keys' writes could push its changes out of the
 history. A partition that has lost them all the same is scanned again.
 
+If the partitions share a log, a small scan says that it is of one moment, and needs no round.
+
 A gateway reads the ranges from one moment of its engine.
 """
 
@@ -56,6 +58,7 @@ class RangeCopy:
         self._items: dict[int, dict[bytes, Item]] = {}
         self._marks: dict[int, Mark] = {}
         self._changes: dict[bytes, Item | None] = {}
+        self._is_one_moment = False
         self.bytes_max = bytes_max
         self.size_bytes = 0
         self.position = Position()
@@ -79,8 +82,10 @@ class RangeCopy:
         partition_map, numbers = await self._rounds.locate()
         if not (partition_map.engine and await self._read_gateway(marks)):
             key_count = sum(map(len, self._items.values())) if marks else None
+            self._is_one_moment = False
             await self._scan([each for each in numbers if each not in marks], marks)
-            await self._converge(marks, is_atomic and len(numbers) > 1, key_count)
+            if not self._is_one_moment:
+                await self._converge(marks, is_atomic and len(numbers) > 1, key_count)
         self._marks = marks
         self.position.begin(partition_map.cluster_id, numbers)
         self.position.revisions = {number: mark.revision for number, mark in marks.items()}
@@ -168,6 +173,11 @@ class RangeCopy:
                 first[number] = Mark(*map(min, mark, first.get(number, mark)))
                 latest[number] = max(latest[number], page.revision)
                 self._apply(number, page)
+            self._is_one_moment = (
+                len(waves) == 1
+                and not marks
+                and all(page.note & ATOMIC for page in waves[0].values())
+            )
             marks |= first | marks
             bounds = [
                 {n: p.next_key for n, p in wave.items() if p.next_key is not None} for wave in waves

@@ -109,6 +109,10 @@ class ScanPage(NamedTuple):
     log_time_ms: int = 0
     locked: Sequence[bytes] = ()
 
+    @property
+    def has_ttls(self) -> bool:
+        return any(record[2] for _, record in self.records)
+
     def has_expired(self, now_ms: int) -> bool:
         """Whether one of its records has expired since, at log time *now_ms*."""
         then_ms = self.log_time_ms

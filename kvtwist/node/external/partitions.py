@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -153,6 +153,9 @@ class ExternalPartitions:
             await self._records.sessions.forget_answers(command)
         except KvtwistError as error:  # a later write does it
             _log.info("old answers stay in the engine: {error}", error=error)
+
+    def scan_shared(self, ranges: Sequence[ScanRange]) -> None:
+        """There is no log."""
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         return self._pages.run(self._records.scan, wanted)

@@ -197,6 +197,9 @@ class MemoryPartitions:
         if self._ticking.running:
             self._ticking.stop()
 
+    def scan_shared(self, ranges: Sequence[ScanRange]) -> None:
+        """There is no log."""
+
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
         partition = self._owned(number)
         stamp_ms = partition.stamp_ms()

@@ -10,6 +10,7 @@ confirmed the leader, so it sees all earlier writes.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -24,8 +25,9 @@ from kvtwist.core.state.range_changes import is_due
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.core.state.steps import Commit
-from kvtwist.errors import DiskFull, NotLeader, Overloaded, Unavailable
+from kvtwist.errors import DiskFull, NotDone, NotLeader, Overloaded, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
+from kvtwist.node.partitions.interface import SharedPages
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
@@ -156,7 +158,19 @@ class RaftPartitions:
         return Deferred.fromCoroutine(opened())
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        return PageRead(self.leading_replica(number), wanted, self._pages).begin()
+        read = PageRead([self.leading_replica(number)], [wanted], self._pages)
+        return read.begin().addCallback(itemgetter(0))
+
+    def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[SharedPages] | None:
+        first = self.replicas.partitions.get(0)
+        if first is None or not 1 < first.log.partition_count == len(ranges):
+            return None
+        try:
+            partitions = self.replicas.replica(self.leading_replica(0).group).partitions
+            read = PageRead(partitions, ranges, self._pages)
+            return read.begin().addCallback(lambda pages: SharedPages(pages, read.is_atomic))
+        except NotDone:  # `scan` says why
+            return None
 
     def settled(
         self, number: int, ranges: Sequence[KeyRange], advances: bool

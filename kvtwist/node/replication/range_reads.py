@@ -1,6 +1,6 @@
 """Reads ranges of keys at a leader: pages from the store, and the state for a snapshot's round.
 
-A request has one such read for each partition, and most of them find next to nothing. So each is
+A request has one such read for each group, and most of them find next to nothing. So each is
 one Deferred: coroutines would cost more than the reads.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -17,14 +17,16 @@ from kvtwist.core.state.range_changes import in_doubt, is_due
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, ScanRange
 from kvtwist.errors import KvtwistError, NotLeader
+from kvtwist.gather import all_of
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.partition import Partition
 from kvtwist.storage.engine import Engine
-from kvtwist.storage.states import scan_ends, scan_group
+from kvtwist.storage.states import items_end, scan_end, scan_group
 from kvtwist.storage.store import Store
 
 PAGES_PER_JOB_MAX = 32
+PAGES_PER_VIEW_MAX = 64
 
 
 class _RangeRead(Barrier):
@@ -49,13 +51,20 @@ class _RangeRead(Barrier):
 
 
 class PageRead(_RangeRead):
-    """`kvtwist.node.partitions.interface.Partitions.scan`."""
+    """A page of each of these *partitions*, which share a log. It fires with a list of them.
 
-    def __init__(self, replica: Partition, wanted: ScanRange, reader: PageReader) -> None:
-        super().__init__(replica)
-        self.wanted = wanted
+    :ivar is_atomic: whether they were all read from one view, which is so if they are small.
+    """
+
+    def __init__(
+        self, partitions: Sequence[Partition], ranges: Sequence[ScanRange], reader: PageReader
+    ) -> None:
+        super().__init__(partitions[0])
+        self._parts = [*zip(partitions, ranges, strict=True)]
         self._reader = reader
+        self._pages: list[ScanPage] = []
         self._has_advanced = False
+        self.is_atomic = False
 
     def found(self, record: FoundRecord | None) -> None:
         if self.replica.log.is_saved:
@@ -64,16 +73,38 @@ class PageRead(_RangeRead):
             saved = self.replica.log.applied_is_saved()
             saved.addCallbacks(lambda _: self._reader.add(self), self.end)
 
-    def was_read(self, page: ScanPage) -> None:
-        now_ms = self.replica.stamp_ms()
-        if self._has_advanced or not page.has_expired(now_ms):
-            self.end(page.found_at(now_ms))
+    def job(self) -> _Job:
+        """For the pages that it lacks."""
+        parts = self._parts[len(self._pages) :][:PAGES_PER_VIEW_MAX]
+        ends = [scan_end(each.stored_id, each.state.data_version, own) for each, own in parts]
+        if with_items := [each.stored_id for each, _ in parts if each.transactions.latest]:
+            ends.append(items_end(with_items[-1]))
+        return _Job([(each.stored_id, own) for each, own in parts], ends)
+
+    def was_read(self, pages: list[ScanPage]) -> None:
+        self.is_atomic = len(pages) == len(self._parts)
+        self._pages += pages
+        if len(self._pages) < len(self._parts):
+            self._reader.add(self)
             return
-        self._has_advanced = True
-        advancing = Deferred.fromCoroutine(self.replica.advance_time())
-        # It is read again, because an entry before the `Advance` may have been a touch.
-        advancing.addCallback(lambda done: self.found(None) if done else self.was_read(page))
-        advancing.addErrback(self.end)
+        timed = [(self._parts[at][0], page) for at, page in enumerate(self._pages)]
+        stamps = [each.stamp_ms() if page.has_ttls else 0 for each, page in timed]
+        late = [
+            each
+            for at, (each, page) in enumerate(timed)
+            if stamps[at] and page.has_expired(stamps[at])
+        ]
+        if late and not self._has_advanced:
+            self._has_advanced = True
+            Deferred.fromCoroutine(self._advance(late)).addErrback(self.end)
+        else:
+            self.end([page.found_at(stamps[at]) for at, page in enumerate(self._pages)])
+
+    async def _advance(self, late: list[Partition]) -> None:
+        """They are read again, because an entry before an `Advance` may have been a touch."""
+        await all_of([Deferred.fromCoroutine(each.advance_time()) for each in late])
+        self._pages.clear()
+        self.found(None)
 
 
 class Settling(_RangeRead):
@@ -117,11 +148,13 @@ def read_applied(replica: Partition, key: bytes) -> Deferred[FoundRecord | None]
 
 
 class _Job(NamedTuple):
-    """What the store's thread needs for a page."""
+    """What the store's thread needs for one view: the pages by stored id, and its ends."""
 
-    group: int
-    wanted: ScanRange
+    pages: Sequence[tuple[int, ScanRange]]
     ends: Sequence[bytes]
+
+
+_Results: TypeAlias = list[list[ScanPage] | Failure]
 
 
 class PageReader:
@@ -146,22 +179,25 @@ class PageReader:
 
     def _begin(self) -> None:
         reads: list[PageRead] = []
-        while self._waiting and len(reads) < PAGES_PER_JOB_MAX:
+        jobs: list[_Job] = []
+        page_count = 0
+        while self._waiting and page_count < PAGES_PER_JOB_MAX:
             read = self._waiting.popleft()
             if read.replica.log.stop_reason is not None:
                 read.lost(NotLeader("the replica has left this node"))  # its data may be gone
             elif not read.called:
                 reads.append(read)
+                jobs.append(read.job())
+                page_count += len(jobs[-1].pages)
         if not reads:
             self._trips -= 1
             return
         if self._waiting:
             self._begin_soon()
-        jobs = [_job(each.replica, each.wanted) for each in reads]
         self._store.read(lambda engine: _read_pages(engine, jobs)).addBoth(self._ended, reads)
 
-    def _ended(self, pages: list[ScanPage | Failure] | Failure, reads: list[PageRead]) -> None:
-        results = [pages] * len(reads) if isinstance(pages, Failure) else pages
+    def _ended(self, pages: _Results | Failure, reads: list[PageRead]) -> None:
+        results: _Results = [pages] * len(reads) if isinstance(pages, Failure) else pages
         self._waiting.extend(reads[len(results) :])
         self._trips -= 1
         if self._waiting:
@@ -173,26 +209,24 @@ class PageReader:
                 read.was_read(result)
 
 
-def _job(replica: Partition, wanted: ScanRange) -> _Job:
-    has_items = bool(replica.transactions.latest)
-    id = replica.stored_id
-    return _Job(id, wanted, scan_ends(id, replica.state.data_version, wanted, has_items))
-
-
-def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> list[ScanPage | Failure]:
+def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
     """The first of these pages, up to the work of a full one: other reads wait for the thread."""
-    pages: list[ScanPage | Failure] = []
+    results: _Results = []
     count = size_bytes = 0
-    for group, wanted, ends in jobs:
+    for job in jobs:
+        pages: list[ScanPage] = []
+        if results and len(job.pages) > 1 and 2 * count >= RECORDS_MAX:
+            break  # the next trip has room to read them from one view
         try:
-            with engine.view(*ends) as view:
-                page = scan_group(view, group, wanted)
+            with engine.view(*job.ends) as view:
+                for id, wanted in job.pages:
+                    pages.append(page := scan_group(view, id, wanted))
+                    count += len(page.records)
+                    size_bytes += sum([len(record[0]) for _, record in page.records])
+                    is_cut = page.next_key is not None and len(page.records) < wanted.records_max
+                    if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
+                        return [*results, pages]
         except KvtwistError as error:
-            return [*pages, Failure(error)]
-        pages.append(page)
-        count += len(page.records)
-        size_bytes += sum([len(record[0]) for _, record in page.records])
-        is_cut = page.next_key is not None and len(page.records) < wanted.records_max
-        if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
-            break
-    return pages
+            return [*results, Failure(error)]
+        results.append(pages)
+    return results

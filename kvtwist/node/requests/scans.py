@@ -5,16 +5,17 @@ A request has the next page of some partitions, so a node remembers nothing abou
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, ScanRange
 from kvtwist.errors import MalformedRequest
-from kvtwist.node.partitions.interface import Partitions, readable
+from kvtwist.node.partitions.interface import Partitions, SharedPages, readable
 from kvtwist.node.requests.page_answers import PageAnswer
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
@@ -22,7 +23,9 @@ from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.pages import (
     ANSWER_BYTES_MAX,
     ANSWER_RECORDS_MAX,
+    ATOMIC,
     Page,
+    answer_of,
     cut_range,
     page_of,
 )
@@ -73,21 +76,43 @@ class Scans:
             router.check_range(connection.principal.reading, max(numbers), each.start, each.end)
         count_until = router.seconds() + min((arguments["count_ms"] or 0) / 1000, COUNT_SECONDS_MAX)
 
-        def fitted(found: FoundPage, wanted: ScanRange) -> Page:
+        def fitted(found: FoundPage, at: int) -> Page:
             page = page_of(found, keys_only)
             if arguments["value_sizes"]:
                 page = page._replace(values=[b"%d" % len(each[0]) for _, each in found.records])
             if not page.keys or answer.has_room_for(page):
                 return page
-            first = wanted.bound_before(page.keys[0])
+            first = ranges[at].bound_before(page.keys[0])
             return Page(next_key=first, revision=page.revision, time_ms=page.time_ms)
 
         def read(at: int) -> Deferred[Page]:
             if arguments["count_ms"]:
                 return Deferred.fromCoroutine(self._count(numbers[at], ranges[at], count_until))
-            return self._read(numbers[at], ranges[at]).addCallback(fitted, ranges[at])
+            return self._read(numbers[at], ranges[at]).addCallback(fitted, at)
 
-        return router.with_deadline(answer.collect(read), ScanMany, router.deadline(arguments))
+        is_all = not arguments["count_ms"] and [*numbers] == [*range(len(numbers))]
+        shared = self._partitions.scan_shared(ranges) if is_all else None
+        if shared is None:
+            return router.with_deadline(answer.collect(read), ScanMany, router.deadline(arguments))
+        answering = shared.addBoth(self._answer_shared, answer, ranges, fitted)
+        return router.with_deadline(answering, ScanMany, router.deadline(arguments))
+
+    def _answer_shared(
+        self,
+        result: SharedPages | Failure,
+        answer: PageAnswer,
+        ranges: Sequence[ScanRange],
+        fitted: Callable[[FoundPage, int], Page],
+    ) -> Any:
+        def finish(at: int) -> Deferred[Page]:
+            page = result if isinstance(result, Failure) else result.pages[at]
+            return maybeDeferred(self._past_a_lock, page, at, ranges[at]).addCallback(fitted, at)
+
+        if isinstance(result, Failure) or any(each.next_key is not None for each in result.pages):
+            return answer.collect(finish)
+        pages = [fitted(each, at) for at, each in enumerate(result.pages)]
+        is_atomic = result.is_atomic and all(each.next_key is None for each in pages)
+        return answer_of(pages, ATOMIC * is_atomic)
 
     async def _count(self, number: int, wanted: ScanRange, end_seconds: float) -> Page:
         count = 0

@@ -148,7 +148,7 @@ class Plan:
 
 
 def draw(seed: int) -> Plan:
-    """Make the plan for *seed*. Half of all keep a group for each partition, as the default does."""
+    """Make the plan for *seed*. Half of all keep the default layout."""
     plan, random = _draw(seed), Random(f"layout {seed}")
     if random.random() < 0.5:
         return plan
