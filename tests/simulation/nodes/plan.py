@@ -158,6 +158,7 @@ def draw(seed: int) -> Plan:
         partitions=max(2, plan.partitions),
         groups=random.choice(("each", "one", "auto")),
         switch_seconds=random.choice((0.7, 1.5, 4.0)),
+        fault_seconds=plan.fault_seconds * random.choice((1, 4)),  # a switch needs all holders
     )
 
 

@@ -1,7 +1,7 @@
 """This simulator for `tests.simulation.campaign`."""
 
 from tests.simulation.campaign import Simulator
-from tests.simulation.nodes.mutants import MUTANTS
+from tests.simulation.nodes.layout_mutants import MUTANTS
 from tests.simulation.nodes.plan import draw
 from tests.simulation.nodes.simulation import Simulation
 
