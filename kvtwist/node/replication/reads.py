@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import count
+from itertools import count, islice
 
 from kvtwist.core.raft import Raft, ReadState
 from kvtwist.core.state.answers import Answer, Locked
@@ -197,8 +197,8 @@ class Reads:
         records, locks = state.records, state.machine.locks
         while self.confirmed and self.confirmed[0][0] <= applied_index:
             index, callbacks = self.confirmed[0]
-            if records.missing([callback.key for callback in callbacks]):
-                return self._missing_keys(records)
+            if missing := records.missing([callback.key for callback in callbacks]):
+                return self._with_later_keys(missing, records)
             self.confirmed.popleft()
             for callback in callbacks:
                 record = state.read(callback.key)
@@ -219,13 +219,13 @@ class Reads:
         else:
             callback.lost(error)
 
-    def _missing_keys(self, records: StoredRecords) -> tuple[bytes, ...]:
-        """The records that the next reads need, because each fetch is a trip to another thread."""
-        found: dict[bytes, None] = {}
-        for _, callbacks in self.confirmed:
-            found.update(dict.fromkeys(records.missing([each.key for each in callbacks])))
+    def _with_later_keys(self, missing: list[bytes], records: StoredRecords) -> tuple[bytes, ...]:
+        """Add the records that the next reads need: each fetch is a trip to another thread."""
+        found = dict.fromkeys(missing)
+        for _, callbacks in islice(self.confirmed, 1, None):
             if len(found) >= READS_PER_FETCH:
                 break
+            found.update(dict.fromkeys(records.missing([each.key for each in callbacks])))
         return tuple(found)
 
     def give_up(self, error: KvtwistError) -> None:

@@ -357,12 +357,14 @@ class CancelTests(LayoutCase):
         self.until(lambda: all(each.seal for each in self.maps()))
         self.run_for(0.5)
         self.assertTrue(self.map.seal)
-        writing = self.add_to_all()
+        writing, putting = self.add_to_all(), self.client.put(f"{{{A}}}other", "")
         self.assertEqual(self.values(), [0] * PARTITIONS)
         self.run_for(0.5)
         self.assertNoResult(writing)
+        self.assertNoResult(putting)
         self.until(lambda: not self.map.seal, 2)
         self.outcome(writing)
+        self.outcome(putting)
         cancelled = self.map
         self.assertFalse(cancelled.is_shared)
         held.clear()
@@ -466,6 +468,16 @@ class SharedTests(LayoutCase):
         self.run_for(1.1)
         items = self.result(Deferred.fromCoroutine(all_items(self.client.scan(snapshot=True))))
         self.assertEqual([each.key.decode() for each in items], [A])
+
+    def test_a_record_that_is_cached_meanwhile(self):
+        """The engine's cache changes on other threads."""
+        self.run_for(2)
+        leader, is_cold = self.leader(), iter([True])
+        self.cluster.go_cold(leader)
+        self.patch(self.cluster.disks[leader], "is_cold", lambda: next(is_cold, False))
+        reading = self.replicas(leader).partitions[1].read(B.encode())
+        self.run_for(0.02)
+        self.assertEqual(self.successResultOf(reading)[0], b"0")
 
     def test_a_waiting_read_wakes(self):
         waiting = self.client.wait(C, self.result(self.client.get(C)).version)

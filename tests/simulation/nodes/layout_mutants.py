@@ -197,7 +197,7 @@ def latest_stays(patch: Patch) -> None:
             latest = [state.transactions.latest for state, _ in partitions]
             answer = before(partitions, commit)
             for (state, _), each in zip(partitions, latest, strict=True):
-                state.transactions.latest = each or (state.transactions.latest and 1)
+                state.transactions.latest = each
             return answer
 
         return commit_jointly

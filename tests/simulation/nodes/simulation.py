@@ -419,6 +419,8 @@ class Simulation:
         scanning = Deferred.fromCoroutine(scan())
         if not self._run_until(lambda: scanning.called, RECOVERY_SECONDS):
             raise Violation("scans_end", "the last scan has not ended")
+        if isinstance(scanning.result, TwistedFailure):
+            raise Violation("scans_end", f"the last scan has failed: {scanning.result.value!r}")
         if not self._run_until(lambda: self.watcher.known == found, RECOVERY_SECONDS):
             known = self.watcher.known
             different = sorted(dict(known.items() ^ found.items()))
