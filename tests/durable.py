@@ -72,7 +72,8 @@ class DurableCluster(MemoryCluster):
         """Empty the node's caches, so that it reads each record from its disk."""
         self.disks[number].cold = 1.0
         for replica in replicas_of(self.nodes[number]).all().values():
-            forget(replica.applier.state.records)
+            for partition in replica.partitions:
+                forget(partition.state.records)
 
     def crash(self, number: int, kept: int = 0) -> None:
         """Kill a node. Of the batches that were not synced, its disk keeps the first *kept*."""

@@ -15,7 +15,9 @@ from tests.cluster import CLIENT_IP
 
 class HoldCase(AtomicReadCase):
     def held(self):
-        replicas = [each for number in (1, 2, 3) for each in self.replicas(number).all().values()]
+        replicas = [
+            each for number in (1, 2, 3) for each in self.replicas(number).partitions.values()
+        ]
         return [key for each in replicas for key in each.lock_queue.held]
 
     def read_under(self, writers, write, reads=2):
@@ -95,7 +97,7 @@ class WriterTests(HoldCase):
     def test_an_older_claim_ends_it(self):
         self.result(self.hold(self.a))
         [queue] = [
-            each.lock_queue for each in self.replicas().all().values() if each.lock_queue.held
+            each.lock_queue for each in self.replicas().partitions.values() if each.lock_queue.held
         ]
         turns = []
         queue.add(Claim({self.a: True}, 0, (0, 0), turns.append), 1)

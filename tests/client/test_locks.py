@@ -447,7 +447,7 @@ class HeldTests(LockCase):
 
         client = self.client_at("10.0.1.3", rate=0.95)
         for replicas in map(self.replicas, (1, 2, 3)):
-            timestamps = replicas.all()[group_of(0)]._timestamps
+            timestamps = replicas.partitions[0]._timestamps
             timestamps._seconds = partial(fast, timestamps._seconds)
         self.cluster.run(1.0)
         _, held = self.take(client)

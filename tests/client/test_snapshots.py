@@ -15,8 +15,8 @@ from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
 from kvtwist.wire import commands
 from kvtwist.wire.pages import range_arguments, ranges_of
@@ -414,7 +414,7 @@ class OldNodeTests(SnapshotCase):
         more = (b"p/z%d" % at for at in count())
         beside = (each for each in more if partition_of(each, 8) == partition_of(first, 8))
         self.result(self.writer.put_many(dict.fromkeys(islice(beside, 1100), "")))  # two pages
-        late, submit, read = [], Replica.submit_write, ScanPages.read
+        late, submit, read = [], Partition.submit_write, ScanPages.read
 
         def held_back(replica, command, callback):
             if isinstance(command, Resolve) and replica.group == group_of(number):
@@ -433,7 +433,7 @@ class OldNodeTests(SnapshotCase):
                 await commit(Put(second, ""), Delete(old))
             return await read(pages, seconds, arguments, bounds)
 
-        holding = self.patch(Replica, "submit_write", held_back)
+        holding = self.patch(Partition, "submit_write", held_back)
         self.patch(ScanPages, "read", lambda *arguments: start(between_pages(*arguments)))
         self.before_rounds(lambda: commit(Put(first, ""), Put(old, "")))
         self.assertEqual(self.snapshot().keys() & {old, first, second}, {first, second})

@@ -13,7 +13,7 @@ from kvtwist.client.updates import UpdateOne
 from kvtwist.client.user_functions import Elsewhere
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable, VersionMismatch
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from tests.client.test_forms import NodeCase
 from tests.recipes.case import RecipeCase, simulated, together
 
@@ -31,8 +31,8 @@ class RoundTests(RecipeCase):
     def setUp(self):
         super().setUp()
         self.result(self.kv.put("n", "0"))
-        self.entries, submit = [], Replica.submit_write
-        self.patch(Replica, "submit_write", lambda *a: self.entries.append(a[1]) or submit(*a))
+        self.entries, submit = [], Partition.submit_write
+        self.patch(Partition, "submit_write", lambda *a: self.entries.append(a[1]) or submit(*a))
 
     def tearDown(self):
         self.cluster.run(0.1)

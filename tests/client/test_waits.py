@@ -57,7 +57,7 @@ class WaitCase(SynchronousTestCase):
         if isinstance(partitions, MemoryPartitions):
             parked = partitions.partition(0).parked_reads
         else:
-            parked = replicas_of(self.cluster.nodes[number]).all()[group_of(0)].parked_reads
+            parked = replicas_of(self.cluster.nodes[number]).partitions[0].parked_reads
         return sum(map(len, parked.by_key.values()))
 
     def count_requests(self) -> list[str]:

@@ -72,7 +72,7 @@ class BusySalvageTests(TransferCase):
         for _ in range(25):
             self.cluster.run(0.0137)
             with_intents += any(
-                each.transactions.intents for each in self.replicas().all().values()
+                each.transactions.intents for each in self.replicas().partitions.values()
             )
             found = SalvageCase.salvage(self, *[SalvageCase.disk(self, at) for at in (1, 2, 3)])
             self.assertEqual((self.total(), found.in_doubt), (100 * len(ACCOUNTS), []))

@@ -191,7 +191,7 @@ class RestoreTests(RestoreCase):
         """The sessions of the old cluster are not restored."""
         partition = partition_of(b"key-1", 16)
         owner = self.cluster.nodes[1].cluster.founded().owner(partition).name
-        replica = self.replicas(int(owner[-1])).replica(group_of(partition))
+        replica = self.replicas(int(owner[-1])).partition(partition)
         opened = self.result(replica.propose(lambda stamp_ms: OpenSession(stamp_ms, 1, 60_000)))
         self.result(self.begin_backup())
         kept = [each.id for each in self.read_back()[partition].sessions.freeze()]
@@ -212,7 +212,7 @@ class RestoreTests(RestoreCase):
         cluster.found()
         cluster.network.result_of(cluster.client().put("key-1", "again"))
         replicas: Any = partitions_of(cluster.nodes[1])
-        machine = replicas.replicas.replica(group_of(partition)).applier.state.machine
+        machine = replicas.replicas.partition(partition).machine
         self.assertTrue(before <= machine.log_time_ms <= before + 20_000, machine.log_time_ms)
 
     def test_a_backup_of_a_restored_cluster(self) -> None:
@@ -263,9 +263,7 @@ class VersionTests(RestoreCase):
         self.cluster.run(2.0)
         group = group_of(partition_of(b"key-1", 16))
         for number in (1, 2, 3):
-            self.assertEqual(
-                self.replicas(number).replica(group).applier.state.machine.revision, version
-            )
+            self.assertEqual(self.replicas(number).replica(group).partitions[0].revision, version)
 
     def test_an_old_cursor(self) -> None:
         """A watch cannot go on from a cursor of the old cluster."""

@@ -161,14 +161,16 @@ class MutantTests(AtomicReadCase):
             return reading
 
         self.patch(Participants, "prepare", late)
-        self.assert_finds(schedule, partitions, "_moment", lambda replica, _: replica.applied_index)
+        self.assert_finds(
+            schedule, partitions, "_moment", lambda replica, _: replica.log.applied_index
+        )
 
     def test_one_round_passes_a_later_intent(self):
         def schedule(a, b):
             answer, group = Reads.answer, group_of(partition_of(b, self.partitions))
 
-            def not_in_b(reads, state):
-                return None if reads._group == group else answer(reads, state)
+            def not_in_b(reads, *rest):
+                return None if reads._rounds._group == group else answer(reads, *rest)
 
             slow_disk = self.patch(Reads, "answer", not_in_b)
             reading = self.begin_read(b, b + b"2")
@@ -180,7 +182,9 @@ class MutantTests(AtomicReadCase):
             return reading
 
         self.resolve_late()
-        self.assert_finds(schedule, partitions, "_moment", lambda replica, _: replica.applied_index)
+        self.assert_finds(
+            schedule, partitions, "_moment", lambda replica, _: replica.log.applied_index
+        )
 
     def test_one_round_of_two_states(self):
         def schedule(a, b):

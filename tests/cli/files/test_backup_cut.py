@@ -401,8 +401,8 @@ class LostNodeTests(TransferCase):
         apply, is_lagging = Applier.apply, [True]
 
         def until_resolve(applier):
-            entries = applier._to_apply
-            if applier._raft.leader == applier._raft.replica or not is_lagging:
+            entries, raft = applier._to_apply, applier._log.raft
+            if raft.leader == raft.replica or not is_lagging:
                 return apply(applier)
             ready = [*takewhile(lambda each: not isinstance(each[1], Resolve), entries)]
             applier._to_apply = deque(ready)

@@ -132,10 +132,10 @@ class GateTests(VersionCase):
         """Returns the answer of the leader, or its error."""
         replicas = (replicas_of(node).all()[2] for node in self.cluster.nodes.values())
         (leader,) = (each for each in replicas if each.leads)
-        write = commands.Write(1, leader.generation, commands.NO_SESSION, 0, 0, (operation,))
+        write = commands.Write(1, leader.log.generation, commands.NO_SESSION, 0, 0, (operation,))
         before = leader.raft.last_index
         try:
-            return self.result(leader.propose(lambda _: write))
+            return self.result(leader.partitions[0].propose(lambda _: write))
         except KvtwistError as error:
             self.assertEqual(leader.raft.last_index, before)
             return error
@@ -157,7 +157,7 @@ class GateTests(VersionCase):
         self.assertNotIsInstance(self.propose(touch), KvtwistError)
 
     def test_everything_has_a_version(self) -> None:
-        kinds = {commands.SinglePut, *get_args(commands.Command), *get_args(operations.Operation)}
+        kinds = {*get_args(commands.Logged), *get_args(operations.Operation)}
         self.assertEqual(SINCE.keys(), kinds)
 
     def test_features(self) -> None:

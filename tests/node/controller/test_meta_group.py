@@ -120,7 +120,7 @@ class TopologyRecordTests(MetaCase):
         cluster = self.cluster(1)
         cluster.run(2.0)
         controller: Any = controller_of(cluster.nodes[1])
-        replica, first = self.replica(cluster, 1), cluster.nodes[1].cluster.founded()
+        replica, first = self.replica(cluster, 1).partitions[0], cluster.nodes[1].cluster.founded()
         for groups in (77, 88):
             changed = replace(first, next_group=groups)
             replica.propose(controller._meta_group._write_command(replica, changed, first.epoch))
@@ -183,16 +183,16 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=5)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=6)))
         leader = self.leader(cluster)
         self.result(
             cluster,
-            leader.propose(lambda stamp: Write(stamp, 1, NO_SESSION, 0, 0, (put,))),
+            leader.partitions[0].propose(lambda stamp: Write(stamp, 1, NO_SESSION, 0, 0, (put,))),
         )
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 5, and this release knows 4: use a later kvtwist", str(error))
+            self.assertIn("version 6, and this release knows 5: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):

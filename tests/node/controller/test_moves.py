@@ -145,7 +145,9 @@ class MoveTests(MoveCase):
         """A stock AMP program does not know the generation of a partition. It sees no error when
         the generation changes just before its write."""
         owner = int(self.row().owner[-1])
-        change = self.replica(self.row().owner).propose(lambda ms: SetGeneration(ms, 1, 2))
+        change = (
+            self.replica(self.row().owner).partitions[0].propose(lambda ms: SetGeneration(ms, 1, 2))
+        )
         write = {"key": b"key-1", "value": b"new"}
         address = self.cluster.addresses[owner - 1]
         written = self.client.ask(address, commands.Put, write, 5.0)
@@ -197,11 +199,13 @@ class MoveTests(MoveCase):
         for generation in (2, 4):
             work.look([(replace(row, generation=generation), leader)])
             work.tick()
-        done = leader.propose(
-            lambda stamp_ms: Write(stamp_ms, leader.generation, NO_SESSION, 0, 0, (Put(b"k", b""),))
+        done = leader.partitions[0].propose(
+            lambda stamp_ms: Write(
+                stamp_ms, leader.log.generation, NO_SESSION, 0, 0, (Put(b"k", b""),)
+            )
         )
         self.assertIsInstance(self.result(done), Written)
-        self.assertEqual(leader.applied_generation, 4)
+        self.assertEqual(leader.log.applied_generation, 4)
 
     def test_an_idle_partition(self) -> None:
         """A quiescent group moves, too."""

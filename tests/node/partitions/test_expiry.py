@@ -121,8 +121,9 @@ class SessionTests(DurableCase):
         """The number of sessions on each node."""
         return {
             number: sum(
-                replica.applier.state.machine.session_count
+                partition.machine.session_count
                 for replica in self.replicas(number).all().values()
+                for partition in replica.partitions
             )
             for number in self.cluster.nodes
         }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Any
 from unittest import mock
@@ -17,11 +18,24 @@ from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.errors import DiskFull, ManyFailed, TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import RECORD_BYTES
+from kvtwist.node.replication.group_log import GroupLog
 from kvtwist.node.replication.proposals import LogTimestamps
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 from tests.inside import partitions_of
 from tests.wire.properties import examples
+
+
+def timestamps_of(raft: mock.Mock, seconds: Callable[[], float]) -> LogTimestamps:
+    """Those of a partition that has the log of *raft* to itself."""
+    raft.log.first_index, raft.log.last_index = 1, raft.last_index
+    log = GroupLog(group_of(0), 1, raft, mock.Mock(), 1, lambda: None, lambda _: None)
+
+    def has_unapplied() -> bool:
+        log.applied_index, raft.log.last_index = raft.applied_index, raft.last_index
+        return log.has_unapplied(0)
+
+    return LogTimestamps(raft, seconds, has_unapplied)
 
 
 class LogTimestampsTests(SynchronousTestCase):
@@ -31,7 +45,7 @@ class LogTimestampsTests(SynchronousTestCase):
         self.raft = mock.Mock(term=1, leader=2, applied_index=7, last_index=7)
         self.raft.log.entries.return_value = ()
         self.now = 1000.0
-        self.timestamps = LogTimestamps(self.raft, lambda: self.now)
+        self.timestamps = timestamps_of(self.raft, lambda: self.now)
 
     def wait(self, seconds: int, log_time_ms: int) -> None:
         for _ in range(seconds):
@@ -90,7 +104,7 @@ class LogTimeTests(SynchronousTestCase):
         rafts = [mock.Mock(term=1, leader=1, applied_index=0, last_index=0) for _ in range(3)]
         for raft in rafts:
             raft.log.entries = lambda first, last: [entry] * (last - first + 1)
-        replicas = [LogTimestamps(raft, lambda: now) for raft in rafts]
+        replicas = [timestamps_of(raft, lambda: now) for raft in rafts]
         log: list[int] = []  # the log time after each entry
         least_ms = inf  # how far log time is ahead of the clock, after the entry with the least
 
@@ -156,7 +170,7 @@ class ReplicatedTests(DurableCase):
         behind, so the clock alone must not decide."""
         self.write(ttl_seconds=0.5)
         self.cluster.run(0.51)
-        replica = self.replicas(self.leader()).all()[group_of(0)]
+        replica = self.replicas(self.leader()).partitions[0]
         expires_at_ms = replica.next_expiry_ms()
         assert expires_at_ms is not None
         self.assertLess(replica.applied_ms, expires_at_ms, "log time has stood still")

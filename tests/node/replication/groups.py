@@ -198,7 +198,7 @@ class GroupNode:
         last, seconds = raft.last_index, self.host.seconds
         logs_bytes = self.replicas.catch_up_logs_bytes
         replica = Replica(
-            group, raft, state, last, seconds, changed, self._send, self._wanted, logs_bytes
+            group, raft, [state], last, seconds, changed, self._send, self._wanted, logs_bytes
         )
         changed(replica)
         return replica
@@ -304,18 +304,18 @@ class Group:
     def propose(self, command: Callable[[int], Command], group: int = 2) -> Any:
         """Propose a command, and return its answer."""
         replica = self.replica(self.leader(group), group)
-        return self.network.result_of(replica.propose(command))
+        return self.network.result_of(replica.partitions[0].propose(command))
 
     def put(self, *pairs: tuple[bytes, bytes], group: int = 2) -> None:
         """Write the pairs at the same time, each in an entry of its own."""
         replica = self.replica(self.leader(group), group)
-        answers = [replica.propose(partial(_put, key, value)) for key, value in pairs]
+        answers = [replica.partitions[0].propose(partial(_put, key, value)) for key, value in pairs]
         for answer in answers:
             self.network.result_of(answer)
 
     def get(self, number: int, key: bytes, group: int = 2) -> bytes | None:
         """The answer of one replica to a linearizable read."""
-        record = self.network.result_of(self.replica(number, group).read(key))
+        record = self.network.result_of(self.replica(number, group).partitions[0].read(key))
         return None if record is None else bytes(record[0])
 
     def digest(self, number: int, group: int = 2) -> tuple[int, bytes]:

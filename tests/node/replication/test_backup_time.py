@@ -29,9 +29,9 @@ class BackupTimeTests(DurableCase):
 
     def test_it_is_that_of_the_request(self):
         """The backup may lack later renewals, so at a later time a held lock could be expired."""
-        asked_ms = self.replica.stamp_ms()
+        asked_ms = self.replica.partitions[0].stamp_ms()
         self.assertEqual(self.time_of(self.open()), asked_ms)
-        self.assertGreater(self.replica.stamp_ms(), asked_ms)
+        self.assertGreater(self.replica.partitions[0].stamp_ms(), asked_ms)
 
     def test_the_clock_of_an_earlier_term_does_not_count(self):
         disk, open_partition = Deferred(), raft_partitions.open_partition

@@ -49,9 +49,11 @@ class GenerationTests(SynchronousTestCase):
         for generation in (2, 3):
             reconfiguration.look([(replace(ROW, generation=generation), replica)])
             reconfiguration.tick()
-            self.assertEqual((replica.applied_generation, replica.generation), (1, generation))
+            self.assertEqual(
+                (replica.log.applied_generation, replica.log.generation), (1, generation)
+            )
         group.run(1.0)
-        self.assertEqual((replica.applied_generation, replica.generation), (3, 3))
+        self.assertEqual((replica.log.applied_generation, replica.log.generation), (3, 3))
 
     def test_old_map(self) -> None:
         """A leader with an older map than its group changes nothing (M4)."""
@@ -96,10 +98,10 @@ class GenerationTests(SynchronousTestCase):
             Entry(last + at, term, EntryKind.DATA, data) for at, data in enumerate(changes, start=1)
         )
         replica.step(AppendRequest(leader, follower, term, last, before, entries, last))
-        self.assertEqual(replica.generation, 3)
+        self.assertEqual(replica.log.generation, 3)
         later = (Entry(last + 2, term + 1, EntryKind.NOOP),)
         replica.step(AppendRequest(other, follower, term + 1, last + 1, term, later, last))
-        self.assertEqual((replica.applied_generation, replica.generation), (1, 2))
+        self.assertEqual((replica.log.applied_generation, replica.log.generation), (1, 2))
 
     def test_a_late_append(self) -> None:
         """A duplicate or an old leader's message hides no later change in the log."""
@@ -112,4 +114,4 @@ class GenerationTests(SynchronousTestCase):
         replica.step(AppendRequest(2, 3, term + 1, last, term, entries, last))
         for sender, its_term in (2, term + 1), (1, term):
             replica.step(AppendRequest(sender, 3, its_term, last, term, entries[:1], last))
-            self.assertEqual(replica.generation, 3)
+            self.assertEqual(replica.log.generation, 3)

@@ -59,7 +59,7 @@ class OrderTests(SynchronousTestCase):
         other entry."""
         self.group.cuts |= {(1, 2), (1, 3)}
         last, term = self.leader.raft.last_index, self.leader.raft.term
-        lost = self.leader.propose(lambda stamp_ms: write(b"lost", stamp_ms))
+        lost = self.leader.partitions[0].propose(lambda stamp_ms: write(b"lost", stamp_ms))
         other = Entry(last + 1, term + 1, EntryKind.DATA, encode(write(b"other")))
         self.leader.step(AppendRequest(2, 1, term + 1, last, term, (other,), other.index))
         self.group.run_until(lambda: self.leader.applied_index == other.index)
@@ -75,7 +75,7 @@ class ReelectionTests(SynchronousTestCase):
         group = Group()
         old = group.replica(1)
         group.cuts = {(1, 2), (1, 3), (2, 1), (3, 1)}
-        lost = [old.propose(partial(write, b"lost")) for _ in range(30)]
+        lost = [old.partitions[0].propose(partial(write, b"lost")) for _ in range(30)]
         group.run(4.0)
         group.put(*[(b"k", b"other")] * entries)
         group.run(1.0)
@@ -104,12 +104,12 @@ class LoneReplicaTests(SynchronousTestCase):
         replica, disk, store = group.replica(1), group.disks[1], group.nodes[1].store
         disk.cold = 1.0
         slow = self.patch(store._reader, "takes_seconds", lambda: 0.5)
-        durable = replica.propose(partial(write, b"durable"))
+        durable = replica.partitions[0].propose(partial(write, b"durable"))
         group.run(0.1)
         slow.restore()
         disk.trouble = full()
         failing = store.write(Batch(), at_once=True)
-        replica.propose(partial(write, b"refused")).addErrback(lambda _: None)
+        replica.partitions[0].propose(partial(write, b"refused")).addErrback(lambda _: None)
         group.run(0.1)
         self.failureResultOf(failing)
         disk.trouble = None

@@ -31,6 +31,7 @@ from kvtwist.errors import (
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication import proposals
 from kvtwist.node.replication.batches import BatchReceipt
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.replica import Replica
 from kvtwist.service import Node
@@ -126,7 +127,7 @@ class ReplicationCase(DurableCase):
             lambda stamp_ms: SinglePut(stamp_ms, 1, NO_SESSION, 0, 0, key.encode(), value, 0)
         )
 
-    def leading_replica(self, number: int, key: str) -> Replica:
+    def leading_replica(self, number: int, key: str) -> Partition:
         """The node's replica, which must be the leader.
 
         :raises NotLeader: when it is not.
@@ -395,7 +396,7 @@ class FiveTests(CutTests):
         if not replica.leads:
             return False
         outcome: list[Any] = []
-        replica.read(b"x").addBoth(outcome.append)
+        replica.partitions[0].read(b"x").addBoth(outcome.append)
         self.cluster.run(0.5)
         return outcome == [None]
 

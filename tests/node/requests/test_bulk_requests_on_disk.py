@@ -17,7 +17,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from kvtwist.wire.amp.boxes import ERROR_CODE
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.error_codec import unpack_error
@@ -64,15 +64,17 @@ class ManyTests(SynchronousTestCase):
         are done, and a late answer changes nothing."""
         self.put_many()
         late: list[WriteCallback] = []
-        submit_write = Replica.submit_write
+        submit_write = Partition.submit_write
 
-        def keep(replica: Replica, entry: SinglePut, writer: WriteCallback) -> KvtwistError | None:
+        def keep(
+            replica: Partition, entry: SinglePut, writer: WriteCallback
+        ) -> KvtwistError | None:
             if entry.key != b"c":
                 return submit_write(replica, entry, writer)
             late.append(writer)
             return None
 
-        with mock.patch.object(Replica, "submit_write", keep):
+        with mock.patch.object(Partition, "submit_write", keep):
             answer = self.put_many(1.2, b"new")
         (writer,) = late
         writer.applied(Written((Changed(99),)))
@@ -85,10 +87,10 @@ class ManyTests(SynchronousTestCase):
         self.put_many()
         connected_client: list[ReadCallback] = []
 
-        def keep(_: Replica, reader: ReadCallback) -> None:
+        def keep(_: Partition, reader: ReadCallback) -> None:
             connected_client.append(reader)
 
-        with mock.patch.object(Replica, "submit_read", keep):
+        with mock.patch.object(Partition, "submit_read", keep):
             answer = self.get_many(1.2)
         for reader in connected_client:
             reader.found(None)
@@ -99,17 +101,17 @@ class ManyTests(SynchronousTestCase):
         """A refused key is retried until the deadline. The other keys are written once."""
         versions = self.put_many()["versions"]
         refusals = [Overloaded("for a test", setting="uncommitted_bytes_max")] * 2
-        submit_write = Replica.submit_write
+        submit_write = Partition.submit_write
 
         def refuse(
-            replica: Replica, entry: SinglePut, writer: WriteCallback
+            replica: Partition, entry: SinglePut, writer: WriteCallback
         ) -> KvtwistError | None:
             if entry.key == b"c" and refusals:
                 return refusals.pop()
             return submit_write(replica, entry, writer)
 
         before = self.revisions()
-        with mock.patch.object(Replica, "submit_write", refuse):
+        with mock.patch.object(Partition, "submit_write", refuse):
             answer = self.put_many(0.9, b"new")
         self.assertIsNone(answer["errors"])
         self.assertEqual(self.revisions() - before, len(KEYS))
@@ -126,17 +128,17 @@ class ManyTests(SynchronousTestCase):
 
     def revisions(self) -> int:
         """The sum of the revisions of all partitions."""
-        replicas = self.node.partitions.replicas.all()
+        replicas = self.node.partitions.replicas.partitions
         return sum(replica.revision for replica in replicas.values())
 
     def test_an_invalid_answer(self) -> None:
         """An invalid answer of the state machine is an error of that key only."""
         self.put_many()
 
-        def odd(_: Replica, __: SinglePut, writer: WriteCallback) -> None:
+        def odd(_: Partition, __: SinglePut, writer: WriteCallback) -> None:
             writer.applied(Written(()))
 
-        with mock.patch.object(Replica, "submit_write", odd):
+        with mock.patch.object(Partition, "submit_write", odd):
             answer = self.put_many(0.5, b"new")
         self.assertEqual([*answer["versions"]], [0] * len(KEYS))
         self.assertTrue(all(answer["errors"]))

@@ -17,9 +17,9 @@ from kvtwist.core.state.commands import OpenSession
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.errors import DiskFull, KvtwistError
 from kvtwist.node.replication.applier import COMMANDS_PER_FETCH
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.reads import READS_PER_FETCH
-from kvtwist.node.replication.replica import Replica
 from kvtwist.storage.layout import ENTRY
 from kvtwist.wire.amp.boxes import ANSWER, ERROR_CODE, VALUE_BYTES_MAX, Box
 from kvtwist.wire.request_id import pack_request_id
@@ -73,8 +73,8 @@ class RequestClient:
         assert isinstance(partitions, RaftPartitions)
         return partitions
 
-    def replica_of(self, key: bytes) -> Replica:
-        """The first node's replica of the key's group."""
+    def replica_of(self, key: bytes) -> Partition:
+        """The first node's replica of the key's partition."""
         number = self.router.partition_for(ANY_CALLER.reading, key, None)
         return self.partitions.leading_replica(number)
 
@@ -145,9 +145,9 @@ class SameAnswersTests(SynchronousTestCase):
             node.send(*[request(b"%04d" % at, b"a%d" % at, value) for at in range(count)])
             node.answers()
             replica = node.replica_of(b"a1")
-            context = next(replica._reads._contexts)
+            context = next(replica.log.rounds._contexts)
             node.send(*[request(b"%04d" % at, b"a%d" % at, None) for at in range(count)])
-            self.assertEqual(next(replica._reads._contexts), context + 2, "one round for all")
+            self.assertEqual(next(replica.log.rounds._contexts), context + 2, "one round for all")
             found = [box.get(b"value") for box in node.answers()]
             self.assertEqual(found, [value] * count)
 
@@ -158,8 +158,8 @@ class SameAnswersTests(SynchronousTestCase):
         node.send(*puts)
         node.answers()
         node.cluster.go_cold(1)
-        replica = node.replica_of(b"a")
-        with mock.patch.object(replica.applier, "fetch", wraps=replica.applier.fetch) as fetch:
+        applier = node.partitions.replicas.replica(node.replica_of(b"a").group).applier
+        with mock.patch.object(applier, "fetch", wraps=applier.fetch) as fetch:
             node.send(*puts)
             self.assertEqual(len(node.answers()), len(puts))
         self.assertEqual([len(call.args[1].keys) for call in fetch.mock_calls], [len(puts)])
@@ -189,11 +189,11 @@ class SameAnswersTests(SynchronousTestCase):
         replica = node.replica_of(b"a")
         first, second = FakeReadCallback(b"a"), FakeReadCallback(b"a")
         replica.submit_read(first)
-        (waiting,) = [*replica._reads._unconfirmed]
+        (waiting,) = [*replica.log.rounds._unconfirmed]
         node.cluster.run(1e-6)
         replica.submit_read(second)
-        self.assertNotIn(waiting, replica._reads._unconfirmed)
-        self.assertEqual(len(replica._reads._unconfirmed), 1)
+        self.assertNotIn(waiting, replica.log.rounds._unconfirmed)
+        self.assertEqual(len(replica.log.rounds._unconfirmed), 1)
         node.cluster.run(0.1)
         self.assertEqual((len(first.told), len(second.told)), (1, 1))
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.scan import ScanRange
-from kvtwist.errors import NotLeader
+from kvtwist.errors import NotLeader, Unavailable
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.range_reads import PAGES_PER_JOB_MAX
 from tests.durable import DurableCase
@@ -19,8 +18,7 @@ class QueueTests(DurableCase):
         self.patch(partitions._store._reader, "takes_seconds", lambda: 0.2)
         pages = [partitions.scan(0, wanted) for _ in range(1000)]
         self.cluster.run(0.1)
-        others = {id: each for id, each in self.replicas().all().items() if id != group_of(0)}
-        self.patch(self.replicas(), "all", lambda: others)
+        self.patch(self.replicas().partition(0).log, "stop_reason", Unavailable("it has moved"))
         self.cluster.run(1.0)
         for page in pages[PAGES_AT_ONCE * PAGES_PER_JOB_MAX :]:
             self.failureResultOf(page, NotLeader)

@@ -27,12 +27,13 @@ from kvtwist.node.partitions import reader
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.partitions.reader import DURATION_SECONDS_MAX, PIECE_BYTES_MAX
 from kvtwist.node.replication import applier, compaction
+from kvtwist.node.replication.replica import Replica
 from kvtwist.node.snapshots import receiver, sender
 from kvtwist.node.snapshots.receiver import IDLE_SECONDS_MAX, INCOMING_MAX
 from kvtwist.node.snapshots.sender import OUTGOING_MAX
 from kvtwist.storage.engine import Batch
+from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.layout import RECORD
-from kvtwist.storage.snapshots import SnapshotWriter
 from kvtwist.storage.snapshots import read_snapshot as snapshot_of
 from kvtwist.storage.store import StoreCondition
 from kvtwist.wire import commands
@@ -48,6 +49,13 @@ SEEDS = seeds(4)
 
 def _delete(key: bytes, stamp_ms: int) -> Write:
     return Write(stamp_ms, GENERATION, 0, 0, 0, (Delete(key),))
+
+
+def _add_confirmed(replica: Replica, index: int, reader: DeferredReader) -> None:
+    """As if a majority had confirmed this read at *index*."""
+    reads = replica.partitions[0].reads
+    reads.confirmed.append((index, [reader]))
+    replica.log.rounds.active[reads] = None
 
 
 class SnapshotCase(SynchronousTestCase):
@@ -99,7 +107,7 @@ class SnapshotCase(SynchronousTestCase):
             digests = {number: self.group.digest(number, group) for number in numbers}
             self.assertEqual(len(set(digests.values())), 1, digests)
             for number in numbers:
-                generation = self.group.replica(number, group).data_version
+                generation = self.group.replica(number, group).data_versions[0]
                 left = generations(self.group.nodes[number].directory.engine, group)
                 self.assertLessEqual(left, {generation})
         for number in numbers:
@@ -138,7 +146,7 @@ class CatchUpTests(SnapshotCase):
         keys = [b"changed", b"removed", b"written again"]
         self.group.put(*[(key, b"before") for key in keys])
         self.group.run(0.5)
-        records = self.group.replica(3).applier.state.records
+        records = self.group.replica(3).partitions[0].state.records
         self.assertEqual(records.missing(keys), [])
         records.forget_fetched()
         self.group.cuts |= {(3, other) for other in (1, 2)} | {(other, 3) for other in (1, 2)}
@@ -150,7 +158,7 @@ class CatchUpTests(SnapshotCase):
         self.group.cuts.clear()
         self.group.run(3.0)
         self.assertGreater(len(self.group.pieces(to=3)), 1)
-        self.assertIsNot(self.group.replica(3).applier.state.records, records)
+        self.assertIsNot(self.group.replica(3).partitions[0].state.records, records)
         self.assertTrue(self.group.replica(self.group.leader()).hand_over(3))
         self.group.run(1.0)
         self.assertEqual(self.group.leader(), 3)
@@ -213,11 +221,11 @@ class CatchUpTests(SnapshotCase):
         self.group.start(3)
         self.group.run_until(lambda: self.log_begin(3) > 0)
         self.group.run_until(lambda: not self.group.replica(3).is_installing)
-        generation = self.group.replica(3).data_version
+        generation = self.group.replica(3).data_versions[0]
         self.group.crash(3)
         sent = len(self.group.pieces())
         self.group.start(3)
-        self.assertEqual(self.group.replica(3).data_version, generation)
+        self.assertEqual(self.group.replica(3).data_versions[0], generation)
         self.group.run(3.0)
         self.assertEqual(len(self.group.pieces()), sent)
         self.assertEqual(self.group.get(3, b"key-59"), b"59" * 20)
@@ -232,10 +240,10 @@ class CatchUpTests(SnapshotCase):
         self.group.start(3)
         self.group.run_until(lambda: self.group.replica(3)._snapshot_install.is_switching)
         early = DeferredReader(b"before")
-        self.group.replica(3)._reads.confirmed.append((0, [early]))
+        _add_confirmed(self.group.replica(3), 0, early)
         self.assertIsNone(self.group.replica(3).applier.apply())  # it loads only what is durable
         self.assertNoResult(early)
-        read = self.group.replica(3).read(b"key-59")
+        read = self.group.replica(3).partitions[0].read(b"key-59")
         seen: list[Any] = []
         read.addBoth(seen.append)
         self.group.run(0.001)
@@ -286,7 +294,7 @@ class CrashTests(SnapshotCase):
     def on_disk(self) -> tuple[int, int, bytes]:
         """What node 3 has on its disk: data version, index and digest. Nothing else may be left."""
         node = self.group.start(3)
-        generation = self.group.replica(3).data_version
+        generation = self.group.replica(3).data_versions[0]
         self.assertLessEqual(generations(node.directory.engine), {generation})
         found = generation, *self.group.digest(3)
         self.group.crash(3)
@@ -679,7 +687,7 @@ class TransferTests(SnapshotCase):
         """R13: a replica that has all entries of a snapshot refuses it. The leader learns how far
         the replica is."""
         self.pour(self.offer(), self.stream)
-        generation = self.group.replica(3).data_version
+        generation = self.group.replica(3).data_versions[0]
         said: list[Any] = []
         self.group.replica(3)._send = lambda group, message: said.append(message)
         self.assertEqual(self.offer(), 0)
@@ -689,7 +697,7 @@ class TransferTests(SnapshotCase):
         self.assertEqual(self.offer(index=self.index + 9), 0)
         self.group.run(0.1)
         self.assertEqual((said[-1].to, said[-1].term), (1, self.term + 1))
-        self.assertEqual(self.group.replica(3).data_version, generation)
+        self.assertEqual(self.group.replica(3).data_versions[0], generation)
 
     def append(self, last: int) -> None:
         """Give the replica committed entries from its leader, up to *last*."""
@@ -739,9 +747,7 @@ class TransferTests(SnapshotCase):
         done.addBoth(ended.append)
         install = replica.install
 
-        def install_and_hang_up(
-            message: InstallSnapshot, incoming: SnapshotWriter
-        ) -> Deferred[bool]:
+        def install_and_hang_up(message: InstallSnapshot, incoming: GroupWriter) -> Deferred[bool]:
             self.node.host.callLater(0, done.cancel)
             return install(message, incoming)
 
@@ -787,7 +793,7 @@ class TransferTests(SnapshotCase):
         self.group.run(5.0)
         self.assertEqual(ended, [{}])
         self.assertEqual(replica.applied_index, self.index + 3)
-        keys = [key for key, _ in replica.applier.state.records.items()]
+        keys = [key for key, _ in replica.partitions[0].state.records.items()]
         self.assertEqual(sum(key.endswith(b"other-%d" % (self.index + 1)) for key in keys), 1)
         self.assertEqual(sum(b"other" in key for key in keys), 3)
         self.assertEqual(replica.key_count, len(keys))
@@ -795,7 +801,7 @@ class TransferTests(SnapshotCase):
     def go_cold(self) -> None:
         """Empty the caches, so that the node reads each record from its disk."""
         self.group.disks[3].cold = 1.0
-        forget(self.group.replica(3).applier.state.records)
+        forget(self.group.replica(3).partitions[0].state.records)
 
     def begin_last(self, transfer: int) -> list[Any]:
         """Send all pieces, and wait for all but the last one. Returns the pending answer to
@@ -828,11 +834,11 @@ class TransferTests(SnapshotCase):
         slow.takes_seconds = lambda: 0.5
         ended = self.begin_piece(transfer)
         self.group.run(0.6)
-        replica._reads.confirmed.append((3, [reader]))
+        _add_confirmed(replica, 3, reader)
         replica._on_change(replica)
         self.group.run(0.2)
         self.assertIn(GROUP, {each.group for each in self.node.replicas._fetching})
-        self.assertEqual(replica.data_version, 1)
+        self.assertEqual(replica.data_versions[0], 1)
         self.group.run_until(lambda: bool(ended))
         record = self.group.network.result_of(reader)
         self.assertEqual(bytes(record[0]), b"1")
@@ -896,9 +902,7 @@ class TransferTests(SnapshotCase):
         replica = self.group.replica(3)
         install, base = replica.install, replica.raft.describe(0)
 
-        def install_and_change(
-            message: InstallSnapshot, incoming: SnapshotWriter
-        ) -> Deferred[bool]:
+        def install_and_change(message: InstallSnapshot, incoming: GroupWriter) -> Deferred[bool]:
             replica.applier.unsaved_bytes, replica._persistence._log_start = 1, base
             self.node.replicas._unsaved[GROUP] = replica
             return install(message, incoming)
@@ -1044,8 +1048,10 @@ class ViewTests(SnapshotCase):
         self.send()
         disk = self.group.disks[1]
         disk.trouble = DiskFull("the disk is full")
-        answer = self.group.replica(1).propose(
-            lambda stamp: Write(stamp, GENERATION, 0, 0, 0, (Increment(b"n", 1),))
+        answer = (
+            self.group.replica(1)
+            .partitions[0]
+            .propose(lambda stamp: Write(stamp, GENERATION, 0, 0, 0, (Increment(b"n", 1),)))
         )
         answer.addErrback(lambda failure: failure.trap(KvtwistError))
         store = self.group.nodes[1].store
@@ -1151,7 +1157,7 @@ class RandomTests(SnapshotCase):
         self.assert_same(*self.group.nodes)
         for group, keys in acknowledged.items():
             for number in self.group.nodes:
-                records = self.group.replica(number, group).applier.state.records
+                records = self.group.replica(number, group).partitions[0].state.records
                 found = {key for key, _ in records.items()}
                 self.assertLessEqual(keys, found)
         offers = sum(call[2] is commands.OfferSnapshot for call in self.group.calls)
@@ -1185,7 +1191,7 @@ class RandomTests(SnapshotCase):
             return
         for count in range(12):
             each = b"%s-%d" % (key, count)
-            done = replica.propose(partial(put, each))
+            done = replica.partitions[0].propose(partial(put, each))
             done.addCallback(partial(note, acknowledged[group], each))
             done.addErrback(lambda failure: failure.trap(KvtwistError))
 

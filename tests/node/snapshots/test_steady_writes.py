@@ -42,7 +42,9 @@ class SteadyWriteTests(SynchronousTestCase):
 
     def write(self, numbers):
         put = Put(b"%d" % (next(numbers) % KEYS), VALUE)
-        self.leader.propose(lambda stamp_ms: Write(stamp_ms, GENERATION, 0, 0, 0, (put,)))
+        self.leader.partitions[0].propose(
+            lambda stamp_ms: Write(stamp_ms, GENERATION, 0, 0, 0, (put,))
+        )
 
     def log_lengths(self, seconds):
         """At each tick."""

@@ -10,7 +10,7 @@ from kvtwist.client import Get, Increment, Put
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
 from kvtwist.node.replication.lock_queue import LockQueue
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.partition import Partition
 from kvtwist.node.transactions import participant
 from kvtwist.node.transactions.ages import Ages
 from kvtwist.node.transactions.gate import PLACES, Gate, Ticket
@@ -25,13 +25,13 @@ class Case(SynchronousTestCase):
         self.cluster = SimulatedCluster(self.size)
         self.addCleanup(self.cluster.close)
         self.cluster.advance(3)
-        self.kv, self.entries, submit = self.cluster.client(), Counter(), Replica.submit_write
+        self.kv, self.entries, submit = self.cluster.client(), Counter(), Partition.submit_write
 
         def counted(replica, command, callback):
             self.entries[type(command)] += 1
             return submit(replica, command, callback)
 
-        self.patch(Replica, "submit_write", counted)
+        self.patch(Partition, "submit_write", counted)
 
     def all_of(self, calls, **limit):
         return self.cluster.run(gatherResults([*calls], consumeErrors=True), **limit)

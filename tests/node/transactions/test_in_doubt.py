@@ -6,7 +6,6 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Delete, Get, Increment, Put
-from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
@@ -55,7 +54,7 @@ class TransactionCase(SynchronousTestCase):
         self.cluster.advance(3)
         for machine in self.cluster._machines.values():
             for replica in (
-                partitions_of(machine.node).replicas.all().values() if machine.is_up else ()
+                partitions_of(machine.node).replicas.partitions.values() if machine.is_up else ()
             ):
                 self.assertEqual(
                     (replica.transactions.intents, replica.transactions.coordinated), ({}, {})
@@ -140,7 +139,7 @@ class LockedKeyTests(TransactionCase):
         stuck = self.client.transaction(Put("", "2"), Increment("c"))
         self.cluster.advance(0.1)
         node = self.cluster._machines[self.cluster.leader("").name].node
-        replica = partitions_of(node).replicas.replica(group_of(partition_of(b"", 16)))
+        replica = partitions_of(node).replicas.partition(partition_of(b"", 16))
         self.assertIn(b"", replica.transactions.locks)
         self.finish(replica.when_saved(), seconds_max=0.1)
         self.release()
@@ -237,7 +236,7 @@ class ProbeTests(TransactionCase):
 class LeadershipTests(TransactionCase):
     def leadership(self):
         node = self.cluster._machines[self.cluster.leader("a").name].node
-        return Leadership(HOME, partitions_of(node).replicas.replica(group_of(HOME)))
+        return Leadership(HOME, partitions_of(node).replicas.partition(HOME))
 
     def test_no_id_before_an_entry_has_the_term(self):
         led = self.leadership()
@@ -289,11 +288,11 @@ class ContentionTests(TransactionCase):
         self.kinds = Resolve
         self.finish(self.transfer())
         node = self.cluster._machines[self.cluster.leader("b").name].node
-        replica = partitions_of(node).replicas.replica(group_of(OTHER))
+        replica = partitions_of(node).replicas.partition(OTHER)
         (intent,) = replica.transactions.intents.values()
-        self.assertEqual(replica.applier.state.records.missing([b"b"]), [])
+        self.assertEqual(replica.state.records.missing([b"b"]), [])
         waits = [
-            _must_wait(DeferredReader(b"b"), index, replica.applier.state)
+            _must_wait(DeferredReader(b"b"), index, replica.state)
             for index in (intent.vote - 1, intent.vote)
         ]
         self.assertEqual(waits, [False, True])
