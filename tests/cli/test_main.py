@@ -620,8 +620,8 @@ class PassedOnTests(CommandLineTestCase):
             self.kvcli("local", "5", *options, "--replicas=5", "--partitions=16"), (0, "", "")
         )
         self.assertEqual(self.kvcli("local", "--redis"), (0, "", ""))
-        usual = {"in_memory": False, "is_fresh": False, "verbose": False}
-        others = dict.fromkeys(usual, True)
+        flags = ("in_memory", "is_fresh", "verbose")
+        usual, others = ({"groups": None, **dict.fromkeys(flags, each)} for each in (False, True))
         given = {"replicas": 5, "partitions": 16}
         expected = [
             mock.call(None, 8001, {}, mock.ANY, page_port=8101, proxies={}, **usual),

@@ -188,7 +188,9 @@ class LearningTests(LeaderCase):
         groups = {group_of(partition_of(key.encode(), self.partitions)): key for key in keys}
         other = next(key for group, key in groups.items() if group != self.group)
         self.get(other)
-        self.patch(self.replicas(1).replica(self.group), "submit_read", lambda _: None)
+        self.patch(
+            self.replicas(1).replica(self.group).partitions[0], "submit_read", lambda _: None
+        )
         self.patch(runner, "GRACE_SECONDS", -0.2)
         slow = self.client.get(self.key)
         self.cluster.run(last_answer_seconds)

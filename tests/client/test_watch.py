@@ -322,8 +322,8 @@ class FailureTests(WatchCase):
         replicas = [replicas_of(node).all()[group] for node in self.cluster.nodes.values()]
         for replica in sorted(replicas, key=lambda each: not each.leads):  # the leader first
             self.assertEqual(self.watch(after=cursor).take(), [("put", b"a", b"2")])
-            assert replica.history is not None
-            forget(replica.history)
+            assert replica.partitions[0].history is not None
+            forget(replica.partitions[0].history)
         self.failureResultOf(self.watch(after=cursor).following, Compacted)
 
     def test_the_only_replica_that_remembers_is_away(self):
@@ -334,7 +334,7 @@ class FailureTests(WatchCase):
         self.cluster.run(0.5)
         group = group_of(self.cluster.nodes[1].cluster.founded().partition_of(key.encode()))
         for number in (2, 3):
-            forget(replicas_of(self.cluster.nodes[number]).all()[group].history)
+            forget(replicas_of(self.cluster.nodes[number]).all()[group].partitions[0].history)
         self.cluster.network.host(self.cluster.addresses[0].host).freeze()
         change = Deferred.fromCoroutine(anext(self.client.watch(after=cursor)))
         self.cluster.run(2.5)
@@ -350,7 +350,7 @@ class FailureTests(WatchCase):
         partition, ask = self.cluster.nodes[1].cluster.founded().partition_of(b"a"), Polls._ask
         for node in self.cluster.nodes.values():
             if (replica := replicas_of(node).all()[group_of(partition)]).leads:
-                forget(replica.history)
+                forget(replica.partitions[0].history)
 
         def noted(watch, address, numbers, *arguments, **stale):
             if partition in numbers:

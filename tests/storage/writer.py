@@ -165,7 +165,8 @@ class Writer:
     def _read(self, number: int) -> None:
         """Reads must work even if the disk is full."""
         try:
-            read = self._host.replicas.replica(place(number)).read(b"first-%d" % number)
+            replica = self._host.replicas.replica(place(number))
+            read = replica.partitions[0].read(b"first-%d" % number)
         except KeyError:
             return
         read.addCallbacks(_was_read, lambda _: None, (number,))

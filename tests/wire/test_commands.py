@@ -181,7 +181,7 @@ class CommandTests(SynchronousTestCase):
                 "DescribeTopology": [],
                 "Gossip": [
                     "epoch", "reached", "voters", "stopped", "liveness", "sync_ms", "is_slow",
-                    "fixed_ms",
+                    "fixed_ms", "is_ready", "sealed",
                 ],
                 "ReadTopology": [],
                 "ChangeMap": ["change", "subjects", "cluster_version", "timeout_ms", "forwarded"],
@@ -275,7 +275,8 @@ class CommandTests(SynchronousTestCase):
                 ],
                 "DescribeTopology": [
                     "cluster_id", "epoch", *settings, "members", "placement",
-                    "leaders?", "replicas_in_force", "preferred?", "states", "zones", "suspects?",
+                    "leaders?", "replicas_in_force", "preferred?", "groups?", "is_shared?",
+                    "is_stuck?", "states", "zones", "suspects?",
                     "is_paused", "engine?",
                 ],
                 "Gossip": [],

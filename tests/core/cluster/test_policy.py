@@ -26,4 +26,5 @@ class PolicyTests(SynchronousTestCase):
     def test_a_new_setting_belongs_here(self):
         """Otherwise backups would lose it."""
         settings = {each.name for each in fields(Topology) if each.default is not MISSING}
+        settings.remove("origin")  # of the logs, which a restored cluster begins anew
         self.assertEqual(settings | {"replicas_wanted"}, {each.name for each in fields(Policy)})

@@ -250,7 +250,7 @@ class SettingTests(MembersTestCase):
             text = f"replicas={value} is not possible: use 1 to 64"
             self.assert_refused(text, change_setting, first, "replicas", value)
         self.assert_refused(
-            "there is no setting speed: use leaders, rate, replace-after or replicas",
+            "there is no setting speed: use groups, leaders, rate, replace-after or replicas",
             *(change_setting, first, "speed", 1),
         )
 

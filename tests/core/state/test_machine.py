@@ -113,12 +113,11 @@ class EntryTests(SynchronousTestCase):
         self.machine.apply(2, put)
 
     def test_order_of_entries(self) -> None:
-        """A missing or repeated entry raises an error at once."""
+        """A repeated entry raises an error at once. The applier notices a missing one."""
         entry = encode(Advance(5))
-        for index in (0, 2):
-            self.assertRaises(AssertionError, self.machine.apply, index, entry)
-            self.assertRaises(AssertionError, self.machine.skip, index)
+        self.assertRaises(AssertionError, self.machine.apply, 0, entry)
         self.machine.apply(1, entry)
+        self.assertRaises(AssertionError, self.machine.skip, 0)
         self.machine.skip(2)
         self.assertRaises(AssertionError, self.machine.apply, 2, entry)
         self.machine.apply(3, entry)

@@ -112,7 +112,7 @@ class TopologyRecordTests(MetaCase):
             cluster.start()
             cluster.run(4.0)
             self.assertEqual(self.epochs(cluster), {2}, size)
-            self.assertEqual(self.leader(cluster).revision, 2)
+            self.assertEqual(self.leader(cluster).partitions[0].revision, 2)
 
     def test_two_leaders_write(self) -> None:
         """M1: if a deposed leader and the next one both change the same map, only the first change
@@ -137,7 +137,9 @@ class TopologyRecordTests(MetaCase):
         cluster.start_node(1, listen=Address(ip_of(1), 9001))
         cluster.run(0.05)
         replica = self.replica(cluster, 1)
-        self.assertEqual((replica.leads, replica.revision), (True, 2), "it must write a new map")
+        self.assertEqual(
+            (replica.leads, replica.partitions[0].revision), (True, 2), "it must write a new map"
+        )
         cluster.disks[1].trouble = DiskFull("the disk is full")
         cluster.run(2.0)
         last_index = replica.raft.last_index

@@ -69,7 +69,9 @@ class LargeValueTests(DurableCase):
         self.assertLess(self.sent_bytes, sent_bytes + MIB)
         self.assertLess(self.buffered_bytes, 18 * MIB)
         for id, follower in self.replicas(3).all().items():
-            self.assertEqual(follower.revision, self.replicas().all()[id].revision)
+            self.assertEqual(
+                follower.partitions[0].revision, self.replicas().all()[id].partitions[0].revision
+            )
 
     def test_one(self):
         self.finish(self.begin(self.keys[:1], 16 * MIB))

@@ -28,6 +28,15 @@ class OrderTests(SynchronousTestCase):
         self.group = Group()
         self.leader = self.group.replica(1)
 
+    def test_order_of_entries(self) -> None:
+        """A missing or repeated entry raises an error at once."""
+        applier, applied = self.leader.applier, self.leader.applied_index
+        for index in (applied, applied + 2):
+            data = Entry(index, 1, EntryKind.DATA, encode(write(b"key", 0)))
+            for entry in (data, Entry(index, 1, EntryKind.NOOP, b"")):
+                self.assertRaises(AssertionError, applier._carry_out, *applier.decode(entry))
+                self.assertEqual((self.leader.applied_index, self.leader.key_count), (applied, 0))
+
     def test_no_write_follows_the_deletion(self) -> None:
         """After a compaction, the new start of the log waits for the next commit. If the replica
         ends in this moment, its data stays deleted (M3)."""

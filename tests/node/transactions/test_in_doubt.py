@@ -236,7 +236,7 @@ class ProbeTests(TransactionCase):
 class LeadershipTests(TransactionCase):
     def leadership(self):
         node = self.cluster._machines[self.cluster.leader("a").name].node
-        return Leadership(HOME, partitions_of(node).replicas.partition(HOME))
+        return Leadership(partitions_of(node).replicas.partition(HOME))
 
     def test_no_id_before_an_entry_has_the_term(self):
         led = self.leadership()
