@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules
-from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.groups import EACH, group_of
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.changes import NodeHistory
@@ -126,6 +126,7 @@ class Writer:
             peers=peers,
             host=host,
             revocations=Revocations(self._cluster, shared["storage"], None),
+            first_layout=EACH,
             **shared,
         )
         self._partitions = RaftPartitions(reactor, NAME, host, store, transport)
