@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.bootstrap import BootstrapRules
-from kvtwist.core.cluster.groups import group_of
+from kvtwist.core.cluster.groups import EACH, group_of
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.changes import NodeHistory
@@ -126,6 +126,7 @@ class Writer:
             peers=peers,
             host=host,
             revocations=Revocations(self._cluster, shared["storage"], None),
+            first_layout=EACH,
             **shared,
         )
         self._partitions = RaftPartitions(reactor, NAME, host, store, transport)
@@ -165,7 +166,8 @@ class Writer:
     def _read(self, number: int) -> None:
         """Reads must work even if the disk is full."""
         try:
-            read = self._host.replicas.replica(place(number)).read(b"first-%d" % number)
+            replica = self._host.replicas.replica(place(number))
+            read = replica.partitions[0].read(b"first-%d" % number)
         except KeyError:
             return
         read.addCallbacks(_was_read, lambda _: None, (number,))

@@ -112,7 +112,7 @@ class TopologyRecordTests(MetaCase):
             cluster.start()
             cluster.run(4.0)
             self.assertEqual(self.epochs(cluster), {2}, size)
-            self.assertEqual(self.leader(cluster).revision, 2)
+            self.assertEqual(self.leader(cluster).partitions[0].revision, 2)
 
     def test_two_leaders_write(self) -> None:
         """M1: if a deposed leader and the next one both change the same map, only the first change
@@ -120,7 +120,7 @@ class TopologyRecordTests(MetaCase):
         cluster = self.cluster(1)
         cluster.run(2.0)
         controller: Any = controller_of(cluster.nodes[1])
-        replica, first = self.replica(cluster, 1), cluster.nodes[1].cluster.founded()
+        replica, first = self.replica(cluster, 1).partitions[0], cluster.nodes[1].cluster.founded()
         for groups in (77, 88):
             changed = replace(first, next_group=groups)
             replica.propose(controller._meta_group._write_command(replica, changed, first.epoch))
@@ -137,7 +137,9 @@ class TopologyRecordTests(MetaCase):
         cluster.start_node(1, listen=Address(ip_of(1), 9001))
         cluster.run(0.05)
         replica = self.replica(cluster, 1)
-        self.assertEqual((replica.leads, replica.revision), (True, 2), "it must write a new map")
+        self.assertEqual(
+            (replica.leads, replica.partitions[0].revision), (True, 2), "it must write a new map"
+        )
         cluster.disks[1].trouble = DiskFull("the disk is full")
         cluster.run(2.0)
         last_index = replica.raft.last_index
@@ -183,16 +185,16 @@ class LaterReleaseTests(MetaCase):
         cluster = self.cluster(3)
         cluster.run(2.0)
         topology = cluster.nodes[1].cluster.founded()
-        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=5)))
+        put = Put(meta.TOPOLOGY_KEY, meta.encode(replace(topology, cluster_version=6)))
         leader = self.leader(cluster)
         self.result(
             cluster,
-            leader.propose(lambda stamp: Write(stamp, 1, NO_SESSION, 0, 0, (put,))),
+            leader.partitions[0].propose(lambda stamp: Write(stamp, 1, NO_SESSION, 0, 0, (put,))),
         )
         cluster.run(2.0)
         self.assertEqual(len(cluster.fatal_errors), 3)
         for error in cluster.fatal_errors.values():
-            self.assertIn("version 5, and this release knows 4: use a later kvtwist", str(error))
+            self.assertIn("version 6, and this release knows 5: use a later kvtwist", str(error))
 
 
 class IdentityTests(MetaCase):
