@@ -4,6 +4,9 @@ All replicas of a group must have the same committed entry at each index. Then e
 applies the missing entries, up to the last committed index. All states must be identical (R17).
 
 A store must have exactly the groups that the latest map gives its node.
+
+A node may have missed a switch of the layout. Its partitions are in other groups then, so its own
+map applies to it, and they are only compared with those of nodes that have missed the same.
 """
 
 from __future__ import annotations
@@ -11,9 +14,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from hashlib import sha256
 from pathlib import Path
 
-from kvtwist.core.cluster.groups import replicas_at
+from kvtwist.core.cluster.groups import META, Origin, replicas_at
+from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Entry
 from kvtwist.storage import logs
 from kvtwist.storage.directory import read_map
@@ -28,7 +33,7 @@ from kvtwist.storage.layout import (
     groups_range,
 )
 from kvtwist.storage.offline.check import check
-from kvtwist.storage.offline.salvage import catch_up
+from kvtwist.storage.offline.replay import catch_up
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.states import StoredState, load_state
 
@@ -60,7 +65,7 @@ class _Replica:
     node: str
     committed: int
     entries: tuple[Entry, ...]
-    state: StoredState | None
+    states: list[StoredState]
 
 
 def survey(directories: Sequence[Path]) -> Remains:
@@ -100,7 +105,10 @@ def misplaced(engines: Mapping[str, Engine]) -> list[str]:
         problems.append(f"there are {sorted(engines)}, and the members have {sorted(members)}")
     for directory, engine in engines.items():
         name = directory.removesuffix(".kvtwist")
-        given = {*replicas_at(name, latest.groups)}
+        own = read_map(engine) or latest
+        topology = latest if own.origin == latest.origin else own
+        groups = replicas_at(name, topology.groups)
+        given = {id for group in groups for id in topology.stored_ids(group)}
         held = {
             group_of(key)
             for kind in (HARD, BASE, STATE, ENTRY, *VERSIONED_KINDS)
@@ -116,16 +124,26 @@ def misplaced(engines: Mapping[str, Engine]) -> list[str]:
 def compare(engines: Mapping[str, Engine]) -> Remains:
     """Compare the entries and states of all nodes."""
     remains = Remains()
-    groups = {
-        group_of(key) for each in engines.values() for key, _ in each.scan(*groups_range(BASE))
-    }
-    for group in sorted(groups):
-        _compare(remains, group, engines)
+    holders: dict[tuple[range, Origin | None], dict[str, Engine]] = {}
+    for node, engine in engines.items():
+        topology = read_map(engine)
+        for key, _ in engine.scan(*groups_range(BASE)):
+            holders.setdefault(_identity(group_of(key), topology), {})[node] = engine
+    for (ids, _), those in holders.items():
+        _compare(remains, ids, those)
     return remains
 
 
-def _compare(remains: Remains, group: int, engines: Mapping[str, Engine]) -> None:
-    found = (_replica(node, engine, group) for node, engine in engines.items())
+def _identity(group: int, topology: Topology | None) -> tuple[range, Origin | None]:
+    """Return the stored ids of a group, and where its log began."""
+    if topology is None or group == META:
+        return range(group, group + 1), None
+    return topology.stored_ids(group), topology.origin
+
+
+def _compare(remains: Remains, ids: range, engines: Mapping[str, Engine]) -> None:
+    group = ids[0]
+    found = (_replica(node, engine, ids) for node, engine in engines.items())
     replicas = [each for each in found if each is not None]
     remains.replicas += len(replicas)
     log: dict[int, tuple[Entry, str]] = {}
@@ -143,15 +161,15 @@ def _compare(remains: Remains, group: int, engines: Mapping[str, Engine]) -> Non
     end = max((replica.committed for replica in replicas), default=0)
     digests: dict[bytes, list[str]] = {}
     for replica in replicas:
-        if replica.state is None:
+        if not replica.states:
             continue
-        machine = replica.state.machine
-        missing = range(machine.applied_index + 1, end + 1)
+        missing = range(replica.states[0].machine.applied_index + 1, end + 1)
         if any(index not in log for index in missing):
             remains.behind += 1
             continue
-        catch_up(replica.state, engines[replica.node], [log[index][0] for index in missing])
-        digests.setdefault(machine.digest(), []).append(replica.node)
+        catch_up(replica.states, engines[replica.node], [log[index][0] for index in missing])
+        digest = sha256(b"".join(each.machine.digest() for each in replica.states)).digest()
+        digests.setdefault(digest, []).append(replica.node)
     if sum(map(len, digests.values())) > 1:
         remains.states += sum(map(len, digests.values()))
     if len(digests) > 1:
@@ -161,11 +179,13 @@ def _compare(remains: Remains, group: int, engines: Mapping[str, Engine]) -> Non
         )
 
 
-def _replica(node: str, engine: Engine, group: int) -> _Replica | None:
-    state = load_state(group, engine, engine.get_cached)
-    applied = state.machine.applied_index if state is not None else 0
-    restored = logs.load(engine, group, applied)
+def _replica(node: str, engine: Engine, ids: range) -> _Replica | None:
+    """`check` has found that the group has all its states or none."""
+    loaded = (load_state(id, engine, engine.get_cached) for id in ids)
+    states = [each for each in loaded if each is not None]
+    applied = states[0].machine.applied_index if states else 0
+    restored = logs.load(engine, ids[0], applied)
     if restored is None:
         return None
     committed = max(applied, restored.hard_state.commit)
-    return _Replica(node, committed, restored.entries, state)
+    return _Replica(node, committed, restored.entries, states)

@@ -8,8 +8,8 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.core.address import Address
-from kvtwist.core.cluster.groups import META, first_group, group_of
-from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
+from kvtwist.core.cluster.groups import META, SHARED, Origin, first_group, group_of
+from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member, Topology
 from kvtwist.core.raft import Configuration, Entry, EntryKind, HardState, Ready, SnapshotMetadata
 from kvtwist.core.state.commands import Write, encode
 from kvtwist.core.state.operations import Put
@@ -108,6 +108,50 @@ class RemainsTests(SynchronousTestCase):
         self.assertIn("group 3: at 8 the states differ", problem)
         self.assertIn("['node-1', 'node-3']", problem)
         self.assertIn("['node-2']", problem)
+
+
+class LayoutTests(SynchronousTestCase):
+    """Two partitions on three nodes, before and after they have begun to share a log."""
+
+    def setUp(self) -> None:
+        members = tuple(Member(f"node-{at}", f"{at:032x}", Address("", at)) for at in (1, 2, 3))
+        self.each = FoundingRecord(members, ClusterSettings(partitions=2, durable=True)).topology()
+        groups = {id: self.each.groups[id] for id in (META, SHARED)}
+        self.one = replace(self.each, epoch=2, groups=groups, origin=Origin(2, 5, 1, (1, 2, 3)))
+
+    def disk(self, topology: Topology, value: bytes = b"v") -> MemoryEngine:
+        """Return a store in which the last partition has *value*."""
+        engine, batch = MemoryEngine(), Batch()
+        put_map(batch, topology)
+        index = topology.origin.index if topology.origin else 1
+        for group in topology.groups:
+            at = 1 if group == META else index
+            logs.save_base(batch, group, SnapshotMetadata(at, 1, Configuration((1, 2, 3))))
+            for id in topology.stored_ids(group):
+                state = new_state(id, engine, engine.get_cached, 1, 0)
+                command = of(1, value if id == group_of(1) else b"v")
+                state.records.missing(state.machine.needed_keys(command))
+                state.machine.apply_command(1, command)
+                state.note(1, command)
+                state.machine.skip(at)
+                batch.extend(state.take_batch()[0])
+        engine.commit(batch, sync=True)
+        return engine
+
+    def named(self, *disks: MemoryEngine) -> dict[str, MemoryEngine]:
+        return {f"node-{number}.kvtwist": each for number, each in enumerate(disks, 1)}
+
+    def test_each_partition_of_a_shared_log_is_compared(self) -> None:
+        disks = self.named(self.disk(self.one), self.disk(self.one), self.disk(self.one, b"w"))
+        (problem,) = compare(disks).problems
+        self.assertIn("group 2: at 5 the states differ", problem)
+        self.assertEqual(misplaced(disks), [])
+
+    def test_a_node_has_missed_the_switch(self) -> None:
+        """Only its meta group is compared."""
+        disks = self.named(self.disk(self.one), self.disk(self.one), self.disk(self.each, b"w"))
+        self.assertEqual(compare(disks), Remains(replicas=7, states=5))
+        self.assertEqual(misplaced(disks), [])
 
 
 class MisplacedTests(SynchronousTestCase):
