@@ -8,7 +8,7 @@ history. ``docs/internals/verification.md`` explains the runs and their reports.
 The modules:
 
 * `schedule` draws the faults from a seed; pure.
-* `moves` moves replicas, and `members` changes the members of the cluster.
+* `moves` moves replicas, `members` changes the members, and `switches` switches the layout.
 * `cluster` runs the nodes, `network` connects them, and `faults` makes the faults happen.
 * `load` runs the clients, which write `values`. `visitor` is a client that asks any node.
 * `outages` finds out how long each partition accepted no write; pure.

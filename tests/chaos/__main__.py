@@ -3,6 +3,7 @@
 python -m tests.chaos --seconds 180 --seed 7
 python -m tests.chaos --seed 7 --schedule
 python -m tests.chaos --transactions --seconds 600
+python -m tests.chaos --switches --changes join
 python -m tests.chaos --engine postgresql --seconds 60
 """
 
@@ -50,7 +51,12 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--transactions", action="store_true", help="also run transactions, and make backups"
     )
-    parser.add_argument("--nodes", type=int, help="(5, or 2 gateways)")
+    parser.add_argument(
+        "--switches", action="store_true", help="also switch between the layouts of Raft groups"
+    )
+    parser.add_argument(
+        "--nodes", type=int, help="(5, or 2 gateways; with --switches 3, or 4 with --changes)"
+    )
     parser.add_argument("--clients", type=int, default=10)
     parser.add_argument("--partitions", type=int, default=16)
     parser.add_argument(
@@ -63,7 +69,6 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--changes",
         choices=[each.value for each in Changes],
-        default=Changes.MOVES.value,
         help="what changes all the time: replicas move (moves), nodes join and leave (join), lose "
         "their disk (replace), or are away for long, or for good (absence); needs four nodes",
     )
@@ -87,9 +92,13 @@ def _arguments() -> argparse.Namespace:
         parser.error("--memory is not for gateways")
     if chosen.transactions and (chosen.engine or chosen.memory):
         parser.error("--transactions is not for gateways or --memory")
+    if chosen.switches and (chosen.engine or chosen.memory or chosen.partitions == 1):
+        parser.error("--switches is not for gateways, --memory or one partition")
     chosen.per_second = chosen.per_second or (240.0 if chosen.transactions else 600.0)
     if chosen.answers_min is None:
         chosen.answers_min = int(chosen.per_second * chosen.seconds / 3)
+    if chosen.switches:  # each further node means more moves before a switch
+        chosen.nodes = chosen.nodes or REPLICAS_DEFAULT + bool(chosen.changes)
     chosen.nodes = chosen.nodes or (2 if chosen.engine else 5)
     kinds = of_gateways.KINDS[chosen.engine] if chosen.engine else Kind
     by_name = {kind.name: kind for kind in kinds}
@@ -112,7 +121,7 @@ def main() -> int:
     with ExitStack() as stack:
         network, why_not = _network(chosen, stack)
         can_change = chosen.nodes > REPLICAS_DEFAULT and not (chosen.memory or chosen.engine)
-        changes = Changes(chosen.changes) if can_change else None
+        changes = Changes(chosen.changes or Changes.MOVES) if can_change else None
         schedule = _schedule(chosen, seed, changes, has_network=network is not None)
         plan = Plan(
             seed,
@@ -128,6 +137,7 @@ def main() -> int:
             no_network=why_not,
             engine=chosen.engine or "",
             transactions=chosen.transactions,
+            switches=chosen.switches,
         )
         if chosen.schedule:
             print(*schedule, sep="\n")
@@ -155,6 +165,7 @@ def _schedule(
         has_network=has_network,
         has_moves=changes is not None,
         has_long_pauses=changes not in (None, Changes.MOVES),
+        has_switches=chosen.switches,
         kinds=kinds,
     )
 

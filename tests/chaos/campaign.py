@@ -49,6 +49,7 @@ class Plan:
     :ivar pace: operations per second of each client in each partition.
     :ivar answers_min: the load goes on until it has so many, for `OVERTIME_SECONDS_MAX` at most.
     :ivar changes: what changes all the time; ``None`` if replicas cannot move.
+    :ivar switches: whether the layout is switched all the time.
     :ivar options: for every node, in addition to ``--partitions``.
     :ivar engine: what is behind the nodes, if they are gateways. Then *partitions* only divide the
         keys among the lanes of the clients.
@@ -67,6 +68,7 @@ class Plan:
     no_network: str = ""
     engine: str = ""
     transactions: bool = False
+    switches: bool = False
 
 
 class Campaign(ABC):

@@ -27,6 +27,8 @@ Leaders = Callable[[], Awaitable[tuple[int, ...]]]
 """Returns the node that leads each partition; 0 if no node knows."""
 TargetsOfMoves = Callable[[Kind, int], Awaitable[tuple[int, ...]]]
 """`tests.chaos.moves.Moves.targets`."""
+Aim = Callable[[], Awaitable[None]]
+"""Delays a fault that is due: `tests.chaos.switches.Switches.aim`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,7 @@ class Faults:
         self.problems: list[str] = []
         self.can_start = True
 
-    async def run(self, schedule: Schedule, began: float) -> None:
+    async def run(self, schedule: Schedule, began: float, aim: Aim | None = None) -> None:
         """Make all faults. *began* is when the load began. Each track has one fault after
         another."""
         self.note()
@@ -88,12 +90,14 @@ class Faults:
             [fault for fault in schedule if fault.kind not in NETWORK],
             [fault for fault in schedule if fault.kind in NETWORK],
         )
-        running = [Deferred.fromCoroutine(self._track(track, began)) for track in tracks]
+        running = [Deferred.fromCoroutine(self._track(track, began, aim)) for track in tracks]
         await gatherResults(running, consumeErrors=True)
 
-    async def _track(self, track: list[Fault], began: float) -> None:
+    async def _track(self, track: list[Fault], began: float, aim: Aim | None) -> None:
         for fault in track:
             await self._pause(began + fault.at_seconds - self._clock())
+            if aim is not None:
+                await aim()
             await self._one(fault)
 
     async def _one(self, fault: Fault) -> None:

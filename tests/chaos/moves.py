@@ -1,6 +1,7 @@
 """Moves replicas from node to node during a run, and finds the nodes that take part in a move.
 
-A replica that is on its way may have to move on. The cluster moves all replicas back.
+A replica that is on its way may have to move on. The cluster moves all replicas back. A switch of
+the layout waits for all moves, so none begins while one is due.
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client.client import Client
 from kvtwist.core.address import parse_address
-from kvtwist.core.cluster.groups import LEAVING, META, Group, group_of
+from kvtwist.core.cluster.groups import LEAVING, META, ONE, Group
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.partition_map import PartitionMap
-from kvtwist.core.cluster.topology import Topology, place_groups
+from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.controller.rows import target_rows
 from kvtwist.core.raft import Role
 from kvtwist.errors import KvtwistError
 from kvtwist.wire import commands
@@ -40,7 +42,7 @@ class Moves:
     :param leaders: returns the node that leads each partition; 0 if no node knows.
 
     :ivar rows: for each partition its replicas, over time.
-    :ivar ended: how often a partition had the replicas that the map wanted, after a move.
+    :ivar ended: how often a group had the replicas that the map wanted, after a move.
     """
 
     def __init__(
@@ -72,7 +74,7 @@ class Moves:
         """Look until `end` is called, and let so many partitions move at the same time."""
         while not self._is_over:
             latest = await self.look()
-            if latest is not None and len(self._moving()) < at_once:
+            if latest is not None and not _is_switch_due(latest) and len(self._moving()) < at_once:
                 await self._move(latest)
             await deferLater(self._reactor, _LOOK_SECONDS, lambda: None)
 
@@ -90,7 +92,8 @@ class Moves:
 
     async def trouble(self) -> str:
         """Return what is left to do; empty if all nodes that should run are active members, have
-        the same map, and have the replicas that a new cluster would give them."""
+        the same map and the wanted layout, and have the replicas that a new cluster would give
+        them."""
         latest = await self.look()
         if latest is None:
             return "no node has a map"
@@ -98,7 +101,7 @@ class Moves:
         if [*latest.active] != nodes or len(latest.members) != len(nodes):
             states = ", ".join(f"{each.name} is {each.state}" for each in latest.members)
             return f"the members should be {', '.join(nodes)}, but {states}"
-        target = place_groups(latest.active_members, latest.settings, latest.replicas_in_force)
+        target = target_rows(latest, latest.active_members, latest.replicas_in_force)
         moving = [
             row.id
             for row in latest.groups.values()
@@ -106,6 +109,8 @@ class Moves:
         ]
         if moving:
             return "groups " + ", ".join(map(str, moving))
+        if _is_switch_due(latest):
+            return f"the layout is not {latest.layout} yet"
         epochs = [each.epoch for each in await self._maps()]
         is_same = epochs == [latest.epoch] * len(nodes)
         return "" if is_same else f"the nodes have maps of the epochs {epochs}"
@@ -138,7 +143,7 @@ class Moves:
         return [at for at, group in enumerate(self._groups) if group.is_under_way]
 
     async def _move(self, latest: Topology) -> None:
-        partition = self._random.randrange(len(self._groups))
+        partition = 0 if latest.is_shared else self._random.randrange(len(self._groups))
         members = self._groups[partition].members
         others = [each.name for each in latest.members if each.name not in members]
         subjects = [str(partition), self._random.choice(members), self._random.choice(others)]
@@ -174,8 +179,8 @@ class Moves:
 
     def _record(self, latest: Topology) -> None:
         partitions = range(latest.settings.partitions)
-        groups = tuple(latest.groups[group_of(partition)] for partition in partitions)
-        before = self._groups or groups
+        groups = tuple(map(latest.row_of, partitions))
+        before, ended = self._groups or groups, set()
         for rows, old, new in zip(self.rows, before, groups, strict=True):
             if old != new:
                 wanted = tuple(
@@ -183,8 +188,14 @@ class Moves:
                 )
                 leaving = tuple(number_of(each.member) for each in new.leaving if each.member)
                 rows.append(Row(self._clock(), wanted, leaving, new.is_under_way))
-                self.ended += old.is_under_way and not new.is_under_way
+                if old.is_under_way and not new.is_under_way:
+                    ended.add(old.id)
+        self.ended += len(ended)
         self._groups = groups
+
+
+def _is_switch_due(topology: Topology) -> bool:
+    return bool(topology.seal) or topology.is_shared != (topology.layout == ONE)
 
 
 def number_of(name: str | None) -> int:

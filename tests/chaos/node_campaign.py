@@ -1,4 +1,4 @@
-"""A run of nodes that have the data themselves, while replicas move or members change."""
+"""A run of nodes that have the data themselves, while replicas, members or layout change."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, TimeoutError
+from twisted.internet.defer import Deferred, DeferredList, TimeoutError, succeed
 
 from kvtwist.client.client import Client
 from kvtwist.core.address import parse_address
+from kvtwist.core.cluster.groups import EACH, ONE
 from kvtwist.errors import StorageError
 from kvtwist.wire import commands
 from tests.chaos.campaign import WATCH_SECONDS, Campaign, Plan
@@ -21,13 +22,14 @@ from tests.chaos.moves import AT_ONCE, Moves, number_of
 from tests.chaos.network import Network
 from tests.chaos.outages import Condition, Span, good_times
 from tests.chaos.remains import survey
+from tests.chaos.switches import Switches
 from tests.chaos.verdict import wrong_with
 from tests.linearizability.history import Operation
 
 CHANGE_SECONDS_MAX = 90.0
 """After that, the last change of the members must have ended."""
 MOVES_SECONDS_MAX = 30.0
-"""After that, all moves must have ended."""
+"""After that, all moves and the last switch must have ended."""
 
 
 class NodeCampaign(Campaign):
@@ -50,6 +52,8 @@ class NodeCampaign(Campaign):
         self._members = Members(
             reactor, cluster, self._moves, self._control, self._faults.note, self._say, random
         )
+        random = Random(f"switches {plan.seed}")
+        self._switches = Switches(reactor, self._moves, self._control, self._say, random)
 
     def stop(self) -> None:
         """Also compare the data of the nodes."""
@@ -65,19 +69,27 @@ class NodeCampaign(Campaign):
 
     async def _begin(self) -> None:
         self._moves.begin(await self._control.topology())
+        if self._plan.switches:
+            # With a spare node, the first switch moves most replicas. Faults would hold that up.
+            first = self._switches.begin(ONE if self._plan.changes else EACH)
+            await Deferred.fromCoroutine(first).addTimeout(CHANGE_SECONDS_MAX, self._reactor)
 
     async def _disturb(self) -> None:
         plan = self._plan
         at_once = AT_ONCE if plan.changes is Changes.MOVES else 0
         moving = Deferred.fromCoroutine(self._moves.run(at_once))
         changing = Deferred.fromCoroutine(self._members.run(plan.changes))
-        await self._faults.run(plan.schedule, self._began)
+        switching = Deferred.fromCoroutine(self._switches.run()) if plan.switches else succeed(None)
+        aim = self._switches.aim if plan.switches else None
+        await self._faults.run(plan.schedule, self._began, aim)
         await self._last()
+        self._switches.end()
         self._moves.end()
         self._members.end()
         await moving
         await self._recover()
-        if plan.changes is not None:
+        await switching
+        if plan.changes is not None or plan.switches:
             await self._end_changes(changing)
 
     async def _end(self) -> None:
@@ -86,6 +98,8 @@ class NodeCampaign(Campaign):
         if plan.changes is not None:
             kinds = {kind: self._members.ended[kind] for kind in KINDS[plan.changes]}
             report.changes = {"move": self._moves.ended, **kinds}
+        if plan.switches:
+            report.switches = {"done": self._switches.done, "cancelled": self._switches.cancelled}
 
     def _good_times(self, conditions: list[Condition]) -> list[list[Span]]:
         return [good_times(row, conditions, self._ended) for row in self._moves.rows]

@@ -22,6 +22,7 @@ CHANGE_SECONDS = 150.0
 take some 130 seconds with faults."""
 SNAPSHOT_SECONDS = 120.0
 """In a run of this length, at least one replica must have installed a snapshot."""
+_SWITCHES = "switches of the layout: {done} done, {cancelled} cancelled"
 
 
 @dataclass(slots=True)
@@ -37,6 +38,7 @@ class Report:
     :ivar faults: counts of the faults that happened.
     :ivar skipped: counts of the faults that found no target.
     :ivar changes: how many moves of replicas and changes of members ended, by kind.
+    :ivar switches: how many switches of the layout were done and cancelled, if it asks for any.
     :ivar outages_seconds: the longest outage of each partition.
     :ivar outages_in_good_times_seconds: the longest part of an outage in good times (see
         `outages`).
@@ -66,6 +68,7 @@ class Report:
     faults: dict[str, int] = field(default_factory=dict)
     skipped: dict[str, int] = field(default_factory=dict)
     changes: dict[str, int] = field(default_factory=dict)
+    switches: dict[str, int] = field(default_factory=dict)
     outages_seconds: list[float] = field(default_factory=list)
     outages_in_good_times_seconds: list[float] = field(default_factory=list)
     longest_outage: str = ""
@@ -123,6 +126,7 @@ class Report:
             *(f"  {count:>6,} skipped: {name}" for name, count in sorted(self.skipped.items())),
             "changes that ended: "
             + (", ".join(f"{count:,} {kind}" for kind, count in self.changes.items()) or "none"),
+            *([_SWITCHES.format(**self.switches)] if self.switches else []),
             f"no write of a partition: {_spread(self.outages_seconds)}{self.longest_outage}",
             f"  in good times: {_spread(self.outages_in_good_times_seconds)}"
             f"{self.longest_in_good_times}",
@@ -193,6 +197,8 @@ def too_little(
         for kind, count in report.changes.items()
         if count < changes_min
     ]
+    if report.switches and report.switches["done"] < changes_min:
+        little.append(f"{report.switches['done']} switches of the layout: {changes_min}")
     written = Counter(each.kind for each in operations if each.is_change)
     kinds = {each.kind for each in operations} - {Kind.GET}
     little += [f"no {kind.value} was done" for kind in kinds if not written[kind]]

@@ -86,6 +86,8 @@ _NETWORK_SECONDS = (1.0, 9.0)
 _CALM_SECONDS = (1.0, 4.0)
 _LONG_CALM_SECONDS = (1.0, 30.0)
 """A member must be alive for ten seconds before it gets replicas."""
+_SWITCH_CALM_SECONDS = (4.0, 14.0)
+"""A switch of the layout begins only while neither track has a fault."""
 _START_SECONDS = 1.5
 """Roughly how long a process needs to start. The track continues after that."""
 
@@ -133,6 +135,7 @@ def draw(
     has_network: bool,
     has_moves: bool = False,
     has_long_pauses: bool = False,
+    has_switches: bool = False,
     kinds: Sequence[Kind] = tuple(Kind),
 ) -> Schedule:
     """Return the faults of a run. All of them are over after *seconds*.
@@ -140,10 +143,12 @@ def draw(
     :param has_network: whether the network can be cut.
     :param has_moves: whether replicas move.
     :param has_long_pauses: whether some pauses are long, so that members can come and go.
+    :param has_switches: whether the layout is switched.
     :param kinds: the kinds to choose from.
     """
     kinds = [kind for kind in kinds if has_moves or kind not in MOVES]
-    calm_seconds = _LONG_CALM_SECONDS if has_long_pauses else _CALM_SECONDS
+    usual = _SWITCH_CALM_SECONDS if has_switches and has_network else _CALM_SECONDS
+    calm_seconds = _LONG_CALM_SECONDS if has_long_pauses else usual
     drawn = _Drawn(nodes, partitions, calm_seconds)
     tracks = [(f"processes {seed}", [kind for kind in PROCESSES if kind in kinds])]
     if has_network:

@@ -69,6 +69,13 @@ class ReportTests(SynchronousTestCase):
         report.changes = {"join": 1, "leave": 0}
         self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), ["0 times leave: 1"])
 
+    def test_no_switch(self) -> None:
+        """A run that should switch the layout is invalid if all switches were cancelled."""
+        report = good()
+        report.switches = {"done": 0, "cancelled": 2}
+        self.assertEqual(too_little(report, SCHEDULE, HISTORY, 3), ["0 switches of the layout: 1"])
+        self.assertIn("switches of the layout: 0 done, 2 cancelled", str(report))
+
     def test_no_snapshots(self) -> None:
         """A long run without snapshots is invalid."""
         report = good()

@@ -89,10 +89,13 @@ class ChaosTests(ChaosCase):
 
     def test_short(self) -> None:
         """Promises 1 and 2: leaders are killed, nodes are frozen, and all are killed together. No
-        acknowledged write is lost, and no read is stale."""
+        acknowledged write is lost, and no read is stale, while the layout is switched."""
         faults = ("KILL_LEADER", "FREEZE_LEADER", "KILL_ALL")
-        status, report = self.run_campaign("--seconds=20", "--seed=3", "--faults", *faults)
+        status, report = self.run_campaign(
+            "--switches", "--seconds=20", "--seed=3", "--faults", *faults
+        )
         self.assert_passed(status, report)
+        self.assertGreater(report["switches"]["done"], 0)
         self.assertEqual(
             {*report["faults"]},
             {"kill -9 of a leader", "SIGSTOP of a leader", "kill -9 of all nodes"},
