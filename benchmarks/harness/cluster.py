@@ -52,6 +52,15 @@ async def put_all(
     return len(puts)
 
 
+async def wait_for_layout(reactor: Any, client: Client, is_shared: bool) -> None:
+    """:raises Failed: the switch does not end."""
+    end = reactor.seconds() + BALANCED_SECONDS_MAX
+    while (await client.topology()).is_shared != is_shared:
+        if reactor.seconds() > end:
+            raise Failed(f"the layout was not switched within {BALANCED_SECONDS_MAX:g} s")
+        await deferLater(reactor, LOOK_SECONDS, lambda: None)
+
+
 class Cluster:
     """A cluster, seen by a client.
 

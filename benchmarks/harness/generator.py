@@ -5,7 +5,11 @@ IN_FLIGHT SECONDS``, and answer with a `Sample`. An operation is ``put``, ``get`
 gets), or ``fill``, which puts every key once. A get that finds no value fails.
 
 Three more put two keys atomically: ``batch`` and ``local`` (a transaction) with one hash tag, and
-``across`` in two partitions. For etcd, all three are one ``Txn``.
+``across`` in two partitions. ``hot`` is ``across`` with the same two keys each time. For etcd, all
+are one ``Txn``. ``read`` gets ten keys atomically, and ``scan`` lists 100.
+
+Only for nodes: ``shared`` waits until the partitions share a Raft log. ``switch`` changes to the
+other layout, and puts until SECONDS after that is done.
 """
 
 from __future__ import annotations
@@ -24,6 +28,7 @@ from kvtwist.testing.processes import environment, prepare
 KEYS = 10_000
 KEY_FORMAT = b"key:%012d"
 MIX_PUT_SHARE = 0.05
+KEYS_PER_READ = 10
 FILL_IN_FLIGHT = 4
 FILL_SECONDS_MAX = 900.0
 ANSWER_SECONDS_MAX = 60.0

@@ -7,19 +7,25 @@ and for ``fill``.
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from random import random
+from functools import partial
+from itertools import takewhile
+from random import random, sample
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from harness.cluster import Cluster, put_all
-from harness.generator import KEY_FORMAT, MIX_PUT_SHARE, REQUEST_SECONDS_MAX
+from harness.cluster import Cluster, put_all, wait_for_layout
+from harness.generator import KEY_FORMAT, KEYS_PER_READ, MIX_PUT_SHARE, REQUEST_SECONDS_MAX
 from harness.script import react
-from kvtwist.client import Client, Put
+from kvtwist.client import Client, Get, Put
+from kvtwist.core import ring
+from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT
 from kvtwist.errors import KvtwistError
 
 KEYS_PER_FILL = 500
@@ -61,17 +67,35 @@ async def pair_writer(
     client: Client, operation: str, keys: int, value: bytes
 ) -> Callable[[int], Awaitable[object]]:
     """A call that puts the key with a number, and another one."""
-    partition_of = (await client.topology()).partition_of
+    count = (await client.topology()).settings.partitions
+    # A cluster with one partition gets the same pairs as one with the default.
+    partition_of = partial(ring.partition_of, partitions=count if count > 1 else PARTITIONS_DEFAULT)
     write = client.batch if operation == "batch" else client.transaction
 
-    def call(number: int) -> Awaitable[object]:
+    def pair(number: int) -> tuple[Put, Put]:
         key = KEY_FORMAT % number
         other = b"{%s}" % key
-        while operation == "across" and partition_of(other) == partition_of(key):
+        while operation in ("across", "hot") and partition_of(other) == partition_of(key):
             other = KEY_FORMAT % int(random() * keys)
-        return write(Put(key, value), Put(other, value))
+        return Put(key, value), Put(other, value)
 
-    return call
+    hot = pair(0)
+    return lambda number: write(*(hot if operation == "hot" else pair(number)))
+
+
+async def switch(reactor: Any, client: Client, keys: int, question: str) -> dict[str, object]:
+    """Put while the layout is switched."""
+    _, value_bytes, in_flight, seconds = question.split()
+    value, is_over = b"v" * int(value_bytes), False
+    is_shared = not (await client.topology()).is_shared
+    numbers = takewhile(lambda _: not is_over, random_numbers(keys, math.inf))
+    puts = measure(lambda number: client.put(KEY_FORMAT % number, value), numbers, int(in_flight))
+    putting = Deferred.fromCoroutine(puts)
+    await client.change_map("set", "groups", "one" if is_shared else "each")
+    await wait_for_layout(reactor, client, is_shared)
+    await deferLater(reactor, float(seconds))
+    is_over = True
+    return await putting
 
 
 async def answer(
@@ -90,12 +114,18 @@ async def answer(
         prefix = (KEY_FORMAT % number)[:-2]
         return len([item async for item in client.scan(prefix)]) == 100 or None
 
+    async def read(_: int) -> object:
+        numbers = sample(range(keys), KEYS_PER_READ)
+        return all(await client.transaction(*(Get(KEY_FORMAT % each) for each in numbers))) or None
+
+    if operation == "read":
+        return await measure(read, random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "scan":
         return await measure(listing, random_numbers(keys, float(seconds)), int(in_flight))
     if operation == "fill":
         is_gateway = bool((await client.topology()).engine)
         return await measure(fill, iter(range(0, keys, KEYS_PER_FILL)), int(in_flight))
-    if operation in ("batch", "local", "across"):
+    if operation in ("batch", "local", "across", "hot"):
         pair = await pair_writer(client, operation, keys, value)
         return await measure(pair, random_numbers(keys, float(seconds)), int(in_flight))
     put_share = {"put": 1.0, "get": 0.0, "mix": MIX_PUT_SHARE}[operation]
@@ -113,9 +143,19 @@ async def main(reactor: Any, peers: str, keys: str, ttl: str = "") -> None:
     """Wait until leadership is balanced, then answer until standard input closes."""
     client = Client(reactor, peers, timeout_seconds=REQUEST_SECONDS_MAX)
     ttl_seconds = float(ttl) if ttl else None
-    await Cluster(reactor, client, peers).settled()
+    cluster = Cluster(reactor, client, peers)
+    await cluster.settled()
     while question := await deferToThread(sys.stdin.readline):
-        print(json.dumps(await answer(client, int(keys), ttl_seconds, question)), flush=True)
+        result: dict[str, object] = {}
+        if question.startswith("shared"):
+            await wait_for_layout(reactor, client, is_shared=True)
+            await cluster.settled()
+        elif question.startswith("switch"):
+            result = await switch(reactor, client, int(keys), question)
+            await cluster.settled()
+        else:
+            result = await answer(client, int(keys), ttl_seconds, question)
+        print(json.dumps(result), flush=True)
 
 
 if __name__ == "__main__":

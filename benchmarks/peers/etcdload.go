@@ -26,6 +26,8 @@ import (
 const (
 	requestTimeout = 20 * time.Second
 	keysPerFill    = 128 // etcd's limit for one transaction
+	keysPerRead    = 10
+	keysPerScan    = 100
 )
 
 var putShares = map[string]float64{"put": 1, "get": 0, "mix": 0.05}
@@ -60,11 +62,22 @@ func main() {
 		}
 		check(err)
 		value := strings.Repeat("v", valueBytes)
-		next := requests(client, keys, value, putShares[operation], seconds)
-		if operation == "fill" {
+		var next call
+		switch operation {
+		case "fill":
 			next = fill(client, keys, value)
-		} else if _, isPlain := putShares[operation]; !isPlain {
-			next = pairs(client, keys, value, seconds)
+		case "put", "get", "mix":
+			next = during(seconds, requests(client, keys, value, putShares[operation]))
+		case "batch", "local", "across":
+			next = during(seconds, pairs(client, keys, value))
+		case "hot":
+			next = during(seconds, pairs(client, 2, value))
+		case "read":
+			next = during(seconds, reads(client, keys))
+		case "scan":
+			next = during(seconds, scans(client, keys))
+		default:
+			log.Fatal("there is no operation ", operation)
 		}
 		check(json.NewEncoder(os.Stdout).Encode(measure(next, inFlight)))
 	}
@@ -103,13 +116,20 @@ func key(number int) string {
 	return fmt.Sprintf("key:%012d", number)
 }
 
-// requests puts and gets random keys until the time is over. Gets are linearizable: the default.
-func requests(client *clientv3.Client, keys int, value string, putShare, seconds float64) call {
+// during makes calls until the time is over.
+func during(seconds float64, next call) call {
 	started := time.Now()
 	return func(within context.Context) error {
 		if time.Since(started).Seconds() >= seconds {
 			return io.EOF
 		}
+		return next(within)
+	}
+}
+
+// requests puts and gets random keys. Gets are linearizable: the default.
+func requests(client *clientv3.Client, keys int, value string, putShare float64) call {
+	return func(within context.Context) error {
 		if rand.Float64() < putShare {
 			_, err := client.Put(within, key(rand.Intn(keys)), value)
 			return err
@@ -122,17 +142,45 @@ func requests(client *clientv3.Client, keys int, value string, putShare, seconds
 	}
 }
 
-// pairs puts two random keys in one transaction, until the time is over.
-func pairs(client *clientv3.Client, keys int, value string, seconds float64) call {
-	started := time.Now()
+// pairs puts two random keys in one transaction.
+func pairs(client *clientv3.Client, keys int, value string) call {
 	return func(within context.Context) error {
-		if time.Since(started).Seconds() >= seconds {
-			return io.EOF
-		}
 		first := rand.Intn(keys)
 		second := (first + 1 + rand.Intn(keys-1)) % keys
 		puts := []clientv3.Op{clientv3.OpPut(key(first), value), clientv3.OpPut(key(second), value)}
 		_, err := client.Txn(within).Then(puts...).Commit()
+		return err
+	}
+}
+
+// reads gets random keys in one transaction.
+func reads(client *clientv3.Client, keys int) call {
+	return func(within context.Context) error {
+		gets := make([]clientv3.Op, keysPerRead)
+		for at := range gets {
+			gets[at] = clientv3.OpGet(key(rand.Intn(keys)))
+		}
+		answer, err := client.Txn(within).Then(gets...).Commit()
+		if err != nil {
+			return err
+		}
+		for _, each := range answer.Responses {
+			if len(each.GetResponseRange().Kvs) == 0 {
+				return errors.New("a key has no value")
+			}
+		}
+		return nil
+	}
+}
+
+// scans lists the keys that differ from a random one only in the last two digits.
+func scans(client *clientv3.Client, keys int) call {
+	return func(within context.Context) error {
+		one := key(rand.Intn(keys))
+		answer, err := client.Get(within, one[:len(one)-2], clientv3.WithPrefix())
+		if err == nil && len(answer.Kvs) != keysPerScan {
+			return errors.New("a key has no value")
+		}
 		return err
 	}
 }
