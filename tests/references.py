@@ -161,6 +161,7 @@ def cluster_settings():
         for name, (field, least, most) in SETTINGS.items()
     ]
     rows.append((code("leaders"), code(defaults["leaders"]), "`node:NAME`, `zone:NAME`", BY_HAND))
+    rows.append((code("groups"), code("each"), "`one`, `auto`", BY_HAND))
     return ("name", "default", "range", "meaning"), rows
 
 

@@ -415,6 +415,8 @@ def status_object(status: ClusterStatus, with_partitions: bool = False) -> dict[
         "cluster_version": status.cluster_version(),
         "cluster_version_blocked_by": status.version_blockers() or None,
         "partitions": partition_map.settings.partitions,
+        "groups": partition_map.groups,
+        "is_shared": partition_map.is_shared,
         "key_count": status.key_count(verdicts),
         "available": sum(each.is_available for each in verdicts),
         "complete": _complete_count(partition_map, verdicts),
