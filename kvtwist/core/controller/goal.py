@@ -12,8 +12,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvtwist.core.cluster.groups import NEW, VOTER
+from kvtwist.core.cluster.groups import NEW, VOTER, group_of
 from kvtwist.core.cluster.topology import ACTIVE, JOINING, Topology
+from kvtwist.core.controller.layout import is_spreading
 from kvtwist.core.controller.planner import ACTIVE_AFTER_SECONDS
 from kvtwist.core.controller.rows import COPIES_MAX, target_rows, useful_voters
 
@@ -46,9 +47,10 @@ def goal(topology: Topology) -> list[tuple[str, ...]]:
     rows = []
     for partition in range(topology.settings.partitions):
         row = topology.row_of(partition)
+        later = group_of(partition) if is_spreading(topology) else row.id
         # One copy stays where it is until there are enough members for more copies.
         stays = replicas == 1 < topology.replicas_wanted and names.issuperset(row.members)
-        rows.append(row.members if stays else target[row.id].members)
+        rows.append(row.members if stays else target[later].members)
     return rows
 
 

@@ -31,6 +31,7 @@ from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.cluster_version import SHARED_LOG_SINCE
 from kvtwist.core.cluster.groups import (
     AUTO,
+    EACH,
     META,
     ONE,
     SEAL,
@@ -66,14 +67,23 @@ def is_small(topology: Topology, data_bytes: int) -> bool:
     return len(topology.members) <= topology.replicas_wanted and data_bytes <= limit
 
 
+def is_spreading(topology: Topology) -> bool:
+    """Whether the log is shared, and the map alone says that this has to end."""
+    has_grown = topology.layout == AUTO and len(topology.members) > topology.replicas_wanted
+    return topology.is_shared and (topology.layout == EACH or has_grown)
+
+
+def with_first_layout(topology: Topology, seen: Seen) -> Topology:
+    is_due = topology.cluster_version >= SHARED_LOG_SINCE and not topology.layout
+    return replace(topology, layout=seen.first_layout) if is_due and seen.first_layout else topology
+
+
 def next_step(topology: Topology, seen: Seen) -> Topology:
     """The map with the next step of a switch; the same one if none is due."""
     if topology.seal:
         return _decided(topology, seen)
     if topology.cluster_version < SHARED_LOG_SINCE:
         return topology
-    if seen.first_layout and not topology.layout:
-        return replace(topology, layout=seen.first_layout)
     if _wants_shared(topology, seen) != topology.is_shared and _may_begin(topology, seen):
         return _with_generation(topology, _highest_generation(topology) | SEAL)
     return topology

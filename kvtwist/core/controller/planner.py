@@ -40,7 +40,7 @@ def next_map(topology: Topology, seen: Seen) -> Topology | None:
         after = _with_more_replicas(after)
         rows = next_rows(after, seen)
         after = after.with_groups(*rows) if rows else after
-    after = _with_higher_version(after, seen)
+    after = layout.with_first_layout(_with_higher_version(after, seen), seen)
     return None if after is topology else after
 
 

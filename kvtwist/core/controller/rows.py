@@ -34,6 +34,7 @@ from kvtwist.core.cluster.topology import (
     Topology,
     place_groups,
 )
+from kvtwist.core.controller.layout import is_spreading
 from kvtwist.core.controller.seen import Seen
 
 COPIES_MAX: Final = 2
@@ -70,8 +71,7 @@ def target_rows(
     topology: Topology, members: Iterable[Member], replicas: int
 ) -> Mapping[int, Group]:
     """The target with these *members*. Only the members of its rows matter."""
-    is_aligned = topology.is_shared or topology.layout == ONE
-    return _target(tuple(members), topology.settings, replicas, is_aligned)
+    return _target(tuple(members), topology.settings, replicas, topology.layout == ONE)
 
 
 @lru_cache(maxsize=2)
@@ -155,6 +155,7 @@ class _Rows:
         has_one_copy = topology.replicas_in_force == 1 < topology.replicas_wanted
         return not has_one_copy and not (
             self._has_newcomer
+            or is_spreading(topology)  # a move would copy all partitions
             or any(topology.has_replicas(name) for name in self._seen.silent_seconds)
             or any(self._present_voters(row) < self._length(row) for row in unsound)
         )

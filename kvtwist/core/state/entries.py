@@ -58,9 +58,14 @@ def route(data: bytes, partitions: int) -> Routed:
     if partitions == 1:
         return decode_entry(data), 0
     command, number = _decode_shared(data)
-    if number == _NOBODY and isinstance(command, SinglePut):
-        return command, partition_of(command.key, partitions)
+    if isinstance(command, SinglePut):  # a `Write` of one put has a number, and decodes as this
+        own = partition_of(command.key, partitions)
+        if number not in (_NOBODY, own):
+            raise MalformedBytes(f"a put of partition {own} for partition {number}")
+        return command, own
     if isinstance(command, SetGeneration):
+        if number != _NOBODY:
+            raise MalformedBytes("a generation for one partition of several")
         return command, 0
     highest = number
     if isinstance(command, JointCommit):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from kvtwist.core.cluster.groups import EACH, ONE
+from kvtwist.core.cluster.groups import AUTO, EACH, ONE
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.summary import Summary
@@ -16,8 +16,9 @@ SWITCH_IS_STUCK: Final = (
 )
 
 
-def unless_stuck(verdict: Verdict, partition_map: PartitionMap) -> Verdict:
-    if partition_map.is_stuck and verdict.is_available:
+def unless_stuck(verdict: Verdict, partition_map: PartitionMap, epoch: int) -> Verdict:
+    """:param epoch: the highest of any member. A node with a full disk keeps an old seal."""
+    if partition_map.is_stuck and verdict.is_available and epoch <= partition_map.epoch:
         return replace(verdict, trouble=SWITCH_IS_STUCK, replica_problems=())
     return verdict
 
@@ -31,9 +32,16 @@ def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
 
 
 def layout_notes(partition_map: PartitionMap) -> Iterator[str]:
-    wanted, is_shared = partition_map.groups, partition_map.is_shared
-    if partition_map.settings.partitions > 1 and wanted == (EACH if is_shared else ONE):
+    wanted, is_shared, settings = (
+        partition_map.groups,
+        partition_map.is_shared,
+        partition_map.settings,
+    )
+    has_grown = wanted == AUTO and len(partition_map.members) > settings.replicas
+    is_due = (wanted == EACH or has_grown) if is_shared else wanted == ONE
+    if is_due and settings.partitions > 1:
+        disks = "full" if is_shared else "slow or low"
         yield (
             f"groups is {wanted}: the switch waits until all replicas are in place and have caught "
-            "up, no disk is slow or low, and rebalancing is not paused"
+            f"up, no disk is {disks}, and rebalancing is not paused"
         )

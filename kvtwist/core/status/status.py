@@ -243,7 +243,10 @@ class ClusterStatus:
                 else judge_in_memory(partition, members, silent)
             )
         low = low_disks(self.by_name())
-        verdicts = [unless_stuck(blame_low_disks(each, low), partition_map) for each in verdicts]
+        epoch = max((each["epoch"] for each in self.by_name().values()), default=0)
+        verdicts = [
+            unless_stuck(blame_low_disks(each, low), partition_map, epoch) for each in verdicts
+        ]
         return [unless_out_of_reach(each, self.out_of_reach) for each in verdicts]
 
     def verdict_of_meta(self) -> Verdict | None:

@@ -95,7 +95,7 @@ class Sealing:
         elif self._small_tick is None:
             self._small_tick = self._tick
         self.is_ready = (
-            host.has_sound_disk
+            host.can_switch
             and len(replicas) == len(host.groups) - 1
             and all(each.raft.leader and not each.is_installing for each in replicas)
             and all(each.raft.has_caught_up(id) for each in replicas for id in each.raft.progress())

@@ -86,7 +86,7 @@ class NodeMetrics:
         self._durable = durable
         self._counts = Counter(dict.fromkeys(_COUNTED, 0))
         self._led: set[int] = set()
-        self._applied = self._synced = 0
+        self._applied = self._synced = self._last_applied = self._last_synced = 0
         self._seconds = reactor.seconds
         self._late = Histogram()
         self._expected_at = 0.0
@@ -166,9 +166,10 @@ class NodeMetrics:
             {(name,): now.lags.get(name, 0) for name in self._other_names()},
             ("member",),
         )
-        # A counter must not fall, and the end of a log can be replaced.
-        self._applied = max(self._applied, now.applied_entries)
-        self._synced = max(self._synced, now.synced_entries)
+        # A counter must not fall, but replicas leave, and logs are replaced.
+        self._applied += max(0, now.applied_entries - self._last_applied)
+        self._synced += max(0, now.synced_entries - self._last_synced)
+        self._last_applied, self._last_synced = now.applied_entries, now.synced_entries
         meaning = "Entries that this node has applied to its partitions."
         yield counter("kvtwist_applied_entries_total", meaning, self._applied)
         meaning = "Entries that this node has written to its logs."

@@ -7,7 +7,6 @@ in memory, and `kvtwist.node.external.partitions` over another database.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -28,14 +27,6 @@ from kvtwist.node.partitions.parked_reads import WaitingRead
 PAGES_AT_ONCE: Final = 2
 """A node has so many reads of pages under way. More would take the processor from all
 other requests. A page that waits for other nodes does not count."""
-
-
-@dataclass(frozen=True, slots=True)
-class SharedPages:
-    """:ivar is_atomic: whether all *pages* are of one moment."""
-
-    pages: Sequence[FoundPage]
-    is_atomic: bool
 
 
 class Partitions(Protocol):
@@ -67,9 +58,9 @@ class Partitions(Protocol):
         :raises NotLeader: when another node leads it.
         """
 
-    def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[SharedPages] | None:
-        """`scan` for all partitions, with a range for each. ``None`` unless this node leads them in
-        one log."""
+    def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[list[FoundPage]] | None:
+        """`scan` for all partitions at one moment, with a range for each. It has the first pages,
+        up to the work of a full one. ``None`` unless this node leads all in one log."""
 
     def wait(self, number: int, key: bytes, version: int) -> WaitingRead:
         """Read *key*, which is in partition *number*, as soon as it has another version.

@@ -40,8 +40,8 @@ class PartitionFigures(NamedTuple):
     :ivar missing: the number of led partitions that miss a replica, or have one that is behind.
     :ivar key_count: in led partitions.
     :ivar waiting_entries: of led partitions, that have no majority yet.
-    :ivar applied_entries: the sum of the applied indexes of all replicas here.
-    :ivar synced_entries: the sum of the last indexes of their logs.
+    :ivar applied_entries: of all replicas here, since their logs began.
+    :ivar synced_entries: the entries that these logs have had.
     :ivar lags: how many entries each member lacks, in the led partition where it lacks the most.
     :ivar is_sweep_failing: whether a gateway cannot delete expired keys.
     """

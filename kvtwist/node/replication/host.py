@@ -143,10 +143,11 @@ class ReplicaHost:
         return sum(each.machine.key_count for each in self.replicas.partitions.values())
 
     @property
-    def has_sound_disk(self) -> bool:
-        """Whether it accepts writes, is neither low nor slow, and the node is not stopping."""
-        is_slow = self._name in self.disk_speeds.slow_members
-        return self._transport.is_willing and not (self._space.is_low or is_slow)
+    def can_switch(self) -> bool:
+        """Whether the disk accepts writes, and the node is not stopping. To share a log, the disk
+        must be neither low nor slow, too. Spreading out may be the cure of that."""
+        is_poor = self._space.is_low or self._name in self.disk_speeds.slow_members
+        return self._transport.is_willing and (self.topology.is_shared or not is_poor)
 
     def start(self, topology: Topology) -> None:
         """Load or create the replicas of this node. This waits for the disk.
@@ -204,7 +205,10 @@ class ReplicaHost:
     def figures(self) -> PartitionFigures:
         replicas = {**self.replicas.all(), **self.replicas.stopped()}
         can_write = self._store.condition is _OPEN and not self.is_switch_stuck()
-        return partition_figures(replicas, self.groups, self._can_store, can_write, self._stalls)
+        first = self.topology.origin.index if self.topology.origin else 0
+        return partition_figures(
+            replicas, self.groups, self._can_store, can_write, self._stalls, first
+        )
 
     def is_switch_stuck(self) -> bool:
         """Only the meta group can end a seal."""

@@ -27,7 +27,6 @@ from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import DiskFull, NotDone, NotLeader, Overloaded, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
-from kvtwist.node.partitions.interface import SharedPages
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
@@ -161,14 +160,13 @@ class RaftPartitions:
         read = PageRead([self.leading_replica(number)], [wanted], self._pages)
         return read.begin().addCallback(itemgetter(0))
 
-    def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[SharedPages] | None:
+    def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[list[FoundPage]] | None:
         first = self.replicas.partitions.get(0)
         if first is None or not 1 < first.log.partition_count == len(ranges):
             return None
         try:
             partitions = self.replicas.replica(self.leading_replica(0).group).partitions
-            read = PageRead(partitions, ranges, self._pages)
-            return read.begin().addCallback(lambda pages: SharedPages(pages, read.is_atomic))
+            return PageRead(partitions, ranges, self._pages).begin()
         except NotDone:  # `scan` says why
             return None
 

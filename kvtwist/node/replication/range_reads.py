@@ -51,20 +51,16 @@ class _RangeRead(Barrier):
 
 
 class PageRead(_RangeRead):
-    """A page of each of these *partitions*, which share a log. It fires with a list of them.
-
-    :ivar is_atomic: whether they were all read from one view, which is so if they are small.
-    """
+    """A page of each of these *partitions*, which share a log. It fires with a list of the first
+    ones: as many as were read from one view."""
 
     def __init__(
         self, partitions: Sequence[Partition], ranges: Sequence[ScanRange], reader: PageReader
     ) -> None:
         super().__init__(partitions[0])
-        self._parts = [*zip(partitions, ranges, strict=True)]
+        self._parts = [*zip(partitions, ranges, strict=True)][:PAGES_PER_VIEW_MAX]
         self._reader = reader
-        self._pages: list[ScanPage] = []
         self._has_advanced = False
-        self.is_atomic = False
 
     def found(self, record: FoundRecord | None) -> None:
         if self.replica.log.is_saved:
@@ -74,20 +70,14 @@ class PageRead(_RangeRead):
             saved.addCallbacks(lambda _: self._reader.add(self), self.end)
 
     def job(self) -> _Job:
-        """For the pages that it lacks."""
-        parts = self._parts[len(self._pages) :][:PAGES_PER_VIEW_MAX]
+        parts = self._parts
         ends = [scan_end(each.stored_id, each.state.data_version, own) for each, own in parts]
         if with_items := [each.stored_id for each, _ in parts if each.transactions.latest]:
             ends.append(items_end(with_items[-1]))
         return _Job([(each.stored_id, own) for each, own in parts], ends)
 
     def was_read(self, pages: list[ScanPage]) -> None:
-        self.is_atomic = len(pages) == len(self._parts)
-        self._pages += pages
-        if len(self._pages) < len(self._parts):
-            self._reader.add(self)
-            return
-        timed = [(self._parts[at][0], page) for at, page in enumerate(self._pages)]
+        timed = [(self._parts[at][0], page) for at, page in enumerate(pages)]
         stamps = [each.stamp_ms() if page.has_ttls else 0 for each, page in timed]
         late = [
             each
@@ -98,12 +88,11 @@ class PageRead(_RangeRead):
             self._has_advanced = True
             Deferred.fromCoroutine(self._advance(late)).addErrback(self.end)
         else:
-            self.end([page.found_at(stamps[at]) for at, page in enumerate(self._pages)])
+            self.end([page.found_at(stamps[at]) for at, page in enumerate(pages)])
 
     async def _advance(self, late: list[Partition]) -> None:
         """They are read again, because an entry before an `Advance` may have been a touch."""
         await all_of([Deferred.fromCoroutine(each.advance_time()) for each in late])
-        self._pages.clear()
         self.found(None)
 
 

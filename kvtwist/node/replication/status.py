@@ -58,11 +58,13 @@ def partition_figures(
     is_alive: IsAlive,
     can_write: bool,
     stalls: Stalls,
+    first_index: int,
 ) -> PartitionFigures:
     """Compute the figures of the node that holds *replicas*.
 
     :param is_alive: must be false for a member whose disk is full, too.
     :param can_write: whether the disk accepts writes. Otherwise no partition is usable here.
+    :param first_index: where the logs began.
     """
     complete = missing = key_count = waiting = applied = synced = 0
     lags: dict[str, int] = {}
@@ -70,8 +72,8 @@ def partition_figures(
         if id == META:
             continue
         raft, group = replica.raft, groups[id]
-        applied += replica.applied_index
-        synced += raft.last_index
+        applied += max(0, replica.applied_index - first_index)
+        synced += max(0, raft.last_index - first_index)
         if not (can_write and replica.leads and raft.log.term_at(raft.commit_index) == raft.term):
             continue
         status = describe(replica, group, is_alive, stalls)

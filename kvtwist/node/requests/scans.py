@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, ScanRange
 from kvtwist.errors import MalformedRequest
-from kvtwist.node.partitions.interface import Partitions, SharedPages, readable
+from kvtwist.node.partitions.interface import Partitions, readable
 from kvtwist.node.requests.page_answers import PageAnswer
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
@@ -94,25 +94,29 @@ class Scans:
         shared = self._partitions.scan_shared(ranges) if is_all else None
         if shared is None:
             return router.with_deadline(answer.collect(read), ScanMany, router.deadline(arguments))
-        answering = shared.addBoth(self._answer_shared, answer, ranges, fitted)
+        answering = shared.addBoth(self._answer_shared, answer, ranges, fitted, read)
         return router.with_deadline(answering, ScanMany, router.deadline(arguments))
 
     def _answer_shared(
         self,
-        result: SharedPages | Failure,
+        result: list[FoundPage] | Failure,
         answer: PageAnswer,
         ranges: Sequence[ScanRange],
         fitted: Callable[[FoundPage, int], Page],
+        read: Callable[[int], Deferred[Page]],
     ) -> Any:
         def finish(at: int) -> Deferred[Page]:
-            page = result if isinstance(result, Failure) else result.pages[at]
+            if not isinstance(result, Failure) and at >= len(result):
+                return read(at)
+            page = result if isinstance(result, Failure) else result[at]
             return maybeDeferred(self._past_a_lock, page, at, ranges[at]).addCallback(fitted, at)
 
-        if isinstance(result, Failure) or any(each.next_key is not None for each in result.pages):
+        if isinstance(result, Failure) or len(result) < len(ranges):
             return answer.collect(finish)
-        pages = [fitted(each, at) for at, each in enumerate(result.pages)]
-        is_atomic = result.is_atomic and all(each.next_key is None for each in pages)
-        return answer_of(pages, ATOMIC * is_atomic)
+        if any(each.next_key is not None for each in result):
+            return answer.collect(finish)
+        pages = [fitted(each, at) for at, each in enumerate(result)]
+        return answer_of(pages, ATOMIC * all(each.next_key is None for each in pages))
 
     async def _count(self, number: int, wanted: ScanRange, end_seconds: float) -> Page:
         count = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from io import BytesIO, StringIO
+from itertools import chain
 from pathlib import Path
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -19,10 +20,12 @@ from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, SEAL, SHARED, group_of
 from kvtwist.core.controller import layout
+from kvtwist.core.controller.goal import goal
 from kvtwist.core.controller.seen import Sealed, Seen
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.joint import JointCommit
+from kvtwist.core.state.scan import BYTES_MAX, ScanRange
 from kvtwist.core.state.snapshot import restore
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import ConditionsFailed, ConfigurationError, KvtwistError, Refused
@@ -250,6 +253,27 @@ class SwitchTests(LayoutCase):
             for old, new in zip(before, numbers(), strict=True):
                 self.assertGreater(min(new), max(old))
 
+    def test_entries_are_counted(self):
+        self.cluster.crash(1)
+        node = self.cluster.start_node(1, http=Address(ip_of(1), 9001))
+        self.run_for(3)
+
+        def applied():
+            found = {each.name: each for each in node._metrics.all()}
+            return found["kvtwist_applied_entries_total"].values[()]
+
+        for groups in ("one", "each"):
+            for _ in range(50):
+                self.result(self.add_to_all())
+            before = applied()
+            self.switch(groups)
+            self.assertLess(applied() - before, 30)
+            before = applied()
+            for _ in range(10):
+                self.put(A, "1")
+            self.run_for(0.5)
+            self.assertIn(applied() - before, range(10, 20))
+
     def test_owners_spread_again(self):
         before = self.map.placement.replicas
         self.switch("one")
@@ -394,6 +418,16 @@ class CancelTests(LayoutCase):
         self.assertIn("writes pause until the meta group", str(self.status()))
         self.assertEqual(self.values(), [0] * PARTITIONS)
 
+    def test_a_node_that_keeps_its_seal(self):
+        """Its disk is full, so it cannot store the next map. The others go on."""
+        self.hold_reports(3)
+        self.want("one")
+        self.until(lambda: self.cluster.nodes[3].cluster.saved.seal)
+        self.cluster.disks[3].trouble = full()
+        self.run_for(10)
+        self.put(A, "1")
+        self.assertNotIn("writes pause", str(self.result(self.cluster.nodes[3].status())))
+
     def test_none_begins_without_a_member(self):
         self.cluster.crash(3)
         self.run_for(2)
@@ -461,6 +495,16 @@ class SharedTests(LayoutCase):
         scan = self.client.scan("many/", snapshot=True)
         self.assertEqual(len(self.result(Deferred.fromCoroutine(all_items(scan)))), 2500)
         self.assertGreater(sent[Rounds], 0)
+
+    def test_large_pages_are_not_collected(self):
+        """Each is fitted to the answer when it is read."""
+        for key in KEYS:
+            self.put(key, "x" * BYTES_MAX)
+        ranges = [ScanRange(b"", None, 100, BYTES_MAX)] * PARTITIONS
+        pages = self.result(partitions_of(self.cluster.nodes[self.leader()]).scan_shared(ranges))
+        self.assertEqual(len(pages), 1)
+        items = self.result(Deferred.fromCoroutine(all_items(self.client.scan(snapshot=True))))
+        self.assertEqual([len(each.value) for each in items], [BYTES_MAX] * PARTITIONS)
 
     def test_a_scan_sees_expiry(self):
         self.result(self.client.put_many(dict.fromkeys(KEYS[1:], "0"), ttl_seconds=1))
@@ -635,6 +679,29 @@ class AutoTests(LayoutCase):
         self.until_shared(False, 9)
         self.assertFalse(self.map.has_replicas("node-4"))
         self.until(lambda: self.map.has_replicas("node-4"), 30, 0.1)
+
+    def test_it_spreads_with_a_low_disk(self):
+        """That is why people add nodes."""
+        self.want("auto")
+        self.until_shared()
+        disk = self.cluster.disks[1]
+        disk.capacity_bytes, disk.foreign_bytes = 10 << 30, 19 << 29
+        self.run_for(15)
+        self.join(4)
+        self.until_shared(False, 9)
+
+    def test_while_it_cannot_spread(self):
+        """Status and the plan say what will come, and the whole log does not move."""
+        self.want("auto")
+        self.until_shared()
+        self.patch(layout, "STEADY_SECONDS", 99)
+        before = self.map.groups[SHARED]
+        self.join(4)
+        self.join(5)
+        self.run_for(20)
+        self.assertEqual(self.map.groups[SHARED], before)
+        self.assertIn("the switch waits", str(self.status()))
+        self.assertEqual(len({*chain(*goal(self.map))}), 5)
 
     def test_it_follows_the_size(self):
         for name, value in (
