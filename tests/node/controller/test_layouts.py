@@ -40,6 +40,7 @@ from kvtwist.storage.offline.salvage import Salvage, read_disk
 from kvtwist.storage.states import load_header, save_header
 from kvtwist.storage.store import Store
 from kvtwist.testing.disk import full
+from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, salvaged_values, shorten_logs
 from tests.inside import partitions_of
@@ -424,9 +425,12 @@ class CancelTests(LayoutCase):
         self.want("one")
         self.until(lambda: self.cluster.nodes[3].cluster.saved.seal)
         self.cluster.disks[3].trouble = full()
-        self.run_for(10)
+        self.run_for(20)
         self.put(A, "1")
-        self.assertNotIn("writes pause", str(self.result(self.cluster.nodes[3].status())))
+        survey = Survey(self.client.ask)
+        self.result(Deferred.fromCoroutine(survey.ask_everything(self.cluster.addresses[2:])))
+        self.assertTrue(survey.partition_map.is_stuck)
+        self.assertEqual({each.trouble for each in survey.verdicts(range(PARTITIONS))}, {""})
 
     def test_none_begins_without_a_member(self):
         self.cluster.crash(3)
@@ -684,9 +688,12 @@ class AutoTests(LayoutCase):
         """That is why people add nodes."""
         self.want("auto")
         self.until_shared()
-        disk = self.cluster.disks[1]
-        disk.capacity_bytes, disk.foreign_bytes = 10 << 30, 19 << 29
+        self.cluster.crash(1)
+        self.cluster.disks[1].capacity_bytes = 10 << 30
+        self.restart(1)
+        self.cluster.disks[1].foreign_bytes = 19 << 29
         self.run_for(15)
+        self.assertTrue(partitions_of(self.cluster.nodes[1])._host._space.is_low)
         self.join(4)
         self.until_shared(False, 9)
 
