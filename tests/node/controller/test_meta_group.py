@@ -104,7 +104,9 @@ class TopologyRecordTests(MetaCase):
             cluster = self.cluster(size)
             cluster.run(2.0)
             self.assertEqual(self.epochs(cluster), {2}, size)
-            record = self.result(cluster, self.leader(cluster).partitions[0].read(meta.TOPOLOGY_KEY))
+            record = self.result(
+                cluster, self.leader(cluster).partitions[0].read(meta.TOPOLOGY_KEY)
+            )
             topology = next(iter(cluster.nodes.values())).cluster.founded()
             self.assertEqual(meta.decode(record[0], 2), topology)
             for number in list(cluster.nodes):
