@@ -27,4 +27,5 @@ class PolicyTests(SynchronousTestCase):
         """Otherwise backups would lose it."""
         settings = {each.name for each in fields(Topology) if each.default is not MISSING}
         settings.remove("origin")  # of the logs, which a restored cluster begins anew
+        settings.remove("layout")  # --groups decides, and 0.3.0 refuses a policy with more fields
         self.assertEqual(settings | {"replicas_wanted"}, {each.name for each in fields(Policy)})
