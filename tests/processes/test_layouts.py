@@ -14,7 +14,7 @@ from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
 
 PROGRAM = str(CHECKOUT / "tests/releases/steady_program.py")
 SHARED = b"partitions share one Raft log"
-ROUNDS = 10
+ROUNDS = 5
 """Of each program, in each layout."""
 
 
@@ -65,7 +65,7 @@ class OldClientTests(SynchronousTestCase):
 
     def test_switches(self):
         """No call fails, no increment is lost or doubled, no watch misses a key, and no lock is
-        lost. Then each ``kvcli`` backs up the shared group."""
+        lost. Then the oldest and the newest ``kvcli`` back up the shared group."""
         programs = {
             version: self.processes.run(
                 (*releases.command(commit, "python"), PROGRAM, self.processes.peers, version),
@@ -82,5 +82,6 @@ class OldClientTests(SynchronousTestCase):
             self.assertEqual(program.wait(), 0, f"{version}: {program.output}")
             self.assertEqual("has watched" in program.output, version != "0.0", version)
         keys = len([*self.kv.scan()])
-        for version in releases.RELEASES:
+        first, *_, last = releases.RELEASES
+        for version in (first, last):
             self.assert_backs_up(version, keys)

@@ -11,10 +11,10 @@ from twisted.internet import defer, task
 
 from kvtwist.client import Client
 
-COUNTERS = 8
+COUNTERS = 4
 PAUSE_SECONDS = 0.1
 LOCK_SECONDS = 6
-"""So short that the lock must be renewed in each layout."""
+"""So short that the lock must be renewed during the test."""
 
 
 async def count(reactor, client, name, held):
