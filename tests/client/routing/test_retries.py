@@ -19,7 +19,7 @@ class PolicyTests(SynchronousTestCase):
             (errors.NotSent(), "useless", True, [0.1, 0.2, 0.4]),
             (errors.NotLeader(), "useless", False, [0.1, 0.2, 0.4]),
             (errors.NotLeader(leader="a"), "redirected", False, [0, 0.2, 0]),
-            (errors.WrongGeneration(), "moved", False, [0, 0.2, 0.4]),
+            (errors.WrongGeneration(), "moved", False, [0, 0.05, 0.05]),
             (errors.SessionRefused(), "nothing", False, [0, 0.2, 0.4]),
             (errors.KeyLocked(), "nothing", False, [0.1, 0.2, 0.4]),
             (errors.Overloaded(), "nothing", True, [0.1, 0.2, 0.4]),
