@@ -7,8 +7,9 @@ In: the map, and what the controller sees. Out: the rows that change now. This i
 their names and zones alone, so replicas never move to and fro. Partitions that people want in one
 group all get the members of the first.
 
-1. **Repairs.** A replica that is lost, has stopped, or is on a leaving member must go. A row with
-   too few voters gets new ones. The rows with the fewest present voters come first.
+1. **Repairs.** A replica that is lost, has stopped, or is on a leaving member must go. So must one
+   on a full disk, if it keeps a shared log from spreading out. A row with too few voters gets new
+   ones. The rows with the fewest present voters come first.
 2. **Moves** to the members of the target, small partitions first. They wait while any row lacks a
    present voter.
 
@@ -49,11 +50,11 @@ stopping accepts no data either, but for a shorter time."""
 def next_rows(topology: Topology, seen: Seen) -> list[Group]:
     """The rows that change now, in their new form."""
     target = target_rows(topology, topology.active_members, topology.replicas_in_force)
-    stopped = {group for group, _ in seen.stopped}
+    suspect = {group for group, _ in seen.stopped} | ({SHARED} if is_spreading(topology) else set())
     rows = [
         row
         for row in topology.groups.values()
-        if row.members != target[row.id].members or row.is_under_way or row.id in stopped
+        if row.members != target[row.id].members or row.is_under_way or row.id in suspect
     ]
     return _Rows(topology, seen, target).changed(rows) if rows else []
 
@@ -105,6 +106,7 @@ class _Rows:
             each.state in (JOINING, LOST) and self._can_receive(each.name)
             for each in topology.members
         )
+        self._is_spreading = is_spreading(topology)
         self._target = target
         self._receiving: Counter[str] = Counter()
         self._sending: dict[str, set[int]] = defaultdict(set)
@@ -155,7 +157,7 @@ class _Rows:
         has_one_copy = topology.replicas_in_force == 1 < topology.replicas_wanted
         return not has_one_copy and not (
             self._has_newcomer
-            or is_spreading(topology)  # a move would copy all partitions
+            or self._is_spreading  # a move would copy all partitions
             or any(topology.has_replicas(name) for name in self._seen.silent_seconds)
             or any(self._present_voters(row) < self._length(row) for row in unsound)
         )
@@ -174,7 +176,8 @@ class _Rows:
             return self._full.isdisjoint(each.member for each in row.leaving)
         silent_seconds = self._seen.silent_seconds.get(member)
         if silent_seconds is None:
-            is_leaving = self._states[member] == LEAVING
+            is_in_the_way = member in self._full and row.id == SHARED and self._is_spreading
+            is_leaving = self._states[member] == LEAVING or is_in_the_way  # of a switch
             return is_leaving and not row.is_under_way and not self._has_newcomer
         has_failed = replica.role == NEW and silent_seconds > NEW_REPLICA_SILENT_SECONDS_MAX
         return has_failed or self._states[member] != ACTIVE

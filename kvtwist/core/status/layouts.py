@@ -40,7 +40,7 @@ def layout_notes(partition_map: PartitionMap) -> Iterator[str]:
     has_grown = wanted == AUTO and len(partition_map.members) > settings.replicas
     is_due = (wanted == EACH or has_grown) if is_shared else wanted == ONE
     if is_due and settings.partitions > 1:
-        disks = "full" if is_shared else "slow or low"
+        disks = "nearly full" if is_shared else "slow or low"
         yield (
             f"groups is {wanted}: the switch waits until all replicas are in place and have caught "
             f"up, no disk is {disks}, and rebalancing is not paused"

@@ -72,7 +72,7 @@ class MemoryPartition:
         machine, parked = self.machine, self.parked_reads
         if not parked.by_key:
             return machine.apply_command(machine.applied_index + 1, command)
-        keys = parked.keys_of(command, machine)
+        keys = [key for key in machine.needed_keys(command) if key in parked.by_key]
         answer = machine.apply_command(machine.applied_index + 1, command)
         parked.wake(keys, machine, self.stamp_ms)
         return answer

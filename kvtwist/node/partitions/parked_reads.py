@@ -21,7 +21,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.core.state.commands import Command, SinglePut
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.records import NEVER, FoundRecord, with_time_left
 from kvtwist.errors import KvtwistError
@@ -51,10 +50,6 @@ class ParkedReads:
             reads.pop(read, None)
             if not reads:
                 del self.by_key[read.key]
-
-    def keys_of(self, command: Command | SinglePut, machine: StateMachine) -> list[bytes]:
-        """The keys with parked reads that *command* may change. Call this before it is applied."""
-        return [key for key in machine.needed_keys(command) if key in self.by_key]
 
     def wake(
         self, keys: Iterable[bytes], machine: StateMachine, stamp_ms: Callable[[], int]

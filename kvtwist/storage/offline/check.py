@@ -26,7 +26,7 @@ from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.groups import SHARED, partition_of_group
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, EntryKind, HardState
-from kvtwist.core.state.entries import command_in
+from kvtwist.core.state.entries import command_in, route
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import NEVER
 from kvtwist.core.state.transactions import Transactions
@@ -192,7 +192,8 @@ def check(directory: Path, watch: Watch = lambda _: None) -> Report:
 def check_view(view: EngineView, watch: Watch = lambda _: None) -> Report:
     """Check only the database, without the watermarks."""
     report = Report()
-    walk = _Walk(report)
+    topology = _map_in(view)
+    walk = _Walk(report, topology)
     for key, frame in _pairs(view, report):
         report.keys += 1
         report.read_bytes += len(key) + len(frame)
@@ -200,17 +201,16 @@ def check_view(view: EngineView, watch: Watch = lambda _: None) -> Report:
         if report.keys % WATCH_KEYS == 0:
             watch(report)
     if report.is_complete:
-        _compare(report, _sharing(view, report), walk.broken)
+        ids = topology.stored_ids(SHARED) if topology and SHARED in report.groups else range(0)
+        _compare(report, ids[1:], walk.broken)
     return report
 
 
-def _sharing(view: EngineView, report: Report) -> range:
-    """The partitions here that use the log of `SHARED`, apart from the first."""
+def _map_in(view: EngineView) -> Topology | None:
     try:
-        topology = read_map(view)
+        return read_map(view)
     except (ConfigurationError, StorageError):  # `_check_directory` reports it
-        return range(0)
-    return topology.stored_ids(SHARED)[1:] if topology and SHARED in report.groups else range(0)
+        return None
 
 
 def _compare(report: Report, sharing: range, broken: set[int]) -> None:
@@ -324,8 +324,9 @@ class _Walk:
     :ivar broken: groups with damaged keys. Their parts cannot be compared.
     """
 
-    def __init__(self, report: Report) -> None:
+    def __init__(self, report: Report, topology: Topology | None) -> None:
         self.broken: set[int] = set()
+        self._topology = topology
         self._report = report
         self._visit: dict[bytes, tuple[Callable[[int, bytes, bytes], None], range]] = {
             layout.HARD: (self._hard_state, range(9, 10)),
@@ -377,7 +378,9 @@ class _Walk:
         group, entry = self._group(number), logs.read_entry(key, frame)
         before, group.last = group.last or group.base, (entry.index, entry.term)
         group.entries += 1
-        if entry.kind is EntryKind.DATA:
+        if entry.kind is EntryKind.DATA and self._topology is not None:
+            route(entry.data, len(self._topology.stored_ids(number)))
+        elif entry.kind is EntryKind.DATA:
             command_in(entry.data)
         elif entry.kind is EntryKind.CONFIGURATION:
             Configuration.decode(entry.data)

@@ -22,8 +22,10 @@ from kvtwist.core.cluster.groups import META, SEAL, SHARED, group_of
 from kvtwist.core.controller import layout
 from kvtwist.core.controller.goal import goal
 from kvtwist.core.controller.seen import Sealed, Seen
+from kvtwist.core.raft import EntryKind
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.commands import Advance
+from kvtwist.core.state.entries import encode_shared
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.scan import BYTES_MAX, ScanRange
 from kvtwist.core.state.snapshot import restore
@@ -32,9 +34,21 @@ from kvtwist.errors import ConditionsFailed, ConfigurationError, KvtwistError, R
 from kvtwist.node.replication.group_log import GroupLog
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.transactions.participant import Participants
+from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupReader
 from kvtwist.storage.engine import Batch
-from kvtwist.storage.layout import BASE, ENTRY, HARD, MAP, RECORD, STATE, data_prefix, group_key
+from kvtwist.storage.frames import encode_frame
+from kvtwist.storage.layout import (
+    BASE,
+    ENTRY,
+    HARD,
+    MAP,
+    RECORD,
+    STATE,
+    data_prefix,
+    entry_key,
+    group_key,
+)
 from kvtwist.storage.offline.check import check_view
 from kvtwist.storage.offline.salvage import Salvage, read_disk
 from kvtwist.storage.states import load_header, save_header
@@ -634,6 +648,15 @@ class SharedTests(LayoutCase):
         found = [(each.group, each.what[:16]) for each in check_view(engine).problems]
         self.assertEqual(found, [(3, "its state is at "), (4, "its state is mis")])
 
+    def test_check_refuses_what_a_node_refuses(self):
+        engine, batch = self.cluster.disks[1].copy().synced, Batch()
+        index, term = check_view(engine).groups[SHARED].last
+        key = entry_key(SHARED, index + 1)
+        head = logs._ENTRY.pack(logs._VERSION, term, EntryKind.DATA)
+        batch.put(key, encode_frame(key, head + encode_shared(Advance(1), PARTITIONS)))
+        engine.commit(batch, sync=True)
+        self.assertIn("for none of 4 partitions", str(check_view(engine).problems))
+
 
 class SalvageTests(LayoutCase):
     def salvaged(self, *disks):
@@ -696,6 +719,20 @@ class AutoTests(LayoutCase):
         self.assertTrue(partitions_of(self.cluster.nodes[1])._host._space.is_low)
         self.join(4)
         self.until_shared(False, 9)
+
+    def test_it_leaves_an_exhausted_disk(self):
+        """That holder cannot switch, so the new member first takes its place."""
+        self.want("auto")
+        self.until_shared()
+        self.cluster.crash(3)
+        self.cluster.disks[3].capacity_bytes = 10 << 30
+        self.restart(3)
+        self.cluster.disks[3].foreign_bytes = (10 << 30) - (200 << 20)
+        self.run_for(8)
+        self.join(4)
+        self.until(lambda: not self.map.is_shared, 40, 0.1)
+        self.assertTrue(self.map.has_replicas("node-4"))
+        self.assertEqual(self.values(), [0] * PARTITIONS)
 
     def test_while_it_cannot_spread(self):
         """Status and the plan say what will come, and the whole log does not move."""
