@@ -8,6 +8,7 @@ from typing import Final
 
 from kvtwist.core.cluster.groups import AUTO, EACH, ONE
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.controller.layout import SHARE_AFTER_SECONDS, SHARE_BYTES
 from kvtwist.core.status.health import Verdict
 from kvtwist.core.status.summary import Summary
 
@@ -24,11 +25,20 @@ def unless_stuck(verdict: Verdict, partition_map: PartitionMap, epoch: int) -> V
 
 
 def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
-    if not partition_map.is_shared:
+    settings = partition_map.settings
+    has_spares = len(partition_map.members) > settings.replicas
+    if partition_map.is_shared:
+        more = f"All {settings.partitions} partitions share one Raft log, so one node leads them."
+        if has_spares and partition_map.groups == ONE:
+            more += " Members without a replica are spares."
+    elif partition_map.groups == AUTO and settings.partitions > 1 and not has_spares:
+        more = (
+            f"With groups auto, they share one Raft log after {SHARE_AFTER_SECONDS / 60:g} minutes "
+            f"under {SHARE_BYTES >> 20} MiB."
+        )
+    else:
         return summary
-    count = partition_map.settings.partitions
-    shared = f"All {count} partitions share one Raft log, so one node leads them."
-    return summary._replace(more=f"{summary.more} {shared}".lstrip())
+    return summary._replace(more=f"{summary.more} {more}".lstrip())
 
 
 def layout_notes(partition_map: PartitionMap) -> Iterator[str]:

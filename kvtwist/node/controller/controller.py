@@ -76,7 +76,7 @@ class Controller:
         self._new_ticks = 0 if cluster.saved else int(ACTIVE_AFTER_SECONDS / TICK_SECONDS)
         self._first_layout = "" if cluster.saved or first_layout == EACH else first_layout
         self._is_running = False
-        self._sealing = Sealing(host, events)
+        self._sealing = Sealing(host, events, first_layout)
         self._follower = MapFollower(cluster, peers, storage, host, revocations, on_fatal_error)
         follow = self._follower.follow
         self._reconfiguration = Reconfiguration(liveness, events, host.facts)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from kvtwist.core.cluster.groups import EACH, META, ONE
-from kvtwist.core.controller.layout import is_small
+from kvtwist.core.controller.layout import SHARE_AFTER_SECONDS, is_small
 from kvtwist.core.controller.seen import Sealed
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
@@ -16,16 +17,23 @@ from kvtwist.node.ticks import TICK_SECONDS
 
 HURRY_TICKS: Final = 20
 """The node looks at its groups at each tick for so long after a seal, which may be cancelled."""
+FIRST_LAYOUT_TICKS: Final = round(30 / TICK_SECONDS)
+"""By then a new cluster has taken the ``--groups`` of its controller."""
+
+_log = Logger(namespace="kvtwist.node")
 
 
 class Sealing:
     """Follows the map of the *host*.
 
+    :param first_layout: this node's ``--groups``.
     :ivar sealed: the report for its seal.
     :ivar is_ready: whether a seal would soon be applied here, as far as this node knows.
     """
 
-    def __init__(self, host: ReplicaHost, events: NodeEvents) -> None:
+    def __init__(self, host: ReplicaHost, events: NodeEvents, first_layout: str) -> None:
+        self._first_layout = first_layout
+        self._layout: str | None = None
         self._host = host
         self._events = events
         self._tick = 0
@@ -61,6 +69,12 @@ class Sealing:
     def tick(self) -> None:
         self._tick += 1
         topology = self._host.topology
+        if self._tick == FIRST_LAYOUT_TICKS and self._first_layout != EACH and not topology.layout:
+            _log.warn(
+                "--groups={wanted} is ignored: the cluster was bootstrapped without it, and kvcli "
+                "cluster set groups changes that",
+                wanted=self._first_layout,
+            )
         seal, was_shared, self._is_shared = topology.seal, self._is_shared, topology.is_shared
         has_switched = was_shared is not None and was_shared != topology.is_shared
         if has_switched or (self._seal and seal != self._seal):
@@ -87,11 +101,14 @@ class Sealing:
     def look(self) -> None:
         """Called regularly."""
         host = self._host
-        if not host.topology.layout:
+        before, self._layout = self._layout, host.topology.layout
+        if not self._layout:
             return
         replicas = [each for id, each in host.replicas.all().items() if id != META]
         if not is_small(host.topology, sum(each.data_bytes for each in replicas)):
             self._small_tick = None
+        elif before not in (None, self._layout):  # people have just asked, so there is no wait
+            self._small_tick = self._tick - round(SHARE_AFTER_SECONDS / TICK_SECONDS) - 1
         elif self._small_tick is None:
             self._small_tick = self._tick
         self.is_ready = (

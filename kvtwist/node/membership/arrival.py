@@ -7,7 +7,6 @@ from typing import Final
 from twisted.logger import Logger
 
 from kvtwist import __version__
-from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, Topology
 from kvtwist.node.config import NodeConfig
 from kvtwist.node.events import NodeEvents
@@ -81,12 +80,6 @@ class Arrival:
                     actual=actual,
                     remedy=remedy,
                 )
-        if self._is_back and self._config.groups != EACH and not topology.layout:
-            _log.warn(
-                "--groups={wanted} is ignored: the cluster was bootstrapped without it, and kvcli "
-                "cluster set groups changes that",
-                wanted=self._config.groups,
-            )
 
     def _how(self, topology: Topology) -> str:
         """See `kvtwist.core.events`."""

@@ -28,6 +28,7 @@ KINDS: Final = frozenset(
         "gave up",
         "hand-over",
         "move",
+        "layout",
         "disk full",
         "disk slow",
         "disk ok",

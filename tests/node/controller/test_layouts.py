@@ -10,6 +10,7 @@ from pathlib import Path
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
+from twisted.logger import LogLevel
 
 from kvtwist.cli.files.backup import backup
 from kvtwist.cli.progress import ProgressLine
@@ -58,6 +59,7 @@ from kvtwist.wire.survey import Survey
 from tests.cluster import CLIENT_IP, PORT, ip_of
 from tests.durable import DurableCase, SteadyDisk, salvaged_values, shorten_logs
 from tests.inside import partitions_of
+from tests.node.monitoring.test_story_log import logged
 from tests.simulation.transactions.backups import _Silent
 
 PARTITIONS = 4
@@ -288,6 +290,12 @@ class SwitchTests(LayoutCase):
                 self.put(A, "1")
             self.run_for(0.5)
             self.assertIn(applied() - before, range(10, 20))
+
+    def test_it_is_logged(self):
+        with logged(LogLevel.info) as lines:
+            self.switch("one")
+            self.run_for(5)
+        self.assertEqual(sum("one Raft" in each for each in lines), 3, lines)
 
     def test_owners_spread_again(self):
         before = self.map.placement.replicas
@@ -763,7 +771,21 @@ class AutoTests(LayoutCase):
         self.put("large", "")
         self.run_for(8)
         self.assertFalse(self.map.is_shared)
+        self.assertIn("With groups auto, they share one Raft log", str(self.status()))
         self.until_shared(seconds=4)
+
+    def test_it_does_not_wait_when_people_ask(self):
+        self.switch("one")
+        self.switch("each")
+        self.want("auto")
+        self.until_shared(seconds=5)
+
+    def test_a_flag_without_effect(self):
+        self.cluster.crash(3)
+        with logged(LogLevel.warn) as lines:
+            self.cluster.start_node(3, groups="one")
+            self.run_for(31)
+        self.assertEqual(sum("--groups=one is ignored" in each for each in lines), 1)
 
     def test_at_the_bootstrap_only(self):
         for number in (1, 2, 3):
@@ -791,6 +813,7 @@ class LargerTests(LayoutCase):
         before = self.map.placement.replicas
         self.want("one")
         self.until_shared(seconds=60)
+        self.assertIn("are spares", str(self.status()))
         self.assertEqual(self.values(), [0] * PARTITIONS)
         self.want("each")
         self.until(lambda: self.map.placement.replicas == before, 60, 0.1)

@@ -74,10 +74,9 @@ class FirstStartTests(TemplateCase):
     def test_settings_that_come_too_late(self):
         alone = self.cluster.addresses[:1]
         self.assertNotRegex(self.warnings_of_start(founders=alone), "cluster of its own|is ignored")
-        warnings = self.warnings_of_start(founders=alone, partitions=32, replicas=5, groups="one")
+        warnings = self.warnings_of_start(founders=alone, partitions=32, replicas=5)
         self.assertRegex(warnings, f"--partitions=32 is ignored.* with {PARTITIONS},")
         self.assertIn("--replicas=5 is ignored", warnings)
-        self.assertIn("--groups=one is ignored", warnings)
 
     def test_stop_while_it_waits(self):
         self.start(1, founders=self.cluster.addresses[:1])
