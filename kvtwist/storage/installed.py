@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from importlib.util import find_spec
 
@@ -19,7 +18,8 @@ def check_rocksdict() -> None:
 
     :raises ConfigurationError: with what to do, if rocksdict is missing.
     """
-    if os.name == "nt":
+    is_windows = sys.platform == "win32"  # by a name, or mypy finds the rest unreachable there
+    if is_windows:
         raise ConfigurationError("a data directory needs Linux or macOS: on Windows, use WSL")
     if has_rocksdict():
         return
