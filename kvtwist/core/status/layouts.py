@@ -24,9 +24,12 @@ def unless_stuck(verdict: Verdict, partition_map: PartitionMap, epoch: int) -> V
     return verdict
 
 
+def _has_spares(partition_map: PartitionMap) -> bool:
+    return len(partition_map.members) > partition_map.settings.replicas
+
+
 def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
-    settings = partition_map.settings
-    has_spares = len(partition_map.members) > settings.replicas
+    settings, has_spares = partition_map.settings, _has_spares(partition_map)
     if partition_map.is_shared:
         more = f"All {settings.partitions} partitions share one Raft log, so one node leads them."
         if has_spares and partition_map.groups == ONE:
@@ -42,14 +45,10 @@ def with_layout(summary: Summary, partition_map: PartitionMap) -> Summary:
 
 
 def layout_notes(partition_map: PartitionMap) -> Iterator[str]:
-    wanted, is_shared, settings = (
-        partition_map.groups,
-        partition_map.is_shared,
-        partition_map.settings,
-    )
-    has_grown = wanted == AUTO and len(partition_map.members) > settings.replicas
+    wanted, is_shared = partition_map.groups, partition_map.is_shared
+    has_grown = wanted == AUTO and _has_spares(partition_map)
     is_due = (wanted == EACH or has_grown) if is_shared else wanted == ONE
-    if is_due and settings.partitions > 1:
+    if is_due and partition_map.settings.partitions > 1:
         disks = "nearly full" if is_shared else "slow or low"
         yield (
             f"groups is {wanted}: the switch waits until all replicas are in place and have caught "

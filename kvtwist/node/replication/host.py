@@ -205,7 +205,8 @@ class ReplicaHost:
     def figures(self) -> PartitionFigures:
         replicas = {**self.replicas.all(), **self.replicas.stopped()}
         can_write = self._store.condition is _OPEN and not self.is_switch_stuck()
-        first = self.topology.origin.index if self.topology.origin else 0
+        origin = self.topology.origin if self.groups else None  # it has no map before the start
+        first = origin.index if origin else 0
         return partition_figures(
             replicas, self.groups, self._can_store, can_write, self._stalls, first
         )

@@ -60,7 +60,7 @@ class PageRead(_RangeRead):
         super().__init__(partitions[0])
         self._parts = [*zip(partitions, ranges, strict=True)][:PAGES_PER_VIEW_MAX]
         self._reader = reader
-        self._has_advanced = False
+        self._advanced: set[Partition] = set()
 
     def found(self, record: FoundRecord | None) -> None:
         if self.replica.log.is_saved:
@@ -82,10 +82,10 @@ class PageRead(_RangeRead):
         late = [
             each
             for at, (each, page) in enumerate(timed)
-            if stamps[at] and page.has_expired(stamps[at])
+            if stamps[at] and each not in self._advanced and page.has_expired(stamps[at])
         ]
-        if late and not self._has_advanced:
-            self._has_advanced = True
+        if late:
+            self._advanced.update(late)
             Deferred.fromCoroutine(self._advance(late)).addErrback(self.end)
         else:
             self.end([page.found_at(stamps[at]) for at, page in enumerate(pages)])

@@ -539,6 +539,15 @@ class SharedTests(LayoutCase):
         items = self.result(Deferred.fromCoroutine(all_items(self.client.scan(snapshot=True))))
         self.assertEqual([each.key.decode() for each in items], [A])
 
+    def test_a_scan_sees_expiry_behind_a_full_page(self):
+        """Once the first record is gone, the same view reaches a further partition."""
+        self.result(self.client.put(A, "x" * BYTES_MAX, ttl_seconds=1))
+        self.result(self.client.put(B, "0", ttl_seconds=1))
+        partitions_of(self.cluster.nodes[self.leader()]).pause_expiry(True)
+        self.run_for(1.1)
+        items = self.result(Deferred.fromCoroutine(all_items(self.client.scan())))
+        self.assertEqual([each.key.decode() for each in items], sorted([C, D]))
+
     def test_a_record_that_is_cached_meanwhile(self):
         """The engine's cache changes on other threads."""
         self.run_for(2)
@@ -664,6 +673,17 @@ class SharedTests(LayoutCase):
         batch.put(key, encode_frame(key, head + encode_shared(Advance(1), PARTITIONS)))
         engine.commit(batch, sync=True)
         self.assertIn("for none of 4 partitions", str(check_view(engine).problems))
+
+
+class BootstrapTests(LayoutCase):
+    def test_metrics_without_a_map(self):
+        for number in 1, 2, 3:
+            self.cluster.crash(number)
+        self.cluster.disks[1] = SteadyDisk()
+        node = self.cluster.start_node(1, http=Address(ip_of(1), 9001))
+        self.run_for(1)
+        self.assertIsNone(node.cluster.topology)
+        self.assertTrue([*node._metrics.all()])
 
 
 class SalvageTests(LayoutCase):
