@@ -24,6 +24,7 @@ import sys
 import tempfile
 import threading
 import time
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -86,7 +87,8 @@ class RocksView:
 
     def __init__(self, database: Any, directory: Path, ends: Sequence[bytes | None]) -> None:
         self._directory = directory
-        self._ends = ends  # RocksDB has bare pointers to these bytes
+        # RocksDB has bare pointers to these bytes.
+        self._ends = [end for end in ends if end is not None]
         self._iterators: list[Any] = []
         self._scans = 0
         with _translated(directory):
@@ -97,7 +99,9 @@ class RocksView:
                     self._iterators = []  # a commit came between two of them
 
     def get(self, key: bytes) -> bytes | None:
-        return next((value for _, value in self.scan(key, key + b"\0")), None)
+        for _, value in self.scan(key, key + b"\0"):
+            return value
+        return None
 
     def scan(
         self, start: bytes, end: bytes, reverse: bool = False
@@ -106,26 +110,32 @@ class RocksView:
         damage."""
         self._scans += 1
         number = self._scans
-        at = next(at for at, bound in enumerate(self._ends) if bound is None or end <= bound)
-        with _translated(self._directory):
-            self._iterator(at).seek(start)
+        # Only this list refers to the iterator, so that `end` can release it at any time.
+        iterators, at = self._iterators, bisect_left(self._ends, end)
+        try:
+            iterators[at].seek(start)
             lowest = self._turn_around(at, end) if reverse else None
-        # Only the view keeps a reference to the iterator, so that `end` can release it at any time.
-        while self._iterator(at).valid():
-            key: bytes = self._iterator(at).key()
-            if key >= end:
-                return
-            yield key, self._iterator(at).value()
-            if number != self._scans:
-                raise RuntimeError("a view makes one scan at a time")
-            if not reverse:
-                self._iterator(at).next()
-            elif key == lowest:
-                return
-            else:
-                self._iterator(at).prev()
-        with _translated(self._directory):
-            self._iterator(at).status()
+            while iterators[at].valid():
+                key: bytes = iterators[at].key()
+                if key >= end:
+                    return
+                yield key, iterators[at].value()
+                if number != self._scans:
+                    raise RuntimeError("a view makes one scan at a time")
+                if not reverse:
+                    iterators[at].next()
+                elif key == lowest:
+                    return
+                else:
+                    iterators[at].prev()
+            iterators[at].status()
+        except IndexError:
+            raise StoreFailed("the store was closed or reopened during this read") from None
+        except RuntimeError:
+            raise
+        except Exception:
+            with _translated(self._directory):  # only now: it costs as much as a short scan
+                raise
 
     def _turn_around(self, at: int, end: bytes) -> bytes | None:
         """Go from the lowest key of a range to its highest. Returns the lowest, if there is one.
@@ -133,23 +143,18 @@ class RocksView:
         A reverse scan stops at that key, so that it steps over no tombstones below its range. A
         bound cannot do that: in ``rocksdict`` 0.3, ``set_iterate_lower_bound`` sets the upper one.
         """
-        if not self._iterator(at).valid() or self._iterator(at).key() >= end:
-            return None
-        lowest: bytes = self._iterator(at).key()
-        self._iterator(at).seek_for_prev(end)
-        if self._iterator(at).valid() and self._iterator(at).key() == end:
-            self._iterator(at).prev()
-        return lowest
-
-    def _iterator(self, at: int) -> Any:
         iterators = self._iterators
-        if not iterators:
-            raise StoreFailed("the store was closed or reopened during this read")
-        return iterators[at]
+        if not iterators[at].valid() or iterators[at].key() >= end:
+            return None
+        lowest: bytes = iterators[at].key()
+        iterators[at].seek_for_prev(end)
+        if iterators[at].valid() and iterators[at].key() == end:
+            iterators[at].prev()
+        return lowest
 
     def end(self) -> None:
         """Release the iterators. RocksDB closes the database only after all of them are gone."""
-        self._iterators = []
+        self._iterators.clear()
 
 
 class RocksEngine:

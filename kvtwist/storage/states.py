@@ -242,10 +242,11 @@ def items_end(group: int) -> bytes:
     return group_key(TRANSACTION, group + 1)
 
 
-def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
+def scan_group(view: EngineView, group: int, wanted: ScanRange, unlocked_at: int = -1) -> ScanPage:
     """Read a page of the records of a group, on the store's thread. It ends before a locked key,
     unless it passes locks.
 
+    :param unlocked_at: an applied index at which the group is known to have no locks.
     :raises StoreDamaged: a record is damaged.
     """
     header = load_header(group, view)
@@ -254,7 +255,7 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange) -> ScanPage:
     start, end = wanted.start, wanted.end
     read = partial(scan_records, view, group, header.data_version)
     records = by_folder(read, wanted, header.log_time_ms)
-    if not header.has_transactions:
+    if not header.has_transactions or header.applied_index == unlocked_at:
         return scan_page(records, wanted, header.log_time_ms, header.revision)
     transactions = load_transactions(view, group, header)
 

@@ -74,7 +74,9 @@ class PageRead(_RangeRead):
         ends = [scan_end(each.stored_id, each.state.data_version, own) for each, own in parts]
         if with_items := [each.stored_id for each, _ in parts if each.transactions.latest]:
             ends.append(items_end(with_items[-1]))
-        return _Job([(each.stored_id, own) for each, own in parts], ends)
+        index = self.replica.log.applied_index
+        pages = [(p.stored_id, own, -1 if p.transactions.locks else index) for p, own in parts]
+        return _Job(pages, ends)
 
     def was_read(self, pages: list[ScanPage]) -> None:
         timed = [(self._parts[at][0], page) for at, page in enumerate(pages)]
@@ -137,9 +139,9 @@ def read_applied(replica: Partition, key: bytes) -> Deferred[FoundRecord | None]
 
 
 class _Job(NamedTuple):
-    """What the store's thread needs for one view: the pages by stored id, and its ends."""
+    """What the store's thread needs for one view: the arguments of `scan_group`, and its ends."""
 
-    pages: Sequence[tuple[int, ScanRange]]
+    pages: Sequence[tuple[int, ScanRange, int]]
     ends: Sequence[bytes]
 
 
@@ -208,8 +210,8 @@ def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
             break  # the next trip has room to read them from one view
         try:
             with engine.view(*job.ends) as view:
-                for id, wanted in job.pages:
-                    pages.append(page := scan_group(view, id, wanted))
+                for id, wanted, unlocked_at in job.pages:
+                    pages.append(page := scan_group(view, id, wanted, unlocked_at))
                     count += len(page.records)
                     size_bytes += sum([len(record[0]) for _, record in page.records])
                     is_cut = page.next_key is not None and len(page.records) < wanted.records_max

@@ -309,14 +309,18 @@ class SwitchTests(LayoutCase):
         self.result(self.client.transaction(Increment(A), Increment(B)))
         self.switch("one")
         waiting = self.client.transaction(Increment(C), Increment(B, 10))
+        scanning = Deferred.fromCoroutine(all_items(self.client.scan()))
         self.run_for(0.5)
         self.assertNoResult(waiting)
+        self.assertNoResult(scanning)
         holding.clear()
         self.replicas(self.leader()).replica(SHARED).hand_over(
             self.replicas(self.other_than(self.leader())).replica(SHARED).raft.replica
         )
         self.assertEqual(self.outcome(waiting), (1, 11))
         self.assertEqual(self.values(), [1, 11, 1, 0])
+        found = {each.key.decode(): each.value for each in self.outcome(scanning)}
+        self.assertIn(found[B], (b"1", b"11"))
 
     def test_power_cuts_at_each_moment(self):
         """Just when a node has the next map, and some milliseconds after that."""
