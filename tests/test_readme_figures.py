@@ -28,19 +28,16 @@ class FigureTests(SynchronousTestCase):
         readme = " ".join((CHECKOUT / "README.md").read_text("utf-8").split())
         self.assertTrue(text in readme, f"README.md must say: {text}")
 
-    def test_puts(self):
-        rows = (measured("Beside etcd", f"put-{count}") for count in (1, 64, 256))
-        builds = zip(*rows, strict=True)
-        pure, compiled = (" / ".join(f"{each:.2f}" for each in build) for build in builds)
-        self.assert_says(f"| durable put, 1 / 64 / 256 in flight | {pure} | {compiled} |")
-
-    def test_gets(self):
-        pure, compiled = measured("Beside etcd", "get-64")
-        self.assert_says(f"| linearizable get, 64 in flight | {pure:.2f} | {compiled:.2f} |")
-
-    def test_transactions(self):
-        across, local = (span(measured("Transactions", row)) for row in ("across", "local"))
-        self.assert_says(f"reaches {across} of etcd's rate, and one within a partition {local}.")
+    def test_beside_etcd(self):
+        rows = {
+            "put-1": "durable put, 1 in flight",
+            "put-64": "durable put, 64 in flight",
+            "get-64": "linearizable get, 64 in flight",
+            "across-64": "transaction over two partitions, 64 in flight",
+        }
+        for row, title in rows.items():
+            cells = "{:.2f} / {:.2f} | {:.2f} / {:.2f}".format(*measured("One Raft log", row))
+            self.assert_says(f"| {title} | {cells} |")
 
     def test_failover(self):
         *p50_ms, _ = measured("Failover", "kill -9", r"(\d+) (?:to|ms)")
