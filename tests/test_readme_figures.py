@@ -36,7 +36,7 @@ class FigureTests(SynchronousTestCase):
             "across-64": "transaction over two partitions, 64 in flight",
         }
         for row, title in rows.items():
-            cells = "{:.2f} / {:.2f} | {:.2f} / {:.2f}".format(*measured("One Raft log", row))
+            cells = "{:.2f} / {:.2f} | {:.2f} / {:.2f}".format(*measured("Beside etcd", row))
             self.assert_says(f"| {title} | {cells} |")
 
     def test_failover(self):
