@@ -155,6 +155,8 @@ class MemberTests(StatusTestCase):
                 "cluster_id": topology.cluster_id,
                 "epoch": 1,
                 "partitions": 16,
+                "groups": "each",
+                "is_shared": False,
                 "key_count": 1,
                 "available": 16 - len(lost),
                 "complete": 16 - len(lost),
