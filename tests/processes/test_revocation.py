@@ -145,7 +145,7 @@ class RevocationTests(RootCase):
             options = f"--data-dir=new-{number} --partitions=2"
             said = self.kvcli(f"restore new --id=node-{number} {options}")
             self.assertIn("1 revocation, replace-after=77\n", said)
-            last = self.start(number, *options.split())
+            last = self.start(number, *options.split(), "--cluster-version-max=4")
             if number == 1:
                 self.assert_refuses(1)
         self.kvcli("put k v", cert="web")
