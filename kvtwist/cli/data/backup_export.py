@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import json
 import select
+import shutil
 import time
+from base64 import b64decode
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,6 +19,7 @@ from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import IO, Final
 
+from kvtwist.cli.data.consul_flags import META_PREFIX, Sidecar, read_sidecar
 from kvtwist.cli.data.key_kinds import by_kind, helper_kind
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK, EXIT_OUTPUT
 from kvtwist.cli.extent import reworded
@@ -40,15 +43,24 @@ class BackupExport:
 
     :param helper_keys: also export locks, and the keys of queues, semaphores and lock waiters.
     :param expired: TTLs count from now, so also those that have run out since the backup.
+    :param meta_prefix: that of the HTTP proxy, unless it is the default.
     """
 
     def __init__(
-        self, file: Path, prefix: bytes, digest: str | None, helper_keys: bool, expired: bool
+        self,
+        file: Path,
+        prefix: bytes,
+        digest: str | None,
+        helper_keys: bool,
+        expired: bool,
+        meta_prefix: bytes | None = None,
     ) -> None:
         self._file, self._prefix, self._digest = file, prefix, digest
         self._with_helpers, self._with_expired = helper_keys, expired
         self._exported = self._with_ttl = self._expired = 0
         self._helpers: Counter[str] = Counter()
+        self._meta_prefix = meta_prefix or META_PREFIX
+        self._sidecars: dict[bytes, Sidecar] = {}
 
     def run(self, printer: Printer) -> int:
         """:raises ConfigurationError: the file cannot be read, or is no backup."""
@@ -56,6 +68,8 @@ class BackupExport:
         with SpooledTemporaryFile(MEMORY_BYTES_MAX) as lines:
             try:
                 header = self._collect(lines)
+                if self._sidecars:
+                    self._apply_sidecars(lines)
                 lines.seek(0)
             except StoreDamaged as error:
                 message = f"{name_of(self._file)}: {error}: nothing was exported"
@@ -78,6 +92,10 @@ class BackupExport:
     def _collect(self, lines: IO[bytes]) -> BackupHeader:
         def take(key: bytes, record: RecordTuple, left_ms: int | None) -> None:
             value, version, _ = record
+            if sidecar := read_sidecar(key, value, version, self._meta_prefix):
+                self._note(sidecar)
+            if not key.startswith(self._prefix):
+                return
             if not self._with_helpers and (kind := _kind(key, value, left_ms)):
                 self._helpers[kind] += 1
             elif not self._with_expired and left_ms is not None and left_ms <= age_ms:
@@ -94,8 +112,41 @@ class BackupExport:
         with open_backup(self._file, "read") as stream:
             reader = BackupReader(stream)
             age_ms = time.time_ns() // 1_000_000 - reader.header.created_ms
-            read_records(reader, self._digest, self._prefix, take)
+            read_records(reader, self._digest, (self._prefix, self._meta_prefix), take)
         return reader.header
+
+    def _note(self, sidecar: Sidecar) -> None:
+        if sidecar.key.startswith(self._prefix):
+            self._sidecars[sidecar.key] = max(sidecar, self._sidecars.get(sidecar.key, sidecar))
+
+    def _apply_sidecars(self, lines: IO[bytes]) -> None:
+        """Rewrite *lines*. It is a second pass, because a sidecar may come after its key."""
+        with SpooledTemporaryFile(MEMORY_BYTES_MAX) as rewritten:
+            lines.seek(0)
+            for line in lines:
+                rewritten.write(self._with_sidecar(line))
+            rewritten.seek(0)
+            lines.seek(0)
+            shutil.copyfileobj(rewritten, lines)
+            lines.truncate()
+
+    def _with_sidecar(self, line: bytes) -> bytes:
+        """*line* with its key's flags, or nothing if the key ends with its Consul session."""
+        fields = json.loads(line)
+        key = fields["key"].encode() if "key" in fields else b64decode(fields["key_base64"])
+        sidecar = self._sidecars.get(key)
+        if sidecar is None or sidecar.version < fields["version"]:
+            return line
+        if (
+            sidecar.extras.session
+            and sidecar.extras.behavior == "delete"
+            and not self._with_helpers
+        ):
+            self._helpers["locks"] += 1
+            self._exported -= 1
+            self._with_ttl -= "ttl_seconds" in fields
+            return b""
+        return f"{json.dumps(fields | sidecar.fields())}\n".encode()
 
     def _summary(self, header: BackupHeader) -> Iterator[str]:
         yield f"{counted(self._exported, 'key')} from the backup of {_date(header.created_ms)}"

@@ -46,6 +46,24 @@ def _not_empty(_: click.Context, __: click.Parameter, given: str | None) -> byte
     return None if given is None else os.fsencode(given)
 
 
+def _meta_prefix(_: click.Context, __: click.Parameter, given: str | None) -> bytes | None:
+    if given is None:
+        return None
+    from kvtwist.http.consul.layout import Layout
+
+    try:
+        return Layout(b"", os.fsencode(given)).hidden
+    except ConfigurationError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+meta_prefix_option = click.option(
+    "--meta-prefix",
+    callback=_meta_prefix,
+    help="Where the HTTP proxy keeps Consul's flags.  [default: kvhttp:]",
+)
+
+
 def _bound(printer: Printer, prefix: bytes, option: str, given: str | None) -> bytes | None:
     key = None if given is None else os.fsencode(given)
     if key and not key.startswith(prefix):
@@ -162,6 +180,7 @@ async def count(
     is_flag=True,
     help="With --from: let TTLs begin again, also those that have run out since.",
 )
+@meta_prefix_option
 @json_too
 @click.pass_obj
 def export_command(
@@ -173,6 +192,7 @@ def export_command(
     digest: str | None,
     helper_keys: bool,
     expired: bool,
+    meta_prefix: bytes | None,
 ) -> None:
     """Write the keys with PREFIX as JSON lines.
 
@@ -188,7 +208,8 @@ def export_command(
     TMPDIR. The exit code is 1 if it is damaged. Keys come by partition, not sorted, and expire when
     they would have. Standard error says what is left out: keys whose TTL is shorter than the
     backup's age by this machine's clock, those of queues and semaphores, and locks that have the
-    default value. With --helper-keys, jobs that were finished after the backup run again.
+    default value. With --helper-keys, jobs that were finished after the backup run again. Only
+    --from exports Consul's flags.
     """
     if snapshot and file is not None:
         raise click.UsageError("--snapshot and --from exclude each other.")
@@ -197,6 +218,8 @@ def export_command(
     if file is None:
         if digest is not None or helper_keys or expired:
             raise click.UsageError("--digest, --helper-keys and --expired need --from.")
+        if meta_prefix is not None:
+            raise click.UsageError("--meta-prefix needs --from.")
         invocation.run(
             lambda client, printer: export(client, printer, prefix, snapshot, no_helper_keys)
         )
@@ -205,7 +228,8 @@ def export_command(
     else:
         from kvtwist.cli.data.backup_export import BackupExport
 
-        invocation.run_offline(BackupExport(Path(file), prefix, digest, helper_keys, expired).run)
+        backup = BackupExport(Path(file), prefix, digest, helper_keys, expired, meta_prefix)
+        invocation.run_offline(backup.run)
 
 
 async def export(

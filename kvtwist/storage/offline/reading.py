@@ -63,7 +63,7 @@ def check_partition(state: PartitionState, applied_index: int) -> None:
 def read_records(
     reader: BackupReader,
     known_digest: str | None,
-    prefix: bytes,
+    prefix: bytes | tuple[bytes, ...],
     take: Callable[[bytes, RecordTuple, int | None], None],
 ) -> None:
     """Call *take* for each key with *prefix* that had not expired, partition by partition.

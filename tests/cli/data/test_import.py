@@ -98,7 +98,7 @@ class FormatTests(SynchronousTestCase):
         self.assertRegex(read(text)[1], r"\Awarning: line 1 .*base64.*--format=consul.*=json")
         records, warnings = read(text, "consul")
         self.assertEqual(records, [(b"d/", b"", None), (b"d/a", b"\xff\0", None)])
-        self.assertRegex(warnings, r"\Awarning: line 2 \(item 2\): .*flags.*\Z")
+        self.assertEqual(warnings, "")
         self.assertEqual(read(text, "json")[0][1], (b"d/a", b"/wA=", None))
 
     def test_own_objects_that_resemble_others(self):

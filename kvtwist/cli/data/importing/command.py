@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import click
 
 from kvtwist.cli.data.command import binary_stdin
+from kvtwist.cli.data.many_keys import meta_prefix_option
 from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
 from kvtwist.cli.source import Source, line_limit_option
 
@@ -35,6 +36,7 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
 @click.option("--prefix", default="", help="Put this in front of every key.")
 @click.option("--missing", is_flag=True, help="Write only keys that do not exist.")
 @click.option("--dry-run", is_flag=True, help="Only check FILE. Needs no cluster.")
+@meta_prefix_option
 @line_limit_option
 @json_too
 @click.pass_obj
@@ -46,6 +48,7 @@ def import_(
     prefix: str,
     missing: bool,
     dry_run: bool,
+    meta_prefix: bytes | None,
     line_bytes_max: int,
 ) -> None:
     """Write the keys in FILE into the cluster.
@@ -58,7 +61,7 @@ def import_(
     env          a .env file with lines NAME=VALUE; variables are not expanded
     flat         a JSON object such as {"banner": "Sale", "cart_max": 20}
     etcd         etcdctl get "" --prefix -w json
-    consul       consul kv export
+    consul       consul kv export; use the --prefix and --meta-prefix of the HTTP proxy
 
     Each key gets a new version. Numbers and objects are stored as their JSON text. A field that
     cannot be stored gets a warning. An import is not atomic. It stops at the first line that it
@@ -84,7 +87,7 @@ def import_(
             name = "the input" if file == "-" else file
             raise click.ClickException(f"cannot read {name}: {error.strerror}") from error
         source = Source(stream, line_bytes_max, encoding)
-        transfer = Transfer(source, format_, os.fsencode(prefix), missing)
+        transfer = Transfer(source, format_, os.fsencode(prefix), missing, meta_prefix)
         if dry_run:
             invocation.run_offline(transfer.check)
         else:

@@ -32,12 +32,18 @@ _Fields = dict[str, Any]
 
 
 class Record(NamedTuple):
-    """What to write, and its `Row.place`."""
+    """What to write, and its `Row.place`.
+
+    :ivar flags: Consul's.
+    :ivar is_tagged: the key's hash tag is part of the HTTP proxy's ``--prefix``.
+    """
 
     key: bytes
     value: bytes
     ttl_seconds: float | None
     place: str
+    flags: int = 0
+    is_tagged: bool = False
 
 
 def read_records(source: Source, notes: Notes, format_: str | None = None) -> Iterator[Record]:
@@ -151,7 +157,18 @@ def _own(fields: _Fields, row: Row, notes: Notes) -> Record:
             _doubt_point(ttl.strip(), row, notes)
     except ValueError as error:
         raise ValueError(f"ttl_seconds {error}") from error
-    return Record(key, value, seconds, row.place)
+    flags = _flags(fields.pop("consulflags", "0"), key, row, notes)
+    is_tagged = fields.pop("consultagged", None) in (True, "true")
+    return Record(key, value, seconds, row.place, flags, is_tagged)
+
+
+def _flags(given: object, key: bytes, row: Row, notes: Notes) -> int:
+    if given in ("0", ""):
+        return 0
+    if isinstance(given, str) and re.fullmatch("[0-9]{1,20}", given) and int(given) < 1 << 64:
+        return int(given)
+    notes.ignore_flags(row.place, key, "they are not an unsigned integer of 64 bits")
+    return 0
 
 
 def _doubt_point(ttl: str, row: Row, notes: Notes) -> None:
@@ -175,13 +192,12 @@ def _of_etcd(fields: _Fields, row: Row, notes: Notes) -> Record:
 
 def _of_consul(fields: _Fields, row: Row, notes: Notes) -> Record:
     key = _text_or_base64(fields, "key")
-    if fields.pop("flags", "0") != "0":
-        notes.add(row.place, "ignored Consul's flags, which are not 0")
+    flags = _flags(fields.pop("flags", "0"), key, row, notes)
     if fields.get("value", "") is None:  # an empty value in the HTTP API
         fields["value"] = ""
     for name in _CONSUL_INDEXES:
         fields.pop(name, None)
-    return Record(key, _base64(fields, "value"), None, row.place)
+    return Record(key, _base64(fields, "value"), None, row.place, flags)
 
 
 def _text_or_base64(fields: _Fields, name: str) -> bytes:

@@ -60,9 +60,19 @@ class Notes:
 
     def ignore(self, place: str, what: str) -> None:
         """Note a field that is left out. The input chooses the names, so there is a limit."""
-        text = f"ignored the field {what}"
+        self._add_limited(place, f"ignored the field {what}", "ignored yet other fields")
+
+    def ignore_flags(self, place: str, key: bytes, why: str) -> None:
+        """Note a key that is written without Consul's flags."""
+        text = (
+            f"ignored Consul's flags of key {excerpt(key, 60)}: {why}. "
+            "If it is a lock, delete it, or Consul's clients will refuse it"
+        )
+        self._add_limited(place, text, "ignored Consul's flags of yet other keys")
+
+    def _add_limited(self, place: str, text: str, if_full: str) -> None:
         is_full = len(self._places) >= NOTES_MAX and text not in self._places
-        self.add(place, "ignored yet other fields" if is_full else text)
+        self.add(place, if_full if is_full else text)
 
     def lines(self) -> list[str]:
         return [

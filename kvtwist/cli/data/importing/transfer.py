@@ -9,6 +9,7 @@ from typing import Final
 from twisted.internet import threads
 from twisted.internet.defer import Deferred
 
+from kvtwist.cli.data.consul_flags import META_PREFIX, has_tag, sidecar_key
 from kvtwist.cli.data.importing.records import Record, read_records
 from kvtwist.cli.data.importing.rows import Notes
 from kvtwist.cli.data.many_keys import AT_ONCE
@@ -17,16 +18,20 @@ from kvtwist.cli.extent import Extent, reworded
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
-from kvtwist.client import Client
+from kvtwist.client import Client, Condition, Put
 from kvtwist.core.text import excerpt
 from kvtwist.errors import (
+    ConditionsFailed,
     ConfigurationError,
+    Forbidden,
     KvtwistError,
     ManyFailed,
     OutcomeUnknown,
     TooLarge,
 )
 from kvtwist.gather import all_of
+from kvtwist.http.consul.layout import pack
+from kvtwist.http.consul.verbs import Extras
 from kvtwist.node.limits import Limits
 
 CHUNK_BYTES: Final = 8 << 20
@@ -45,13 +50,21 @@ class Transfer:
 
     :param prefix: is put in front of each key.
     :param only_missing: skip keys that exist.
+    :param meta_prefix: that of the HTTP proxy, unless it is the default.
     """
 
     def __init__(
-        self, source: Source, format_: str | None, prefix: bytes = b"", only_missing: bool = False
+        self,
+        source: Source,
+        format_: str | None,
+        prefix: bytes = b"",
+        only_missing: bool = False,
+        meta_prefix: bytes | None = None,
     ) -> None:
         self._source = source
         self._only_missing = only_missing
+        self._meta_prefix = meta_prefix or META_PREFIX
+        self._is_tagged = has_tag(prefix)
         self._is_empty = True
         self._notes = Notes()
         self._records = read_records(source, self._notes, format_)
@@ -152,7 +165,7 @@ class Transfer:
         together = {
             key: each.value
             for key, each in chunk.items()
-            if each.ttl_seconds is None and not self._only_missing
+            if each.ttl_seconds is None and not (each.flags or self._only_missing)
         }
         try:
             await client.put_many(together)
@@ -180,11 +193,33 @@ class Transfer:
         self.extent.complete_to, self.extent.sent = last, ""
 
     async def _write_one(self, client: Client, record: Record) -> None:
-        write = client.add if self._only_missing else client.put
-        if await write(record.key, record.value, ttl_seconds=record.ttl_seconds) is None:
-            self._skip(1)
-        else:
+        if await (self._put_with_flags if record.flags else self._put)(client, record):
             self.extent.written += 1
+        else:
+            self._skip(1)
+
+    async def _put(self, client: Client, record: Record) -> bool:
+        """Write the value of *record*, and return false if it was skipped."""
+        write = client.add if self._only_missing else client.put
+        return await write(record.key, record.value, ttl_seconds=record.ttl_seconds) is not None
+
+    async def _put_with_flags(self, client: Client, record: Record) -> bool:
+        """As `_put`. If the flags cannot be stored, the value is written alone, with a warning."""
+        key, value, ttl_seconds, place, flags, is_tagged = record
+        why = "the key is too long, or its braces are not a hash tag"
+        if sidecar := sidecar_key(key, self._meta_prefix, is_tagged or self._is_tagged):
+            puts = Put(key, value, ttl_seconds), Put(sidecar, pack(Extras(flags)), ttl_seconds)
+            try:
+                await client.batch(*puts, when=[Condition(key, 0)] if self._only_missing else [])
+            except ConditionsFailed:
+                return False
+            except (Forbidden, TooLarge) as error:
+                why = str(error)
+            else:
+                return True
+        if is_written := await self._put(client, record):
+            self._notes.ignore_flags(place, key, why)
+        return is_written
 
     def _skip(self, count: int) -> None:
         if self.extent.skipped is not None:
