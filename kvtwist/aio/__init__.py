@@ -255,7 +255,7 @@ class Client(LoopClient):
             lambda: self._core().queue(
                 name, attempts_max=attempts_max, backoff=pauses, strict_attempts=strict_attempts
             ),
-            layout._replace(prefix=self._prefix + layout.prefix),
+            lambda: layout._replace(prefix=self._prefix + layout.prefix),
         )
 
     async def close(self) -> None:

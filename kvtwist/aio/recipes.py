@@ -219,14 +219,14 @@ class Election:
 class Queue(NamedQueue):
     """`kvtwist.client.Queue` for asyncio."""
 
-    def __init__(self, make: Callable[[], core.Queue], whole: Layout) -> None:
+    def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
         self._core = make
         super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters, self._whole.dead)
+        return Queue(lambda: self._core().dead_letters, lambda: self._whole.dead)
 
     put = awaited(core.Queue.put)
     wait = awaited(core.Queue.wait)

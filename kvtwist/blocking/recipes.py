@@ -171,14 +171,14 @@ class Election:
 class Queue(NamedQueue):
     """`kvtwist.client.Queue` for blocking programs, and any number of threads."""
 
-    def __init__(self, make: Callable[[], core.Queue], whole: Layout) -> None:
+    def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
         self._core = make
         super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters, self._whole.dead)
+        return Queue(lambda: self._core().dead_letters, lambda: self._whole.dead)
 
     put = blocked(core.Queue.put)
     take = wrapped(core.Queue.take, entered_as(Job))

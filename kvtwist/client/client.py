@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred, fail, gatherResults, succeed
+from twisted.internet.interfaces import IReactorCore
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
@@ -60,6 +61,7 @@ from kvtwist.client.peek import peek
 from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.queue_index import unlist_queues
 from kvtwist.client.ranges import DeleteMany, checked_prefix_to_delete, count_keys
+from kvtwist.client.redirects import Redirect, note_dialed, redirect_of
 from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
 from kvtwist.client.sending.bulk_request import BulkRequest
 from kvtwist.client.sending.cluster_clock import Bounds, ClusterClock
@@ -187,9 +189,17 @@ class Client(Recipes):
         self._timeout_seconds = checked_timeout(timeout_seconds)
         self._limit_seconds = math.inf  # of `with_timeout`
         self._consistency = checked_consistency(consistency)
+        addresses = peer_addresses(peers)
+        self._redirect: Redirect | None = None
+        if IReactorCore.providedBy(reactor):  # a simulated network has its own addresses
+            self._redirect = redirect_of(addresses)
+            if self._redirect is not None:
+                addresses, self._prefix = self._redirect.peers, self._redirect.prefix
+                cert, insecure, cluster_id = None, True, ""
+            note_dialed(addresses)
         self._links = Links(
             reactor,
-            peer_addresses(peers),
+            addresses,
             random,
             Timeouts(reactor, seconds, forgives_pauses=True),
             _tls(cert, insecure),
@@ -201,7 +211,12 @@ class Client(Recipes):
         self._pages = ScanPages(self._calls, seconds)
         reads = AtomicReads(self._runner, random)
         self._transactions = Transactions(
-            self._runner, self._calls, reads, self._timeout_seconds, self._locks
+            self._runner,
+            self._calls,
+            reads,
+            self._timeout_seconds,
+            self._locks,
+            prefix=self._prefix,
         )
         self._updates = UpdateLines(self._links.timeouts)
         self._waits = KeyWaits(self._runner, self._calls)
@@ -244,7 +259,10 @@ class Client(Recipes):
         The result is a view, as that of `with_timeout`. A hash tag in *prefix* takes the place of
         those in the keys, so they are all in one partition.
         """
-        return self._view(checked_prefix(self._prefix, prefix), self._timeout_seconds)
+        whole = checked_prefix(self._prefix, prefix)
+        if self._redirect is not None and self._prefix == self._redirect.prefix:
+            whole = self._redirect.prefixed(whole.removeprefix(self._prefix))
+        return self._view(whole, self._timeout_seconds)
 
     def get(
         self, key: bytes | str, *, consistency: Consistency | None = None

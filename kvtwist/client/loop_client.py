@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
+from kvtwist.client import redirects
 from kvtwist.client.client import (
     TIMEOUT_SECONDS,
     Client,
@@ -75,21 +76,41 @@ class LoopClient:
         insecure: bool = False,
         cluster_id: str | None = None,
     ) -> None:
-        self._peers = [str(address) for address in peer_addresses(peers)]
+        self._peers = peer_addresses(peers)
         checked_consistency(consistency)
         self._consistency: Consistency = consistency
         self._timeout_seconds = checked_timeout(timeout_seconds)
         self._limit_seconds = inf  # of `with_timeout`
-        self._prefix = b""
+        self._own_prefix = b""
         self._cert = cert
         self._insecure = insecure
         self._cluster_id = expected_cluster_id(cluster_id)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._made: Client | None = None
         self._origin: LoopClient | None = None
+        self._last_redirect = redirects.redirect_of(self._peers)
 
     def __repr__(self) -> str:
-        return client_repr(self, self._peers, self._prefix)
+        redirect = self._redirect()
+        return client_repr(self, redirect.peers if redirect else self._peers, self._prefix)
+
+    @property
+    def _prefix(self) -> bytes:
+        redirect = self._redirect()
+        return self._own_prefix if redirect is None else redirect.prefixed(self._own_prefix)
+
+    def _redirect(self) -> redirects.Redirect | None:
+        """Return the redirect of the latest test, if this client was ever redirected.
+
+        It never goes back, because a test can leave a thread or an exit handler behind.
+        """
+        root, active = self._origin or self, redirects.active
+        if active is not None and (root._last_redirect or root._is_redirected_by(active)):
+            root._last_redirect = active
+        return root._last_redirect
+
+    def _is_redirected_by(self, redirect: redirects.Redirect) -> bool:
+        return not redirect.replaced.isdisjoint(self._peers)
 
     def with_timeout(self, timeout_seconds: Duration) -> Self:
         """This client with another timeout: ``kv.with_timeout(0.2).get("key")``.
@@ -103,7 +124,7 @@ class LoopClient:
     def with_prefix(self, prefix: bytes | str) -> Self:
         """This client with *prefix* before all its keys: `kvtwist.client.Client.with_prefix`."""
         view = self._view()
-        view._prefix = checked_prefix(self._prefix, prefix)
+        view._own_prefix = checked_prefix(self._own_prefix, prefix)
         return view
 
     def _view(self) -> Self:
@@ -116,22 +137,32 @@ class LoopClient:
 
         :raises RuntimeError: when it works on another event loop.
         """
-        if self._origin is not None:
-            view = self._origin._core()._view(self._prefix, self._timeout_seconds)
-            view._limit_seconds = self._limit_seconds
-            return view
+        redirect = self._redirect()
+        core = (self._origin or self)._connected(redirect)
+        if self._origin is None and redirect is None:
+            return core
+        view = core._view(self._prefix, self._timeout_seconds)
+        view._limit_seconds = self._limit_seconds
+        return view
+
+    def _connected(self, redirect: redirects.Redirect | None) -> Client:
         loop, core = asyncio.get_running_loop(), self._made
-        if core is None or core.is_inherited or (self._loop and self._loop.is_closed()):
+        if (
+            core is None
+            or core.is_inherited
+            or (self._loop and self._loop.is_closed())
+            or (redirect and loop is self._loop and core._links.named != redirect.peers)
+        ):
             if core is not None:
                 core.close()  # at once, without its event loop
             core = Client(
                 LoopReactor(loop),
-                self._peers,
+                map(str, redirect.peers if redirect else self._peers),
                 timeout_seconds=self._timeout_seconds,
                 consistency=self._consistency,
-                cert=self._cert,
-                insecure=self._insecure,
-                cluster_id=self._cluster_id,
+                cert=None if redirect else self._cert,
+                insecure=bool(redirect) or self._insecure,
+                cluster_id="" if redirect else self._cluster_id,
             )
             core._links.log = self._log
             self._loop, self._made = loop, core

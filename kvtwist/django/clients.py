@@ -15,11 +15,20 @@ from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.blocking import Client
 from kvtwist.client.client import PEERS_VARIABLE
+from kvtwist.client.redirects import Redirect
 from kvtwist.errors import ConfigurationError
 
 OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id")
 
 _clients: dict[str, Client] = {}
+
+
+class _BackendClient(Client):
+    """A client that uses the cluster of the pytest fixtures, whichever the settings name."""
+
+    def _is_redirected_by(self, redirect: Redirect) -> bool:
+        # Settings that name the test cluster come from a test that applies its prefix itself.
+        return super()._is_redirected_by(redirect) or {*self._peers}.isdisjoint(redirect.peers)
 
 
 def shared_client(**overrides: Any) -> Client:
@@ -41,7 +50,7 @@ def shared_client(**overrides: Any) -> Client:
                 f"kvtwist has no option {min(unknown)!r}, only {', '.join(OPTIONS)}"
             )
         try:
-            _clients.setdefault(name, Client(**options))  # if another thread was faster, its stays
+            _clients.setdefault(name, _BackendClient(**options))  # another thread may be faster
         except (ConfigurationError, TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the setting KVTWIST or CACHES: {error}") from error
     return _clients[name]

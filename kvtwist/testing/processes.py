@@ -93,9 +93,9 @@ class Program:
         """The exit code, negative for a signal; ``None`` while it runs."""
         return self._process.poll()
 
-    def wait_for(self, pattern: str) -> str:
+    def wait_for(self, pattern: str, seconds: float | None = None) -> str:
         """Wait until the output contains *pattern*, and return that line."""
-        end = time.monotonic() + SECONDS_MAX
+        end = time.monotonic() + (SECONDS_MAX if seconds is None else seconds)
         while (found := re.search(f".*{pattern}.*", self.output)) is None:
             ended = self._process.poll() is not None
             if ended or time.monotonic() > end:

@@ -9,30 +9,41 @@ pytest does not load it by itself, because all test runs on the machine would be
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
 from itertools import count
+from typing import Any
 
 import pytest
 
 from kvtwist.blocking import Client
+from kvtwist.client import redirects
+from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE, peer_addresses
+from kvtwist.core.address import Address, parse_address
 from kvtwist.core.cluster.cluster_version import CLUSTER_VERSION
+from kvtwist.errors import ConfigurationError
 from kvtwist.testing.processes import Processes
 
 __all__ = ["RealCluster", "kvtwist_client", "kvtwist_cluster"]
 
 _IS_WINDOWS = sys.platform == "win32"
+_NEEDS_UNIX = "kvtwist_cluster needs Linux or macOS: on Windows, use SimulatedCluster"
+_START_SECONDS = 60.0
 _numbers = count(1)
 
 
 class RealCluster:
     """Three nodes, ``"node-1"`` to ``"node-3"``. Each is a process with a disk.
 
-    :ivar peers: their addresses, for a client.
+    :ivar peers: their addresses, for a client that sees the keys of all tests.
     :ivar prefix: for the keys of this test. No other test has the same.
     """
 
-    def __init__(self, processes: Processes) -> None:
+    def __init__(self, processes: Processes, start_seconds: float = _START_SECONDS) -> None:
+        self._start_seconds = start_seconds
         self._processes = processes
         self.peers = processes.peers
         self.prefix = f"test-{next(_numbers)}:"
@@ -52,8 +63,7 @@ class RealCluster:
     def _start(self, *numbers: int) -> None:
         nodes = self._processes.nodes
         dead = [number for number in numbers if nodes[number].status is not None]
-        for node in [self._processes.start(number) for number in dead]:
-            node.wait_for("is back in cluster")
+        _start_nodes(self._processes, dead, "is back in cluster", self._start_seconds)
 
     def _number(self, name: str) -> int:
         for number in self._processes.nodes:
@@ -62,31 +72,155 @@ class RealCluster:
         raise ValueError(f"there is no node {name!r}: use node-1, node-2 or node-3")
 
 
-@pytest.fixture(scope="session")
-def _kvtwist_processes() -> Iterator[Processes]:
-    if _IS_WINDOWS:
-        pytest.skip("kvtwist_cluster needs Linux or macOS: on Windows, use SimulatedCluster")
-    processes = Processes()
+def _start_nodes(processes: Processes, numbers: Iterable[int], line: str, seconds: float) -> None:
+    for node in [processes.start(number) for number in numbers]:
+        try:
+            node.wait_for(line, seconds)
+        except AssertionError as error:
+            if node.status is not None:
+                raise
+            raise AssertionError(
+                f"a node did not start in {seconds:g} s: raise the pytest option "
+                f"kvtwist_start_seconds\n{error}"
+            ) from None
+
+
+class _Session:
+    """The options and the nodes of one run of pytest."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self.start_seconds = _start_seconds(config.getini("kvtwist_start_seconds"))
+        try:
+            self.is_autouse: bool = config.getini("kvtwist_autouse")
+        except ValueError:
+            raise pytest.UsageError("kvtwist_autouse is true or false") from None
+        self.replaced = _exported_peers()
+        try:
+            for peers in config.getini("kvtwist_redirect").split():
+                self.replaced.update(peer_addresses(peers))
+        except ConfigurationError as error:
+            raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
+        self._cleanups = ExitStack()
+        config.add_cleanup(self._cleanups.close)
+        if self.is_autouse:
+            if _IS_WINDOWS:
+                raise pytest.UsageError(_NEEDS_UNIX)
+            try:
+                self._cleanups.enter_context(self.redirected("test-0:"))
+            except AssertionError as error:
+                raise pytest.UsageError(str(error)) from None
+
+    @cached_property
+    def processes(self) -> Processes:
+        processes = Processes()
+        self._cleanups.callback(processes.close)
+        line = f"the cluster version is {CLUSTER_VERSION} now"  # it could not rise after a `kill`
+        _start_nodes(processes, (1, 2, 3), line, self.start_seconds)
+        return processes
+
+    @contextmanager
+    def redirected(self, prefix: str) -> Generator[None]:
+        """Send the application's clients to the nodes, with *prefix* before their keys."""
+        peers = peer_addresses(self.processes.peers)
+        # This unused address tells clients that read our variable from those that were given
+        # `RealCluster.peers`, which apply the prefix themselves.
+        marker = parse_address(f"127.0.0.2:{peers[0].port}")
+        self.replaced |= _exported_peers() - {*peers}  # an import may have loaded a .env file
+        redirect = redirects.Redirect(frozenset({*self.replaced, marker}), peers, prefix.encode())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(redirects, "active", redirect)
+            patch.setenv(redirects.VARIABLE, redirect.as_text())
+            patch.setenv(PEERS_VARIABLE, f"{self.processes.peers},{marker}")
+            for name in {CERT_VARIABLE, CLUSTER_ID_VARIABLE} & os.environ.keys():
+                patch.setenv(name, "")  # not deleted: the application may read it
+            yield
+
+
+def _start_seconds(text: str) -> float:
+    with suppress(ValueError):
+        if float(text) > 0:
+            return float(text)
+    raise pytest.UsageError(f"kvtwist_start_seconds is a positive number, not {text!r}")
+
+
+def _exported_peers() -> set[Address]:
     try:
-        processes.found()
-        for node in processes.nodes.values():  # it could not rise after a `kill`
-            node.wait_for(f"the cluster version is {CLUSTER_VERSION} now")
-        yield processes
-    finally:
-        processes.close()
+        return {*peer_addresses(None)}
+    except ConfigurationError:
+        return set()
+
+
+_SESSION = pytest.StashKey[_Session]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini(
+        "kvtwist_autouse",
+        "Redirect clients to the test cluster in all tests, and during imports.",
+        type="bool",
+        default=False,
+    )
+    parser.addini("kvtwist_redirect", "Addresses to redirect, besides those of KVTWIST_PEERS.")
+    parser.addini(
+        "kvtwist_start_seconds", "How long a node may take to start.", default=str(_START_SECONDS)
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """With ``-p``, this runs before a ``conftest.py`` can import the application."""
+    pytest_configure(early_config)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if _SESSION not in config.stash:
+        config.stash[_SESSION] = _Session(config)
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Name the real nodes that were used. A Python warning would fail suites that mean to."""
+    dialed = {address for peers in redirects.dialed.copy() for address in peers}
+    if reached := dialed & config.stash[_SESSION].replaced:
+        terminalreporter.write_line(
+            f"kvtwist: a client used {','.join(sorted(map(str, reached)))}, which is not the test "
+            "cluster, during an import or without kvtwist_cluster. To prevent that, run pytest "
+            f"with -p {__name__} -o kvtwist_autouse=true",
+            yellow=True,
+            bold=True,
+        )
+
+
+@pytest.fixture(scope="session")
+def _kvtwist_processes(pytestconfig: pytest.Config) -> Processes:
+    if _IS_WINDOWS:
+        pytest.skip(_NEEDS_UNIX)
+    return pytestconfig.stash[_SESSION].processes
+
+
+@pytest.fixture(autouse=True)
+def _kvtwist_first(request: pytest.FixtureRequest) -> None:
+    """Redirect clients before the test's other fixtures start, and until they have ended."""
+    if request.config.stash[_SESSION].is_autouse or "kvtwist_cluster" in request.fixturenames:
+        request.getfixturevalue("kvtwist_cluster")
 
 
 @pytest.fixture
-def kvtwist_cluster(_kvtwist_processes: Processes) -> RealCluster:
-    """Three real nodes. All tests share them, and each has its own `prefix` for keys."""
-    cluster = RealCluster(_kvtwist_processes)
+def kvtwist_cluster(
+    _kvtwist_processes: Processes, pytestconfig: pytest.Config
+) -> Iterator[RealCluster]:
+    """Three real nodes. All tests share them, and each has its own `prefix` for keys.
+
+    During the test, the application's clients use these nodes and this prefix.
+    """
+    session = pytestconfig.stash[_SESSION]
+    cluster = RealCluster(_kvtwist_processes, session.start_seconds)
     cluster.restore()
-    return cluster
+    with session.redirected(cluster.prefix):
+        yield cluster
 
 
 @pytest.fixture
 def kvtwist_client(kvtwist_cluster: RealCluster) -> Iterator[Client]:
     """A blocking client that sees only the keys of this test."""
-    # A KVTWIST_CERT or KVTWIST_CLUSTER_ID in the environment is meant for another cluster.
     with Client(kvtwist_cluster.peers, insecure=True, cluster_id="") as client:
         yield client.with_prefix(kvtwist_cluster.prefix)

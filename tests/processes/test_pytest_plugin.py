@@ -7,6 +7,7 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.testing.processes import free_ports
 from tests.processes.nodes import Processes, environment
 
 CONFTEST = 'pytest_plugins = ["kvtwist.testing.pytest_plugin"]\n'
@@ -53,27 +54,171 @@ def test_wrong_name(kvtwist_cluster):
         kvtwist_cluster.kill("node-4")
 '''
 
+APP = """
+import os, django.conf
+from kvtwist import aio, blocking
+
+kv = blocking.Client()
+view = blocking.Client(os.environ["KVTWIST_PEERS"]).with_prefix("view:")
+named = blocking.Client(os.environ["NAMED"], cert="missing.pem", cluster_id="0123abcd")
+async_kv = aio.Client()
+mail = kv.queue("mail")
+at_import = kv.get("order:1")
+django.conf.settings.configure(
+    SECRET_KEY="secret",
+    KVTWIST={"peers": os.environ["DOWN"], "cluster_id": "0123abcd"},
+    CACHES={
+        "default": {"BACKEND": "kvtwist.django.cache.KvtwistCache", "LOCATION": os.environ["DOWN"]}
+    },
+)
+from django.core.cache import caches
+cache = caches["default"]
+os.environ.update(KVTWIST_CERT="missing.pem", KVTWIST_CLUSTER_ID="0123abcd")
+"""
+
+APP_TESTS = '''
+import asyncio, os, subprocess, sys, pytest, app
+from kvtwist import aio
+from kvtwist.blocking import Client
+from kvtwist.django.sessions import SessionStore
+from kvtwist.errors import Unavailable
+from kvtwist.testing import SimulatedCluster
+
+CHILD = """
+import sys
+from twisted.internet.task import react
+from kvtwist import blocking, client
+blocking.Client().increment("n")
+async def main(reactor):
+    kv = client.Client(reactor)
+    await kv.transaction(client.Increment("n"), client.Put("other", ""))
+    await kv.with_prefix(sys.argv[1]).increment("n")
+react(main)
+"""
+
+@pytest.fixture
+def cleaned():
+    app.kv.delete_prefix("order:")
+    yield
+    with Client() as kv:
+        kv.delete_prefix("order:")
+
+@pytest.mark.parametrize("again", range(2))
+def test_same_keys(cleaned, kvtwist_cluster, kvtwist_client, again):
+    async def increment():
+        async with aio.Client() as kv:
+            await kv.increment("n")
+        await app.async_kv.increment("n")
+    asyncio.run(increment())
+    for kv in (app.kv, app.named, app.kv.with_prefix(kvtwist_cluster.prefix), app.view):
+        kv.increment("n")
+    assert kvtwist_client.get("n").value == b"5"
+    assert kvtwist_client.get("view:n").value == b"1"
+
+@pytest.mark.parametrize("again", range(2))
+def test_queue(kvtwist_client, again):
+    app.kv.transaction(app.mail.enqueue("a"))
+    app.mail.put("b")
+    assert kvtwist_client.queue("mail").count() == 2
+    app.mail.work(lambda job: app.kv.increment("sent"), until_empty=True)
+    assert kvtwist_client.get("sent").value == b"2"
+
+@pytest.mark.parametrize("again", range(2))
+def test_django(kvtwist_client, again):
+    assert app.cache.add("key", 1)
+    SessionStore().create()
+    assert kvtwist_client.count("django:cache:") == kvtwist_client.count("session:") == 1
+
+def test_subprocess(kvtwist_cluster, kvtwist_client):
+    subprocess.run([sys.executable, "-c", CHILD, kvtwist_cluster.prefix], check=True)
+    assert kvtwist_client.get("n").value == b"3"
+
+def test_own_variable(monkeypatch, kvtwist_cluster, kvtwist_client):
+    monkeypatch.setenv("KVTWIST_PEERS", kvtwist_cluster.peers)
+    with Client() as kv:
+        kv.increment(kvtwist_cluster.prefix + "n")
+        kv.with_prefix(kvtwist_cluster.prefix).increment("n")
+    assert kvtwist_client.get("n").value == b"2"
+
+def test_other_clusters(kvtwist_cluster):
+    with Client(os.environ["DOWN"], timeout_seconds=0.1) as kv, pytest.raises(Unavailable):
+        kv.get("key")
+    with SimulatedCluster(nodes=1) as cluster:
+        assert cluster.run(cluster.client().put("key", ""))
+
+def test_without_fixture():
+    assert app.at_import.value == b"real"
+    assert app.kv.get("order:1") is None
+    with Client(insecure=True, cluster_id="") as kv:
+        assert kv.get("order:1").value == b"real"
+'''
+
+AUTOUSE_TESTS = """
+import pytest, app
+
+@pytest.mark.parametrize("again", range(2))
+def test_without_fixture(again):
+    assert app.at_import is None
+    assert app.kv.add("order:1", "test")
+"""
+
 
 class FixtureTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.processes = Processes(nodes=0)
         self.addCleanup(self.processes.close)
+        self.exported: dict[str, str] = {}
 
-    def run_pytest(self, tests: str) -> str:
+    def run_pytest(self, tests: str, *options: str, conftest: str = CONFTEST) -> str:
         """Run pytest in a directory with these tests. Returns its output."""
-        (self.processes.directory / "conftest.py").write_text(CONFTEST)
+        (self.processes.directory / "conftest.py").write_text(conftest)
         (self.processes.directory / "test_user.py").write_text(tests)
         done = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q"],
+            [sys.executable, "-m", "pytest", "-q", *options],
             cwd=self.processes.directory,
-            env=environment(),
+            env=environment() | self.exported,
             capture_output=True,
             text=True,
             check=False,
             timeout=200,
         )
-        return done.stdout
+        return done.stdout + done.stderr
 
     def test_cluster(self) -> None:
         """All tests share three nodes, which can be killed and started."""
         self.assertIn("\n6 passed in ", self.run_pytest(TESTS))
+
+    def export_a_cluster(self) -> Processes:
+        real = Processes(nodes=1)
+        self.addCleanup(real.close)
+        real.found()
+        real.kvcli("put", "order:1", "real")
+        named, down = free_ports(2)
+        self.exported = {"KVTWIST_PEERS": real.peers, "NAMED": f":{named}", "DOWN": f":{down}"}
+        (self.processes.directory / "app.py").write_text(APP)
+        return real
+
+    def test_the_application_is_redirected(self) -> None:
+        """Only its read at import reaches the exported cluster, and pytest says so."""
+        real = self.export_a_cluster()
+        simulated = ":8001"
+        named = f"kvtwist_redirect={self.exported['NAMED']},{simulated}"
+        output = self.run_pytest(APP_TESTS, "-o", named)
+        self.assertIn("\n10 passed", output)
+        self.assertIn(f"a client used 127.0.0.1{real.peers}, which is not the test", output)
+        self.assertEqual(real.kvcli("scan", "").stdout.split(), [b"order:1", b"real"])
+
+    def test_autouse_covers_imports(self) -> None:
+        self.export_a_cluster()
+        options = "-p", "kvtwist.testing.pytest_plugin", "-o", "kvtwist_autouse=true"
+        output = self.run_pytest(AUTOUSE_TESTS, *options, conftest="import app")
+        self.assertIn("\n2 passed", output)
+        self.assertNotIn("a client used", output)
+
+    def test_options(self) -> None:
+        for option, text in (
+            ("start_seconds=0.001", "did not start in 0.001 s: raise the pytest option"),
+            ("start_seconds=soon", "ERROR: kvtwist_start_seconds is a positive number"),
+            ("redirect=a:b", "ERROR: kvtwist_redirect: "),
+        ):
+            self.assertIn(text, self.run_pytest(TESTS, "-x", "-o", f"kvtwist_{option}"))

@@ -50,11 +50,15 @@ def checked_queue(
 class NamedQueue:
     """What the queues of all clients have. It needs no event loop.
 
-    :param whole: has the client's prefix.
+    :param whole: returns the layout with the client's prefix, which changes between tests.
     """
 
-    def __init__(self, whole: Layout) -> None:
-        self._whole = whole
+    def __init__(self, whole: Callable[[], Layout]) -> None:
+        self._whole_now = whole
+
+    @property
+    def _whole(self) -> Layout:
+        return self._whole_now()
 
     def __repr__(self) -> str:
         dead = ", dead letters" if self._whole == self._whole.dead else ""
@@ -82,7 +86,7 @@ class Queue(NamedQueue):
     """`kvtwist.client.Client.queue`."""
 
     def __init__(self, source: Source) -> None:
-        super().__init__(source.whole)
+        super().__init__(lambda: source.whole)
         self._source = source
 
     @property

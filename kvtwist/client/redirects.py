@@ -1,0 +1,63 @@
+"""Sends an application's clients to the test cluster of `kvtwist.testing.pytest_plugin`.
+
+The plugin sets `active`, and `VARIABLE` for subprocesses. Outside of tests both are unset.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from kvtwist.core.address import Address, parse_addresses
+from kvtwist.errors import ConfigurationError
+
+VARIABLE: Final = "KVTWIST_TEST_REDIRECT"
+
+
+class Redirect(NamedTuple):
+    """A client that names one of the *replaced* addresses uses *peers* and *prefix* instead.
+
+    Its certificate and its cluster id are meant for the other cluster, and are ignored.
+    """
+
+    replaced: frozenset[Address]
+    peers: tuple[Address, ...]
+    prefix: bytes
+
+    def prefixed(self, prefix: bytes) -> bytes:
+        """Put the test's prefix before *prefix*, unless the application has done that itself."""
+        return self.prefix + prefix.removeprefix(self.prefix)
+
+    def as_text(self) -> str:
+        lists = (",".join(map(str, each)) for each in (self.replaced, self.peers))
+        return " ".join((*lists, self.prefix.decode()))
+
+
+def _from_text(text: str) -> Redirect:
+    try:
+        replaced, peers, prefix = text.split(" ")
+        return Redirect(
+            frozenset(parse_addresses(replaced)), parse_addresses(peers), prefix.encode()
+        )
+    except (ConfigurationError, ValueError):
+        raise ConfigurationError(f"only the pytest fixtures may set {VARIABLE}: unset it") from None
+
+
+active: Redirect | None = _from_text(os.environ[VARIABLE]) if os.environ.get(VARIABLE) else None
+
+dialed: Final[deque[tuple[Address, ...]]] = deque(maxlen=64)
+"""The latest distinct peers of real clients, for the plugin's warning. A ``conftest.py`` can use a
+client before the plugin is loaded."""
+
+
+def redirect_of(peers: Iterable[Address]) -> Redirect | None:
+    """Return the redirect that applies now to a client of *peers*."""
+    redirect = active
+    return None if redirect is None or redirect.replaced.isdisjoint(peers) else redirect
+
+
+def note_dialed(peers: tuple[Address, ...]) -> None:
+    if peers not in dialed.copy():  # another thread may append
+        dialed.append(peers)
