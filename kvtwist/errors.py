@@ -38,6 +38,7 @@
     |   +-- NodeFault           the node had an internal error while it carried out the request
     +-- LockLost                the client no longer has the lock
     +-- JobFailed               the job that the caller waits for is a dead letter
+    +-- InvalidValue            a stored value does not fit a typed view (also a ValueError)
     +-- ManyFailed              some keys of a request for many keys failed
     QueueEmpty                  a TimeoutError: no job was free in time
 
@@ -271,6 +272,19 @@ class JobExists(NotDone):
 
 class JobFailed(KvtwistError):
     """The job that the caller waits for is a dead letter. The message has its last error."""
+
+
+class InvalidValue(KvtwistError, ValueError):
+    """A stored value does not fit the type of a typed view.
+
+    :ivar key: its key without the view's prefix, or the id of its job.
+    :ivar value: the stored bytes.
+    """
+
+    def __init__(self, message: str = "", *, key: str = "", value: bytes = b"") -> None:
+        super().__init__(message)
+        self.key = key
+        self.value = value
 
 
 class QueueEmpty(TimeoutError):

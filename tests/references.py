@@ -15,7 +15,7 @@ import shutil
 import sys
 from dataclasses import fields
 from pathlib import Path
-from typing import Any
+from typing import Any, get_origin
 from unittest.mock import Mock
 
 import click
@@ -255,7 +255,9 @@ def signature(name, member):
 
 def members(cls):
     """With those of the bases that have no table of their own."""
-    bases = [each for each in cls.__bases__ if each.__name__ in ("Recipes", "LoopClient")]
+    cls = get_origin(cls) or cls
+    mixins = "Recipes", "LoopClient", "HasTypedViews", "HasTypedJobs"
+    bases = [each for each in cls.__bases__ if each.__name__ in mixins]
     return {
         name: signature(name, member)
         for each in (cls, *bases)
@@ -273,6 +275,8 @@ def methods(path):
     if path.startswith("kvtwist.blocking."):  # some of its annotations are Twisted's
         texts = [re.sub(r"-> Lock$", "-> Acquisition[HeldLock]", text) for text in texts]
         texts = [text.replace("Acquisition", "ContextManager") for text in texts]
+        texts = [re.sub(r"-> Awaitable\[(.*)\]$", r"-> \1", text) for text in texts]
+        texts = [re.sub(r"\bF, | \| AsyncStream.*|Abstract", "", text) for text in texts]
         texts = [text.replace("AsyncIterator", "Iterator") for text in texts]
         texts = [text.replace("give_back() -> Any", "give_back() -> None") for text in texts]
     return signatures(texts)

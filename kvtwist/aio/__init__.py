@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Self, cast
+from typing import Any, Self, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
@@ -54,8 +54,13 @@ from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
 from kvtwist.client.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
+from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
+from kvtwist.recipes.typed import view as _view
+from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.recipes.typed.forms import Asyncio, R
+from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -87,8 +92,18 @@ __all__ = [
     "Scan",
     "Touch",
     "TransactionResult",
+    "TypedChange",
+    "TypedItem",
+    "TypedJob",
+    "TypedMirror",
+    "TypedQueue",
+    "TypedView",
     "Watch",
 ]
+
+TypedView: TypeAlias = _view.TypedView[Asyncio, T]
+TypedQueue: TypeAlias = _typed_queues.TypedQueue[Asyncio, T, R]
+TypedJob: TypeAlias = _typed_queues.TypedJob[Asyncio, T, R]
 
 
 class Scan(AsyncIterator[Item]):
@@ -151,8 +166,10 @@ class Watch(AsyncIterator[Change]):
         await self.aclose()
 
 
-class Client(LoopClient):
+class Client(LoopClient, _view.HasTypedViews):
     """A client of one cluster, which belongs to the event loop of its first call."""
+
+    _form = Asyncio()
 
     get = awaited(Core.get)
     put = awaited(Core.put)

@@ -30,7 +30,9 @@ from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.typed.forms import Asyncio
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
@@ -134,6 +136,7 @@ class Job(ClaimedJob):
     def __init__(self, job: core.Job) -> None:
         super().__init__(job, job.id, job.value, job.attempt)
         self._core = lambda: job
+        self._called = job._called
 
     _done = awaited(core.Job.done)
     _give_back = awaited(core.Job._give_back)
@@ -149,7 +152,7 @@ class Job(ClaimedJob):
         wait_seconds: Duration | None = None,
     ) -> Coroutine[Any, Any, tuple[TransactionResult, ...]]:
         """As `kvtwist.client.Job.done`."""
-        self._core()._called()
+        self._called()
         return self._done(
             *operations,
             when=when,
@@ -160,21 +163,21 @@ class Job(ClaimedJob):
 
     def give_back(self) -> Coroutine[Any, Any, None]:
         """As `kvtwist.client.Job.give_back`."""
-        self._core()._called()
+        self._called()
         return self._give_back()
 
     def retry(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Coroutine[Any, Any, None]:
         """As `kvtwist.client.Job.retry`."""
-        self._core()._called()
+        self._called()
         return self._retry(delay_seconds, wait_seconds=wait_seconds)
 
     def release(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Coroutine[Any, Any, None]:
         """As `kvtwist.client.Job.release`."""
-        self._core()._called()
+        self._called()
         return self._release(delay_seconds, wait_seconds=wait_seconds)
 
 
@@ -216,8 +219,10 @@ class Election:
         return loss.ends_as(leading, Leader)
 
 
-class Queue(NamedQueue):
+class Queue(NamedQueue, HasTypedJobs):
     """`kvtwist.client.Queue` for asyncio."""
+
+    _form = Asyncio()
 
     def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
         self._core = make

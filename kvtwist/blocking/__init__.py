@@ -14,7 +14,7 @@ of its own in each process, also after a fork.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
-from typing import Any, Self, cast
+from typing import Any, Self, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
@@ -57,8 +57,13 @@ from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import BlockingTransaction
 from kvtwist.client.watch import close_with
 from kvtwist.errors import KvtwistError
+from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
+from kvtwist.recipes.typed import view as _view
+from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.recipes.typed.forms import Blocking, R
+from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
@@ -90,8 +95,18 @@ __all__ = [
     "Scan",
     "Touch",
     "TransactionResult",
+    "TypedChange",
+    "TypedItem",
+    "TypedJob",
+    "TypedMirror",
+    "TypedQueue",
+    "TypedView",
     "Watch",
 ]
+
+TypedView: TypeAlias = _view.TypedView[Blocking, T]
+TypedQueue: TypeAlias = _typed_queues.TypedQueue[Blocking, T, R]
+TypedJob: TypeAlias = _typed_queues.TypedJob[Blocking, T, R]
 
 
 class Scan(Iterator[Item]):
@@ -160,8 +175,10 @@ class Watch(Iterator[Change]):
         self.close()
 
 
-class Client(LoopClient):
+class Client(LoopClient, _view.HasTypedViews):
     """A client of one cluster, for any number of threads."""
+
+    _form = Blocking()
 
     _log = thread_log
 

@@ -30,7 +30,9 @@ from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.typed.forms import Blocking
 
 _Held = TypeVar("_Held")
 _Wrapped = TypeVar("_Wrapped")
@@ -146,8 +148,11 @@ class Job(_Lock, ClaimedJob):
                 wait_seconds=wait_seconds,
             )
         except BaseException:  # perhaps from *when*, before the call has reached the I/O thread
-            calls.worker.loop.call_soon_threadsafe(self._job._called)
+            self._called()
             raise
+
+    def _called(self) -> None:
+        calls.worker.loop.call_soon_threadsafe(self._job._called)
 
 
 def _values(values: AsyncIterator[bytes | None]) -> Iterator[bytes | None]:
@@ -168,8 +173,10 @@ class Election:
     observe = wrapped(core.Election.observe, _values)
 
 
-class Queue(NamedQueue):
+class Queue(NamedQueue, HasTypedJobs):
     """`kvtwist.client.Queue` for blocking programs, and any number of threads."""
+
+    _form = Blocking()
 
     def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
         self._core = make

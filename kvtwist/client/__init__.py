@@ -1,5 +1,7 @@
 """The client: ``from kvtwist.client import Client``."""
 
+from typing import TypeAlias
+
 from kvtwist.api.operations import (
     Condition,
     Consistency,
@@ -29,10 +31,15 @@ from kvtwist.recipes.elections import Election, Leader
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.queue import Queue
 from kvtwist.recipes.registrations import Registration
+from kvtwist.recipes.typed import view as _view
+from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
+from kvtwist.recipes.typed.forms import R, Twisted
+from kvtwist.recipes.typed.mirror import TypedMirror
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.observations import Observation
 
@@ -76,6 +83,16 @@ __all__ = [
     "Scan",
     "Touch",
     "TransactionResult",
+    "TypedChange",
+    "TypedItem",
+    "TypedJob",
+    "TypedMirror",
+    "TypedQueue",
+    "TypedView",
     "Values",
     "Watch",
 ]
+
+TypedView: TypeAlias = _view.TypedView[Twisted, T]
+TypedQueue: TypeAlias = _typed_queues.TypedQueue[Twisted, T, R]
+TypedJob: TypeAlias = _typed_queues.TypedJob[Twisted, T, R]

@@ -56,7 +56,7 @@ from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.delete_record import DeleteRecord
 from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
-from kvtwist.client.mirror import Follower, Mirror
+from kvtwist.client.mirror import Follower, Mirror, SnapshotFollower
 from kvtwist.client.peek import peek
 from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.queue_index import unlist_queues
@@ -96,6 +96,8 @@ from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.leases import Lease, write_leased
 from kvtwist.recipes.methods import Recipes
+from kvtwist.recipes.typed.forms import Twisted
+from kvtwist.recipes.typed.view import HasTypedViews
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.clock import elapsed_clock, lease_clock
@@ -115,7 +117,7 @@ KeyOrText = TypeVar("KeyOrText", bytes, str)
 _Result = TypeVar("_Result")
 
 
-class Client(Recipes):
+class Client(Recipes, HasTypedViews):
     """A client of one cluster. Every method returns a Deferred, which you can await.
 
     ::
@@ -166,6 +168,8 @@ class Client(Recipes):
     :raises ConfigurationError: when *peers*, *cert* or *cluster_id* cannot be read, or the client
         needs a certificate.
     """
+
+    _form = Twisted()
 
     @former_keywords(chance="random")
     def __init__(
@@ -738,6 +742,7 @@ class Client(Recipes):
         *,
         on_change: Callable[[Change], object] | None = None,
         helper_keys: bool = True,
+        snapshot: bool = False,
     ) -> Deferred[Mirror]:
         """A local copy of all keys that begin with *prefix*, which follows their changes::
 
@@ -750,10 +755,12 @@ class Client(Recipes):
         :param on_change: called after each change of the copy, also for its first keys. It runs on
             the event loop, so it must not block. Blocking clients have a thread for these.
         :param helper_keys: as for `scan`.
+        :param snapshot: show only states that have existed, and never a part of a transaction. The
+            limit and the cost for writers are those of a snapshot `scan`.
         """
         if on_change is not None:
             checked_function("on_change", on_change)
-        follower = Follower(
+        follower = (SnapshotFollower if snapshot else Follower)(
             checked_bytes("prefix", prefix),
             helper_keys,
             on_change,

@@ -6,11 +6,23 @@ Rule 2: readers in other threads take no lock. Each reads one entry, or copies t
 both are atomic.
 
 Rule 3: after an error, the follower looks for a restored cluster (`kvtwist.client.successor`).
+
+Rule 4: a snapshot mirror takes all its values from a `RangeCopy`. Its watch only says when to
+refresh that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import (
+    Awaitable,
+    Callable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    ValuesView,
+)
 from contextlib import suppress
 from typing import Any, Final, Protocol, Self
 
@@ -18,25 +30,36 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_bytes
-from kvtwist.api.records import Change
+from kvtwist.api.records import Change, Item
 from kvtwist.client.scan import Scan
 from kvtwist.client.sending.links import Links, abandon, log_if_bug
+from kvtwist.client.snapshots.copy import RangeCopy
 from kvtwist.client.user_functions import result_of_call
 from kvtwist.client.watch import Watch
+from kvtwist.core.state.scan import SNAPSHOT_BYTES_MAX
 from kvtwist.core.text import quoted
-from kvtwist.errors import Compacted, KvtwistError, Overloaded, Unavailable
+from kvtwist.errors import Compacted, InvalidValue, KvtwistError, Overloaded, TooLarge, Unavailable
+from kvtwist.recipes.arguments import HELPER_KEY
 
 PAUSES_SECONDS: Final = (0.25, 0.5, 0.75, 1.0)
 """One of these comes before each new scan, so that not all mirrors of a cluster scan at once."""
 OVERLOADED_FACTOR: Final = 10
-"""The pause is so much longer if a node has no room for the watch."""
+"""The pause is so much longer if a node has no room for the watch, or a snapshot is too large."""
 SETTLED_SECONDS: Final = 2.0
 """Such a node still serves scans. So the log hears of the end only when a watch has lasted."""
+REFRESH_PAUSE_FACTOR: Final = 10
+"""A refresh can make writers wait. So a snapshot mirror pauses for this multiple of its time."""
+REFRESH_PAUSE_SECONDS_MAX: Final = 2.0
 
 
 class Source(Protocol):
     """What a follower needs of a client."""
 
+    _prefix: bytes
+
+    def range_copy(
+        self, ranges: Iterable[tuple[bytes, None, None]], bytes_max: int
+    ) -> RangeCopy: ...
     def scan(self, prefix: bytes, *, helper_keys: bool) -> Scan: ...
     def watch(self, prefix: bytes, *, after: bytes | None, helper_keys: bool) -> Watch: ...
 
@@ -109,7 +132,7 @@ class Follower:
                     self.links.log_change(self._what, f"is out of sync: {error}")
             cursor = None
             if self._goes_on():
-                factor = OVERLOADED_FACTOR if isinstance(self.error, Overloaded) else 1
+                factor = OVERLOADED_FACTOR if isinstance(self.error, Overloaded | TooLarge) else 1
                 await self.links.pause(factor * self.links.draw(PAUSES_SECONDS))
                 if not isinstance(self.error, Compacted | Overloaded):
                     with suppress(KvtwistError):
@@ -120,10 +143,7 @@ class Follower:
         if isinstance(self.error, Unavailable):  # scans can work while a gateway's watches do not
             async with self._client.watch(self._prefix, after=None, helper_keys=True):
                 pass
-        scan = self._client.scan(self._prefix, helper_keys=self._helper_keys)
-        values, versions = {}, {}
-        async for item in scan:
-            values[item.key], versions[item.key] = item.value, item.version
+        values, versions, cursor = await self._read()
         old_values, old_versions = self.values, self._versions
         error, self.values, self._versions, self.error = self.error, values, versions, None
         if isinstance(error, Overloaded) and self.links.log.wants_changes:
@@ -136,7 +156,15 @@ class Follower:
         for key, value in values.items():
             if (value, versions[key]) != (old_values.get(key), old_versions.get(key)):
                 await self._tell(Change("put", key, value, versions[key]))
-        return scan.cursor
+        return cursor
+
+    async def _read(self) -> tuple[dict[bytes, bytes], dict[bytes, int], bytes | None]:
+        """Return the values and the versions of all keys, and the cursor."""
+        scan = self._client.scan(self._prefix, helper_keys=self._helper_keys)
+        values, versions = {}, {}
+        async for item in scan:
+            values[item.key], versions[item.key] = item.value, item.version
+        return values, versions, scan.cursor
 
     def _recovered(self, _: None, errors: int) -> None:
         if errors == self._errors and not self.is_closed:
@@ -173,8 +201,52 @@ class Follower:
                 await result_of_call(self._on_change, change)
             except CancelledError:
                 raise
+            except InvalidValue as error:
+                self.links.log.report("a mirror has found that", str(error))
             except Exception as error:
                 self.links.log.callback_failed(f"on_change of {self._what}", error)
+
+
+class SnapshotFollower(Follower):
+    """Keeps a copy that goes from one snapshot to the next."""
+
+    _copy: RangeCopy
+
+    async def _read(self) -> tuple[dict[bytes, bytes], dict[bytes, int], bytes | None]:
+        self._copy = self._client.range_copy([(self._prefix, None, None)], SNAPSHOT_BYTES_MAX)
+        items = await self._refresh()
+        values = {key: item.value for key, item in items.items() if item}
+        versions = {key: item.version for key, item in items.items() if item}
+        return values, versions, self._copy.position.cursor
+
+    async def _apply(self, change: Change) -> None:
+        if self._copy.includes(self._client._prefix + change.key, change.version):
+            return
+        began = self.links.timeouts.seconds()
+        items = await self._refresh()
+        pause_seconds = REFRESH_PAUSE_FACTOR * (self.links.timeouts.seconds() - began)
+        if self.is_closed:
+            return
+        values, changes = self.values.copy(), []
+        for key, item in sorted(items.items()):
+            if item is None and key in values:
+                del values[key], self._versions[key]
+                changes.append(Change("deleted", key, b"", 0))
+            elif item and (item.value, item.version) != (values.get(key), self._versions.get(key)):
+                values[key], self._versions[key] = item.value, item.version
+                changes.append(Change("put", key, item.value, item.version))
+        self.values = values
+        for each in changes:
+            await self._tell(each)
+        await self.links.pause(min(pause_seconds, REFRESH_PAUSE_SECONDS_MAX))
+
+    async def _refresh(self) -> dict[bytes, Item | None]:
+        """Return the keys that may have changed, as the program names them."""
+        return {
+            key.removeprefix(self._client._prefix): item
+            for key, item in (await self._copy.refresh()).items()
+            if self._helper_keys or not HELPER_KEY.search(key)
+        }
 
 
 class Mirror(Mapping[bytes | str, bytes]):

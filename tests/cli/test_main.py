@@ -73,6 +73,7 @@ CODES = {
 
 OF_NO_KIND = {
     errors.HasLeft,
+    errors.InvalidValue,
     errors.JobFailed,
     errors.KvtwistError,
     errors.LockLost,

@@ -5,6 +5,7 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client.mirror import REFRESH_PAUSE_SECONDS_MAX
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
 from kvtwist.recipes.log import StandardLog
 from kvtwist.testing import SimulatedCluster
@@ -31,6 +32,8 @@ class Listener:
 
 
 class FaultTests(SynchronousTestCase):
+    snapshot = False
+
     def test_seeds(self):
         errors = set()
         for seed in range(3):
@@ -48,7 +51,11 @@ class FaultTests(SynchronousTestCase):
         cluster.reactor = reactor
         fixed = {b"m/fixed%d" % number: b"" for number in range(30)}
         cluster.run(writer.with_timeout(5).put_many(fixed))
-        mirror = cluster.run(cluster.client(timeout_seconds=2).mirror("m/", on_change=listener))
+        mirror = cluster.run(
+            cluster.client(timeout_seconds=2).mirror(
+                "m/", on_change=listener, snapshot=self.snapshot
+            )
+        )
 
         def work(steps):
             for _ in range(steps):
@@ -121,16 +128,20 @@ class LifetimeTests(SynchronousTestCase):
 
 
 class RestoreTests(RestoreCase):
+    snapshot = False
+
     def test_a_restored_cluster(self):
         """The mirror goes back to the backup, follows the new cluster, and leaves no connection."""
         self.result(self.begin_backup())
         listener, network = Listener(), self.cluster.network
         client = self.cluster.client()
         client._links.log, lines = StandardLog(), Lines(self)
-        mirror = self.result(client.mirror("key-", on_change=listener))
+        mirror = self.result(client.mirror("key-", on_change=listener, snapshot=self.snapshot))
         backed_up = mirror.copy()
         self.put("key-1", "lost")
         self.put("key-lost", "lost")
+        if self.snapshot:  # it reads the changes after it has heard of them
+            self.cluster.run(REFRESH_PAUSE_SECONDS_MAX)
         self.result(self.client.close())
         for number in (1, 2, 3):
             self.cluster.crash(number)

@@ -2,6 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client import Delete, Put
 from kvtwist.client import client as client_module
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Forbidden, MalformedRequest, TooLarge
@@ -21,6 +22,18 @@ class GatewayTests(SynchronousTestCase):
 
     def keys(self, **options):
         return [each.key for each in self.gateways.run(items_of(self.client, "a/", **options))]
+
+    def test_mirror(self):
+        result, states = self.gateways.network.result_of, []
+        mirror = result(
+            self.client.mirror(
+                "m/", snapshot=True, on_change=lambda _: states.append(mirror.copy())
+            )
+        )
+        for operations in ([Put("m/a", "1"), Put("m/b", "1")], [Delete("m/a"), Delete("m/b")]):
+            result(self.client.transaction(*operations))
+            self.gateways.network.run(3)
+        self.assertEqual(states, [{b"m/a": b"1", b"m/b": b"1"}] * 2 + [{}] * 2)
 
     def test_each_call(self):
         self.assertEqual(self.keys(snapshot=True), KEYS)

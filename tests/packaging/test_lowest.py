@@ -17,6 +17,7 @@ from tests.processes import test_readme
 PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
 EXTRA_TESTS = (
     "tests.processes.test_engines.PostgresqlTests",
+    "tests.recipes.typed.test_codecs",
     "tests.redis.test_scripts",
     "tests.cli.data.test_import_settings.EnvTests",
 )
@@ -30,7 +31,7 @@ def lowest(allowed: SpecifierSet) -> str:
 def pins() -> list[str]:
     """Each runtime dependency at its lower bound."""
     extras = PROJECT["optional-dependencies"]
-    texts = (*PROJECT["dependencies"], *extras["sql"], *extras["redis"])
+    texts = (*PROJECT["dependencies"], *extras["sql"], *extras["redis"], *extras["typed"])
     requirements = [Requirement(text) for text in texts]
     for each in requirements:
         each.specifier = SpecifierSet(f"=={lowest(each.specifier)}")

@@ -53,6 +53,9 @@ class DocumentTests(SynchronousTestCase):
     def test_queues(self) -> None:
         self.assert_runs("docs/queues.md")
 
+    def test_typed(self) -> None:
+        self.assert_runs("docs/typed.md")
+
     def test_clients(self) -> None:
         """The programs with each form of the client work."""
         self.assert_runs("docs/clients.md")

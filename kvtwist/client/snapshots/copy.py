@@ -72,6 +72,13 @@ class RangeCopy:
         """If all keys are in one partition: later changes get higher versions than this."""
         return next(iter(self._marks.values())).revision if len(self._marks) == 1 else None
 
+    def includes(self, key: bytes, version: int) -> bool:
+        """Whether the last `refresh` came after this change of one of the copy's keys."""
+        revision = self.revision
+        if revision is None:
+            revision = self._marks[self._source.runner.leaders.locate(key).number].revision
+        return version <= revision
+
     async def refresh(self, is_atomic: bool = True) -> dict[bytes, Item | None]:
         """Bring it to a moment within this call. Returns the keys that may have changed since the
         last result, with ``None`` for those that are gone.

@@ -34,7 +34,9 @@ from kvtwist.recipes.queues.policy import Policy, checked_delay, checked_due_tim
 from kvtwist.recipes.queues.results import read_result, wait_for_result
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
+from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.typed.forms import Twisted
 
 
 def checked_queue(
@@ -82,8 +84,10 @@ class NamedQueue:
         return Enqueue(self._whole, checked_bytes("value", value), stored_id, seconds, due_seconds)
 
 
-class Queue(NamedQueue):
+class Queue(NamedQueue, HasTypedJobs):
     """`kvtwist.client.Client.queue`."""
+
+    _form = Twisted()
 
     def __init__(self, source: Source) -> None:
         super().__init__(lambda: source.whole)

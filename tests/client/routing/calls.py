@@ -13,11 +13,11 @@ from kvtwist.wire import commands
 ROWS = {}
 COVERED = set()
 LOCAL = {
-    "Client": "is_inherited with_prefix with_timeout",
+    "Client": "is_inherited typed with_prefix with_timeout",
     "HeldLock": "check guard seconds_left token when_lost",
     "Lease": "check",
     "Mirror": "close copy error is_in_sync items keys values",
-    "Queue": "dead_letters enqueue",
+    "Queue": "dead_letters enqueue typed",
     "Registration": "error is_registered",
     "Scan": "aclose cursor",
     "Watch": "aclose cursor",
@@ -110,6 +110,11 @@ for each in (
     ("observe", lambda t: t.kv.observe(t.keys), has_all),
     ("count", lambda t: t.kv.count(t.prefix), lambda t, count: count == len(t.listed)),
     ("delete_prefix", lambda t: t.kv.delete_prefix(t.prefix), lambda t, n: n == len(t.listed)),
+    (
+        "mirror snapshot",
+        lambda t: t.kv.mirror(t.prefix, snapshot=True),
+        lambda t, copy: sorted(copy) == t.listed,
+    ),
     ("mirror new", lambda t: t.kv.mirror(t.prefix), lambda t, copy: sorted(copy) == t.listed),
     ("topology", lambda t: t.kv.topology(), lambda _, found: len(found.members) >= 3),
     ("status", lambda t: t.kv.status(t.bystander), lambda _, status: status["epoch"]),

@@ -1,0 +1,118 @@
+"""An invoice service with live settings, a rate limit, jobs with results, and a periodic report.
+
+pip install 'kvtwist[typed]' croniter fastapi uvicorn
+export KVTWIST_PEERS=:8001,:8002,:8003
+uvicorn service:app
+python service.py           # the worker: start as many as you like
+curl -X POST 'localhost:8000/invoices/7?customer=alice&net=10'
+curl 'localhost:8000/jobs/7?wait=5'
+kvcli put shop/config/web '{"per_minute": 100}'
+"""
+
+import asyncio
+import logging
+import math
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+
+from fastapi import FastAPI, HTTPException, Request, Response
+from plumbing import cron
+from pydantic import BaseModel
+
+from kvtwist.aio import Client, Condition, TypedJob
+from kvtwist.errors import ConditionsFailed, JobExists, JobFailed, OutcomeUnknown, Unavailable
+
+
+class Settings(BaseModel):
+    per_minute: int = 5
+    vat: Decimal = Decimal("0.2")
+
+
+@dataclass
+class Invoice:
+    customer: str
+    net: Decimal
+    at: datetime
+
+
+@dataclass
+class Total:
+    gross: Decimal
+
+
+kv = Client().with_prefix("shop/")
+config = kv.typed("config/", Settings)
+invoices = kv.typed("invoice/", Invoice)
+prices = kv.queue("prices", attempts_max=2, backoff=0.2).typed(Invoice, Total)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    with await config.mirror() as app.state.config:
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.exception_handler(Unavailable)
+@app.exception_handler(OutcomeUnknown)
+async def outage(request: Request, error: Exception) -> Response:
+    return Response(str(error), 503)
+
+
+@app.post("/invoices/{number}", status_code=202)
+async def create(number: int, customer: str, net: Decimal) -> str:
+    """Store an invoice together with its job. A browser may repeat this after a 503."""
+    settings: Settings = app.state.config.get("web", Settings())
+    counted = await kv.increment(f"rate/{customer}", ttl_seconds=60)
+    if counted.number > settings.per_minute:
+        window = await kv.get(f"rate/{customer}")
+        seconds = (window.ttl_seconds if window else None) or 1
+        raise HTTPException(429, headers={"Retry-After": str(math.ceil(seconds))})
+    id, invoice = str(number), Invoice(customer, net, datetime.now(UTC))
+    store, is_new = invoices.put_operation(id, invoice), Condition(invoices.key(id), 0)
+    try:
+        return await prices.put(invoice, store, id=id, when=[is_new], exist_ok=False)
+    except (ConditionsFailed, JobExists):
+        raise HTTPException(409, "this invoice exists") from None
+
+
+@app.get("/jobs/{number}")
+async def status(number: int, wait: int = 0) -> tuple[str, Total | str | None]:
+    try:
+        total = await prices.wait(str(number), timeout_seconds=min(wait, 60))
+    except TimeoutError:
+        return "pending", None
+    except JobFailed as error:
+        return "dead", str(error)
+    return "done" if total else "unknown", total
+
+
+async def price(job: TypedJob[Invoice, Total]) -> None:
+    if job.value.net < 0:
+        raise ValueError("the amount is negative")
+    settings = await config.get("web") or Settings()
+    await job.done(result=Total(job.value.net * (1 + settings.vat)))
+
+
+async def report() -> None:
+    await kv.put("report", str(sum([item.value.net async for item in invoices.scan()])))
+
+
+async def main() -> None:
+    stop, ticks = asyncio.Event(), kv.queue("reports", attempts_max=None, backoff=60)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    await asyncio.gather(
+        prices.work(price, concurrency=4, stop=stop),
+        cron(ticks, "* * * * * */2", report, stop),  # every two seconds
+    )
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO)
+    asyncio.run(main())

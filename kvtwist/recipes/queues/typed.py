@@ -1,0 +1,239 @@
+"""The typed view of a queue, whose jobs and results are objects stored as JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractContextManager
+from datetime import datetime
+from functools import cached_property, partial
+from typing import Any, Generic, Protocol, TypedDict, Unpack, overload
+
+from kvtwist.api.operations import Condition, Duration, Enqueue, Operation, checked_function
+from kvtwist.api.records import TransactionResult
+from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
+from kvtwist.recipes.typed.codecs import Codec, T, ValueType
+from kvtwist.recipes.typed.forms import (
+    Blocking,
+    F,
+    HasForm,
+    R,
+    returns_context_manager,
+    returns_result,
+)
+
+
+class _Event(Protocol):
+    def is_set(self) -> bool: ...
+
+
+class WorkOptions(TypedDict, total=False):
+    """The keywords of ``work``. Twisted's client has no *stop*."""
+
+    concurrency: int
+    ttl_seconds: Duration
+    timeout_seconds: Duration | None
+    grace_seconds: Duration
+    until_empty: bool
+    stop: _Event | None
+
+
+class TakeOptions(TypedDict, total=False):
+    """The keywords of ``take``. Only the asyncio client has *cancel*."""
+
+    ttl_seconds: Duration
+    wait_seconds: Duration | None
+    on_lost: Callable[[], object] | None
+    cancel: bool
+
+
+class HasTypedJobs:
+    """Adds `typed` to a queue."""
+
+    @overload
+    def typed(self: HasForm[F], value_type: ValueType[T]) -> TypedQueue[F, T, None]: ...
+    @overload
+    def typed(
+        self: HasForm[F], value_type: ValueType[T], result_type: ValueType[R]
+    ) -> TypedQueue[F, T, R]: ...
+    @overload
+    def typed(
+        self: HasForm[F], value_type: object, result_type: object = None
+    ) -> TypedQueue[F, Any, Any]: ...
+    def typed(
+        self: HasForm[F], value_type: object, result_type: object = None
+    ) -> TypedQueue[F, Any, Any]:
+        """Return a view of this queue whose jobs, and their results, are objects stored as JSON.
+
+        Both types are as for the client's ``typed``.
+        """
+        return TypedQueue(self._form, self, value_type, result_type)
+
+
+class TypedQueue(Generic[F, T, R]):
+    """A queue of objects. The methods work as the untyped queue's methods of the same names."""
+
+    def __init__(self, form: F, queue: Any, value_type: object, result_type: object) -> None:
+        def describe(part: str, id: str) -> str:
+            return f"the {part} of {f'the job {id!r}' if id else 'a job'} in {queue!r}"
+
+        self._form: F = form
+        self._queue = queue
+        self._values = Codec[T](value_type, partial(describe, "value"))
+        self._results = Codec[R](
+            (_no_result_type, _no_result_type) if result_type is None else result_type,
+            partial(describe, "result"),
+        )
+
+    def __repr__(self) -> str:
+        return f"<TypedQueue of {self._queue!r}>"
+
+    def enqueue(
+        self,
+        value: T,
+        *,
+        id: str | None = None,
+        delay_seconds: Duration = 0,
+        due_at: datetime | None = None,
+    ) -> Enqueue:
+        """Return an operation that adds a job, for ``done``, ``transaction`` and ``batch``."""
+        stored = self._values.encode(id or "", value)
+        return self._queue.enqueue(stored, id=id, delay_seconds=delay_seconds, due_at=due_at)
+
+    @returns_result
+    def put(
+        self,
+        value: T,
+        *operations: Operation,
+        id: str | None = None,
+        delay_seconds: Duration = 0,
+        when: Iterable[Condition] = (),
+        held: HeldLock | None = None,
+        due_at: datetime | None = None,
+        exist_ok: bool = True,
+    ) -> Awaitable[str]:
+        """Add a job, in one transaction with *operations*, and return its id."""
+        put = partial(self._queue.put, self._values.encode(id or "", value), *operations, id=id)
+        return put(
+            delay_seconds=delay_seconds, when=when, held=held, due_at=due_at, exist_ok=exist_ok
+        )
+
+    @returns_result
+    def work(
+        self, handle: Callable[[TypedJob[F, T, R]], object], **options: Unpack[WorkOptions]
+    ) -> Awaitable[None]:
+        """Call ``handle(job)`` for each job. A job with an invalid value fails without a call."""
+        if isinstance(self._form, Blocking) or not callable(handle):
+            checked_function("handle", handle)
+
+        def decode_and_handle(untyped: object) -> object:
+            job = TypedJob(self, untyped)
+            _ = job.value
+            return handle(job)
+
+        return self._queue.work(decode_and_handle, **options)
+
+    @returns_context_manager
+    def take(self, **options: Unpack[TakeOptions]) -> AbstractContextManager[TypedJob[F, T, R]]:
+        """Wait for a job, and keep it until the block ends."""
+        return _Taking(self._queue.take(**options), partial(TypedJob, self))
+
+    @returns_result
+    def wait(self, id: str, *, timeout_seconds: Duration | None = None) -> Awaitable[R | None]:
+        """Wait until the job with this id has left the queue, and return its result."""
+        call = partial(self._queue.wait, id, timeout_seconds=timeout_seconds)
+        return self._form.then(call, partial(self._decode_result, id))
+
+    @returns_result
+    def result(self, id: str) -> Awaitable[R | None]:
+        """Return what the job with this id has passed to ``done(result=...)``, or ``None``."""
+        return self._form.then(partial(self._queue.result, id), partial(self._decode_result, id))
+
+    def _decode_result(self, id: str, stored: bytes | None) -> R | None:
+        return None if stored is None else self._results.decode(id, stored)
+
+
+class TypedJob(HeldLock, Generic[F, T, R]):
+    """A claimed job of a `TypedQueue`. As ``held=`` it fences a write."""
+
+    def __init__(self, queue: TypedQueue[F, T, R], untyped: Any) -> None:
+        super().__init__(untyped)
+        self._form: F = queue._form
+        self._queue = queue
+        self._untyped = untyped
+        self.id: str = untyped.id
+        self.attempt: int = untyped.attempt
+
+    def __repr__(self) -> str:
+        return repr(self._untyped)
+
+    @cached_property
+    def value(self) -> T:
+        """The job's object. Reading it raises `InvalidValue` if the stored value does not fit."""
+        return self._queue._values.decode(self.id, self._untyped.value)
+
+    @returns_result
+    def done(
+        self,
+        *operations: Operation,
+        when: Iterable[Condition] = (),
+        result: R | None = None,
+        result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
+        wait_seconds: Duration | None = None,
+    ) -> Awaitable[tuple[TransactionResult, ...]]:
+        """Remove the job, in one transaction with *operations*, and return their results."""
+        try:
+            stored = None if result is None else self._queue._results.encode(self.id, result)
+        except ValueError:
+            self._untyped._called()
+            raise
+        done = partial(self._untyped.done, *operations, when=when, wait_seconds=wait_seconds)
+        return done(result=stored, result_ttl_seconds=result_ttl_seconds)
+
+    @returns_result
+    def retry(
+        self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
+    ) -> Awaitable[None]:
+        """Count a failure, and put the job at the end of the queue."""
+        return self._untyped.retry(delay_seconds, wait_seconds=wait_seconds)
+
+    @returns_result
+    def release(
+        self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
+    ) -> Awaitable[None]:
+        """Put the job at the end of the queue, as if this attempt had not begun."""
+        return self._untyped.release(delay_seconds, wait_seconds=wait_seconds)
+
+    def give_back(self) -> Any:
+        """Retry the job after the queue's backoff, unless it has left."""
+        return self._untyped.give_back()
+
+    def when_lost(self) -> Any:
+        """Return a Deferred that fires when the claim is lost."""
+        return self._untyped.when_lost()
+
+
+class _Taking(AbstractContextManager[T]):
+    def __init__(self, untyped: Any, wrap: Callable[[object], T]) -> None:
+        self._untyped = untyped
+        self._wrap = wrap
+
+    def __enter__(self) -> T:
+        if not hasattr(self._untyped, "__enter__"):
+            raise TypeError("this client needs `async with`")
+        return self._wrap(self._untyped.__enter__())
+
+    def __exit__(self, *error: object) -> Any:
+        return self._untyped.__exit__(*error)
+
+    async def __aenter__(self) -> T:
+        if not hasattr(self._untyped, "__aenter__"):
+            raise TypeError("the blocking client needs `with`, and not `async with`")
+        return self._wrap(await self._untyped.__aenter__())
+
+    async def __aexit__(self, *error: object) -> Any:
+        return await self._untyped.__aexit__(*error)
+
+
+def _no_result_type(_: object) -> bytes:
+    raise ValueError("the view has no type for results: use typed(value_type, result_type)")
