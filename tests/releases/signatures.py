@@ -16,8 +16,10 @@ NEVER_CONSTRUCTED = (
     *("Mirror", "RealCluster", "Scan", "SimulatedNode", "Watch", "Acquisition", "ClaimedJob"),
     *("Election", "HeldLock", "Job", "Leader", "Lease", "Lock", "Queue", "Registration"),
     *("ChangeProbe", "RangeCopy", "Enqueue", "NamedQueue", "DeleteRecord"),
+    *("TypedView", "TypedMirror", "TypedQueue", "TypedJob", "TakeOptions", "WorkOptions"),
+    *("Stream", "AsyncStream", "StopEvent"),
 )
-OPAQUE = ("ExternalEngine", "Storage")
+OPAQUE = ("ExternalEngine", "Storage", "Asyncio", "Blocking", "Twisted", "HasForm")
 """Programs only pass these on. Their members are internal (``docs/api.md``)."""
 INTERNAL_MEMBERS = {
     "RangeCopy": ("position",),

@@ -55,6 +55,7 @@ EXPORTING = (
     "kvtwist.service",
     "kvtwist.testing",
     "kvtwist.testing.pytest_plugin",
+    "kvtwist.typed",
 )
 EXPORTING_NAMES_ONLY = (
     "kvtwist.cli.program",

@@ -23,7 +23,9 @@ from kvtwist.recipes.typed.forms import (
 )
 
 
-class _Event(Protocol):
+class StopEvent(Protocol):
+    """A `threading.Event` or an `asyncio.Event`."""
+
     def is_set(self) -> bool: ...
 
 
@@ -35,7 +37,7 @@ class WorkOptions(TypedDict, total=False):
     timeout_seconds: Duration | None
     grace_seconds: Duration
     until_empty: bool
-    stop: _Event | None
+    stop: StopEvent | None
 
 
 class TakeOptions(TypedDict, total=False):

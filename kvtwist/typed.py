@@ -1,0 +1,29 @@
+"""The types in the signatures of typed views, for annotations.
+
+Here `TypedView`, `TypedQueue` and `TypedJob` take the form of the client as their first argument.
+``kvtwist.blocking.TypedView[User]`` is short for ``TypedView[Blocking, User]``.
+"""
+
+from kvtwist.recipes.queues.typed import StopEvent, TakeOptions, TypedJob, TypedQueue, WorkOptions
+from kvtwist.recipes.typed.codecs import Functions, ValueType
+from kvtwist.recipes.typed.forms import Asyncio, Blocking, HasForm, Twisted
+from kvtwist.recipes.typed.streams import AsyncStream, OnInvalid, Stream
+from kvtwist.recipes.typed.view import TypedView
+
+__all__ = [
+    "AsyncStream",
+    "Asyncio",
+    "Blocking",
+    "Functions",
+    "HasForm",
+    "OnInvalid",
+    "StopEvent",
+    "Stream",
+    "TakeOptions",
+    "Twisted",
+    "TypedJob",
+    "TypedQueue",
+    "TypedView",
+    "ValueType",
+    "WorkOptions",
+]
