@@ -45,13 +45,13 @@ class ProgramOptions(usage.Options):
     has_empty_file = False
 
     def __init__(self) -> None:
-        self._flags: set[str] = set()
+        self._given: set[str] = set()
         super().__init__()
-        self._flags.clear()  # those were the defaults
+        self._given.clear()  # those were the defaults
 
     def __setitem__(self, option: str, value: object) -> None:
         """Twisted's parser does not tell a flag from a default."""
-        self._flags.add(option)
+        self._given.add(option)
         super().__setitem__(option, value)
 
     def postOptions(self) -> None:
@@ -63,13 +63,18 @@ class ProgramOptions(usage.Options):
             complain(self.program, f"the variable {name} is no option, and is ignored{hint}")
         variables, in_file = read_sources(table, os.environ, self["config"])
         found = in_file | variables
-        taken = {option: each for option, each in found.items() if option not in self._flags}
+        taken = {option: each for option, each in found.items() if option not in self._given}
         self.update({option: each.value for option, each in taken.items()})
+        self._given.update(taken)
         self.has_empty_file = not in_file and self["config"] not in (None, os.devnull)
         try:
             self.configure()
         except ConfigurationError as error:
             raise ConfigurationError(with_sources(str(error), taken)) from error
+
+    def is_given(self, option: str) -> bool:
+        """Whether a flag, a variable or the file has set *option*, even to its default."""
+        return option in self._given
 
     @abstractmethod
     def configure(self) -> None:

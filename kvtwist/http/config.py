@@ -43,7 +43,8 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class ServerConfig:
-    """:ivar token: ``None`` if clients need none.
+    """:ivar timeout_seconds: a stop waits so long for the requests that have begun.
+    :ivar token: ``None`` if clients need none.
     :ivar hosts: further names by which clients may call the proxy, in lower case.
     :ivar http: the address for health and metrics.
     """

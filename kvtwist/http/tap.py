@@ -9,7 +9,14 @@ from kvtwist.startup import importing
 
 with importing():
     from kvtwist.client import Client
-    from kvtwist.daemon.option_values import limit_parameters, limit_values, read_path
+    from kvtwist.core.units import parse_duration
+    from kvtwist.daemon.option_values import (
+        SECONDS_MIN,
+        limit_parameters,
+        limit_values,
+        read_path,
+        with_unit,
+    )
     from kvtwist.daemon.program import Program
     from kvtwist.errors import ConfigurationError
     from kvtwist.http.config import DEFAULT_PORT, ApiLimits, Limits, ServerConfig
@@ -56,6 +63,14 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
 """
     optParameters: ClassVar[list[list[Any]]] = [
         *shared_parameters(DEFAULT_PORT, _DEFAULTS.timeout_seconds),
+        [
+            "read-timeout",
+            None,
+            None,
+            "Replaces --timeout for requests that only read keys or sessions. "
+            f"[default: --timeout if that is set, or else {_DEFAULTS.read_timeout_seconds}]",
+            with_unit("read-timeout", parse_duration, SECONDS_MIN),
+        ],
         ["prefix", None, _DEFAULTS.prefix.decode(), "Key K is stored as PREFIX and K."],
         [
             "meta-prefix",
@@ -107,6 +122,9 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
                 raise ConfigurationError(f"--held-bytes-max must be at least 4 times --{option}")
         prefixes = self.as_bytes("prefix"), self.as_bytes("meta-prefix")
         Layout(*prefixes)  # refuses bad ones
+        read_seconds = self["read-timeout"] or (
+            self["timeout"] if self.is_given("timeout") else _DEFAULTS.read_timeout_seconds
+        )
         self.settings = Settings(
             str(self.listen),
             *prefixes,
@@ -114,11 +132,12 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
             datacenter=self["datacenter"],
             clean_paths=bool(self["clean-paths"]),
             always_write=bool(self["always-write"]),
+            read_timeout_seconds=read_seconds,
             **limit_values(ApiLimits, self),
         )
         self.config = ServerConfig(
             self.listen,
-            self["timeout"],
+            max(self["timeout"], read_seconds),
             self.secret,
             self["allowed-hosts"] or (),
             Limits(**limit_values(Limits, self)),

@@ -20,8 +20,8 @@ def parsed(*words):
 
 class OptionTests(SynchronousTestCase):
     def test_each_setting_is_an_option(self):
-        names = {each.name.replace("_", "-") for each in fields(Settings)}
-        self.assertEqual(names - parsed().keys(), {"address", "timeout-seconds"})
+        names = {each.name.removesuffix("_seconds").replace("_", "-") for each in fields(Settings)}
+        self.assertEqual(names - parsed().keys(), {"address"})
         self.assertEqual(parsed().settings, Settings())
 
     def test_values(self):
@@ -29,6 +29,18 @@ class OptionTests(SynchronousTestCase):
             options = parsed("--prefix=a/", "--meta-prefix=m/", "--allowed-hosts=KV, b")
         expected = Settings(prefix=b"a/", meta_prefix=b"m/", value_bytes_max=1024)
         self.assertEqual((options.settings, options.config.hosts), (expected, ("kv", "b")))
+
+    def test_an_explicit_timeout_also_limits_reads(self):
+        def seconds(*words):
+            options = parsed(*words)
+            settings, stop = options.settings, options.config.timeout_seconds
+            return settings.timeout_seconds, settings.read_timeout_seconds, stop
+
+        self.assertEqual(seconds(), (3, 7, 7))
+        self.assertEqual(seconds("--timeout=3"), (3, 3, 3))
+        with mock.patch.dict(os.environ, KVHTTP_TIMEOUT="3"):
+            self.assertEqual(seconds(), (3, 3, 3))
+            self.assertEqual(seconds("--read-timeout=1m"), (3, 60, 60))
 
     def test_consuls_habits(self):
         settings = parsed("--datacenter=eu-1", "--clean-paths", "--insecure").settings
@@ -43,6 +55,7 @@ class OptionTests(SynchronousTestCase):
             ("--held-bytes-max=4MiB", "--listing-bytes-max"),
             ("--meta-prefix=", "must not be empty"),
             ("--datacenter=a.b", "lower-case letters"),
+            ("--read-timeout=0", "--read-timeout"),
             ("--http=:8500", "another port"),
         ):
             with mock.patch.object(sys, "__stderr__", io.StringIO()) as errors:

@@ -1,15 +1,18 @@
-"""Two Vaults, each with a proxy of its own, keep their data and leases through a failover."""
+"""Vault keeps its data through a failover, a move from Consul, an undone deletion and a stall."""
 
 import contextlib
 import json
+import signal
+import threading
 from http.client import HTTPConnection
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.programs import HANG_SECONDS, clean, need
-from tests.interop.servers import call, eventually, receive
-from tests.interop.stores import proxy_ports
-from tests.processes.nodes import Processes, free_ports
+from tests.interop.programs import HANG_SECONDS, clean, need, output
+from tests.interop.servers import call, eventually, proxy, receive
+from tests.interop.stores import consul_port, proxy_ports
+from tests.processes.nodes import KVCLI, Processes, free_ports
+from tests.processes.redis.servers import started
 
 SECRETS = {f"team-{number % 3}/key-{number}": {"number": number} for number in range(12)}
 LEASES = "auth/token/create"
@@ -61,6 +64,12 @@ class Vault:
 
         eventually(f"Vault's health to be {status}", has_it)
 
+    def unseal(self, made, status):
+        """:param made: the reply of ``sys/init``."""
+        self.token = made["root_token"]
+        self("PUT", "sys/unseal", key=made["keys"][0])
+        self.wait_until(status)
+
     def names(self, folder):
         return self("LIST", folder)["data"]["keys"]
 
@@ -70,9 +79,47 @@ class Vault:
 
 class VaultTests(SynchronousTestCase):
     def test_failover(self):
-        self.processes, self.vaults = self.enterContext(contextlib.closing(Processes(nodes=0))), []
-        try:
+        """Each of two Vaults has a proxy of its own."""
+        with self.vaults_in(self.enterContext(contextlib.closing(Processes(nodes=0)))):
             self.fail_over(*self.bootstrap())
+
+    def test_move_in_undo_and_stall(self):
+        with self.vaults_in(started(self, 1)):
+            vault = self.start(consul_port(), UNINITIALIZED)
+            made = vault("PUT", "sys/init", secret_shares=1, secret_threshold=1)
+            vault.unseal(made, ACTIVE)
+            vault("POST", "sys/mounts/secret", type="kv")
+            vault("PUT", "secret/a", number=1)
+            vault.program.kill()
+            export = need("consul"), "kv", "export", f"-http-addr=127.0.0.1:{consul_port()}"
+            keys = output(self.processes.directory, *clean(*export, "vault/"))
+            self.kvcli("import", "--format=consul", stdin=keys)
+            port = proxy(self.processes).port
+            (vault := self.start(port, SEALED)).unseal(made, ACTIVE)
+
+            self.kvcli("backup", "night.backup")
+            vault.program.kill()
+            self.kvcli("delete", "--prefix=vault/")
+            keys = self.kvcli("export", "--from=night.backup", "vault/")
+            self.kvcli("import", "--missing", stdin=keys)
+            (vault := self.start(port, SEALED)).unseal(made, ACTIVE)
+
+            node = self.processes.nodes[1]
+            node.signal(signal.SIGSTOP)
+            (stall := threading.Timer(4, node.signal, [signal.SIGCONT])).start()
+            self.addCleanup(stall.join)
+            self.assertEqual(vault("GET", "secret/a")["data"], {"number": 1})
+
+    def kvcli(self, *words, stdin=""):
+        peers = f"--peers={self.processes.peers}"
+        return output(self.processes.directory, *KVCLI, peers, *words, stdin=stdin)
+
+    @contextlib.contextmanager
+    def vaults_in(self, processes):
+        """A failure in the block shows the logs of the Vaults."""
+        self.processes, self.vaults = processes, []
+        try:
+            yield
         except AssertionError as error:
             logs = (f"== {each.port}\n{each.program.output[-6000:]}" for each in self.vaults)
             raise self.failureException("\n".join([str(error), *logs])) from error
@@ -86,10 +133,8 @@ class VaultTests(SynchronousTestCase):
         one = self.start(proxy_ports()[0], UNINITIALIZED)
         made = one("PUT", "sys/init", secret_shares=1, secret_threshold=1)
         two = self.start(proxy_ports()[1], SEALED)
-        for vault, status in ((one, ACTIVE), (two, STANDBY)):
-            vault.token = made["root_token"]
-            vault("PUT", "sys/unseal", key=made["keys"][0])
-            vault.wait_until(status)
+        one.unseal(made, ACTIVE)
+        two.unseal(made, STANDBY)
         return one, two
 
     def assert_leader(self, asked, leader):

@@ -30,7 +30,7 @@ from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.settings import Settings
 from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.sweeper import sweep
-from kvtwist.http.consul.verbs import ON_TREES, Operation
+from kvtwist.http.consul.verbs import ON_TREES, WRITING, Operation
 from kvtwist.http.consul.writes import Writes
 from kvtwist.http.messages import Request, Response
 from kvtwist.wire.rate_limited_log import RateLimitedLog
@@ -69,7 +69,8 @@ class Api:
         self._layout = store.layout
         self._sessions = Sessions(store)
         self._writes = Writes(store, self._sessions)
-        self._queries = Queries(store)
+        self._queries = Queries(store.for_reads())
+        self._read_only = Writes(store.for_reads(), self._sessions)
         self._warn = RateLimitedLog(_log, reactor.seconds).warn
         self._sweeping: Deferred[None] | None = None
         self._has_named_clean_paths = False
@@ -213,7 +214,8 @@ class Api:
             return (await self._queries.answer(query, 0, 0))._replace(
                 headers=replies.LEADER_HEADERS
             )
-        outcome = await self._writes.transaction(operations)
+        writes = any(each.verb in WRITING for each in operations)
+        outcome = await (self._writes if writes else self._read_only).transaction(operations)
         return replies.of_transaction(outcome, self._layout.prefix)
 
     def _checked(self, operation: Operation) -> Operation:

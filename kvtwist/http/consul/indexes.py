@@ -1,4 +1,4 @@
-"""The index of a listing. It is odd, and `UNKNOWN_INDEX` if the proxy cannot write.
+"""The index of a listing: odd or `EMPTY_INDEX`, and `UNKNOWN_INDEX` if the proxy cannot write.
 
 Versions of different partitions cannot be compared, and a deleted key has none. So the index comes
 from a record with a hash of the listing, which whoever finds another hash replaces. All proxies
@@ -18,6 +18,9 @@ from kvtwist.http.consul.store import Store
 from kvtwist.http.consul.verbs import UNKNOWN_INDEX
 
 VIEW_TTL_SECONDS: Final = 24 * 3600
+EMPTY_INDEX: Final = 2
+"""The index of a listing that has neither keys nor a record, so that reading it writes nothing.
+Every record gives a higher one. A proxy of an earlier release never waits long on an even index."""
 _DIGEST_BYTES: Final = 16
 
 
@@ -31,16 +34,24 @@ def line_of(key: bytes, index: int) -> bytes:
 
 
 async def index_of(
-    store: Store, key: bytes, digest: bytes, deadline: float, rises: bool = False
+    store: Store,
+    key: bytes,
+    digest: bytes,
+    deadline: float,
+    needs_record: bool,
+    rises: bool = False,
 ) -> int:
     """From the version of the record *key*. An older listing may replace a newer one there. That
     costs only another index for the next.
 
+    :param needs_record: if not, a missing record gives `EMPTY_INDEX`.
     :param rises: also if the record has this hash.
     """
     with suppress(DiskFull, Forbidden), _as_outage():
         if not rises:
             record = await store.within(deadline).get(key)
+            if record is None and not needs_record:
+                return EMPTY_INDEX
             if record is not None and record.value == digest:
                 return 2 * record.version + 1
             try:
@@ -53,7 +64,7 @@ async def index_of(
 
 
 async def exact_index(
-    store: Store, prefix: bytes, digest: bytes, revision: int, deadline: float
+    store: Store, prefix: bytes, digest: bytes, revision: int, deadline: float, needs_record: bool
 ) -> int | None:
     """For a listing in one partition, from a *revision* at which it was so: each later write has a
     higher ``ModifyIndex``. The record keeps the first such revision.
@@ -71,6 +82,8 @@ async def exact_index(
                     return 2 * first + 1
                 if revision <= first:  # a later listing is there, or one with other expiries
                     return 2 * revision + 1 if 0 < revision < first else None
+            elif revision and not needs_record:  # a partition's first key would not be above it
+                return EMPTY_INDEX
             with suppress(VersionMismatch):
                 await _replace(store, key, value, record, deadline)
                 return 2 * revision + 1 if revision else None

@@ -53,11 +53,13 @@ _NOT_READ: Final = Listed(Response(500, b""), 0, [])
 class Listing:
     """Use one `read` at a time, and none after an error.
 
+    :param stores_index: also while the listing is empty.
     :ivar size_bytes: what counts for the limit.
     """
 
-    def __init__(self, store: Store, prefix: bytes, form: Form) -> None:
+    def __init__(self, store: Store, prefix: bytes, form: Form, stores_index: bool) -> None:
         self._store = store
+        self._stores_index = stores_index
         self._prefix = prefix
         self._form = form
         self._digest = b""
@@ -82,8 +84,10 @@ class Entries(Listing):
     :param is_stale: each partition may be of another moment. A key is still of its sidecar's.
     """
 
-    def __init__(self, store: Store, prefix: bytes, form: Form, is_stale: bool) -> None:
-        super().__init__(store, prefix, form)
+    def __init__(
+        self, store: Store, prefix: bytes, form: Form, is_stale: bool, stores_index: bool
+    ) -> None:
+        super().__init__(store, prefix, form, stores_index)
         ranges = [*_visible(store, prefix, prefix)]
         if form.name != "sessions":
             ranges.append((store.layout.sidecars + prefix, None, None))
@@ -155,16 +159,19 @@ class Entries(Listing):
         store, revision, deadline = self._store, self._copy.revision, self._store.deadline()
         if self._form.name == "tree":  # a transaction has none
             return UNKNOWN_INDEX
+        digest, needs_record = self._digest, self._stores_index or bool(self._shown)
         if store.layout.has_tag and revision is not None:
-            return await exact_index(store, self._prefix, self._digest, revision, deadline)
-        return await index_of(store, store.layout.view(self._prefix), self._digest, deadline)
+            return await exact_index(store, self._prefix, digest, revision, deadline, needs_record)
+        return await index_of(
+            store, store.layout.view(self._prefix), digest, deadline, needs_record
+        )
 
 
 class Names(Listing):
     """One level or all of them, and not of one moment."""
 
-    def __init__(self, store: Store, prefix: bytes, form: Form) -> None:
-        super().__init__(store, prefix, form)
+    def __init__(self, store: Store, prefix: bytes, form: Form, stores_index: bool) -> None:
+        super().__init__(store, prefix, form, stores_index)
         self._probe = store.client.change_probe(_visible(store, prefix, prefix))
         self._count = 0
 
@@ -178,8 +185,9 @@ class Names(Listing):
         view = store.layout.view(self._prefix, separator)
         # As in Consul, a change inside a folder raises the index, though the names stay.
         rises = bool(separator and has_changed)
+        needs_record = self._stores_index or self._count > 0
         return self._last._replace(
-            number=await index_of(store, view, self._digest, store.deadline(), rises)
+            number=await index_of(store, view, self._digest, store.deadline(), needs_record, rises)
         )
 
     async def _settle(self, bytes_max: int) -> list[str]:

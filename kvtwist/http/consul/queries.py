@@ -14,6 +14,7 @@ from kvtwist.errors import Overloaded, Unavailable
 from kvtwist.http.consul import replies
 from kvtwist.http.consul.alarms import Alarm, Alarms, Subject, ring
 from kvtwist.http.consul.groups import Groups
+from kvtwist.http.consul.indexes import EMPTY_INDEX
 from kvtwist.http.consul.layout import entry_of
 from kvtwist.http.consul.replies import Form
 from kvtwist.http.consul.shelf import Shelf, Wanted
@@ -91,7 +92,7 @@ class Queries:
         try:
             wait_seconds *= 1 + JITTER_PART * self._store.random()
             state = await self._changed(query, known, self._store.seconds() + wait_seconds)
-            return (state or await self._read(query, is_blocking=True)).answer(known)
+            return (state or await self._read_after(query, known)).answer(known)
         finally:
             self.waiters -= 1
 
@@ -102,7 +103,7 @@ class Queries:
             with self._alarms.set([query.subject, *holders]) as alarm:
                 state, until = None, end
                 try:
-                    state = await self._read(query, is_blocking=True)
+                    state = await self._read_after(query, known)
                 except (Unavailable, Overloaded):
                     if now() >= end or self._is_stopped:
                         raise
@@ -127,11 +128,20 @@ class Queries:
             if timer.active():
                 timer.cancel()
 
-    def _read(self, query: Query, is_blocking: bool = False) -> Deferred[_State]:
+    async def _read_after(self, query: Query, known: int) -> _State:
+        """Read for a blocking query. Its index must not fall because a record has expired."""
+        state = await self._read(query, is_blocking=True)
+        if query.subject.is_prefix and state.number == EMPTY_INDEX < known:
+            return await self._read(query, is_blocking=True, stores_index=True)
+        return state
+
+    def _read(
+        self, query: Query, is_blocking: bool = False, stores_index: bool = False
+    ) -> Deferred[_State]:
         (key, is_prefix), form, is_stale = query
         if not is_prefix:
             return self._keys.run(query, query)
-        listing = self._shelf.read(Wanted(key, form, is_stale), is_blocking)
+        listing = self._shelf.read(Wanted(key, form, is_stale, stores_index), is_blocking)
         return listing.addCallback(lambda listed: self._state_of(*listed))
 
     async def _get(self, queries: list[Query]) -> list[_State]:
@@ -150,6 +160,7 @@ class Queries:
 
 
 def _is_foreign(query: Query, state: _State, known: int) -> bool:
-    if query.subject.is_prefix and (known % 2 == 0 or state.number == UNKNOWN_INDEX):
+    is_of_a_key = known % 2 == 0 and known != EMPTY_INDEX
+    if query.subject.is_prefix and (is_of_a_key or state.number == UNKNOWN_INDEX):
         return True
     return state.index_for(known) < known

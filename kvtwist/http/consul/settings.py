@@ -8,7 +8,9 @@ from dataclasses import dataclass
 @dataclass(frozen=True, slots=True)
 class Settings:
     """:ivar address: at which clients reach the proxy.
-    :ivar timeout_seconds: that of the client. Patroni gives a request 3.3 s.
+    :ivar timeout_seconds: that of the client, and of writes. Patroni gives a request 3.3 s.
+    :ivar read_timeout_seconds: Consul waits so long for a leader, and Vault seals itself if one
+        read of a lease fails.
     """
 
     address: str = "127.0.0.1:8500"
@@ -22,3 +24,4 @@ class Settings:
     datacenter: str = "dc1"
     clean_paths: bool = False
     always_write: bool = False
+    read_timeout_seconds: float = 7.0

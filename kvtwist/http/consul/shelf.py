@@ -33,6 +33,7 @@ class Wanted(NamedTuple):
     prefix: bytes
     form: Form
     is_stale: bool
+    stores_index: bool
 
 
 class Shelf:
@@ -72,10 +73,10 @@ class Shelf:
         self._keep(wanted, listing)
         return [listed] * len(jobs)
 
-    def _new(self, prefix: bytes, form: Form, is_stale: bool) -> Listing:
+    def _new(self, prefix: bytes, form: Form, is_stale: bool, stores_index: bool) -> Listing:
         if form.name == "keys":
-            return Names(self._store, prefix, form)
-        return Entries(self._store, prefix, form, is_stale)
+            return Names(self._store, prefix, form, stores_index)
+        return Entries(self._store, prefix, form, is_stale, stores_index)
 
     def _take(self, wanted: Wanted) -> Listing | None:
         listing = self._kept.pop(wanted, None)

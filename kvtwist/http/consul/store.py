@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
+from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -58,6 +60,13 @@ class Store:
         self.plain = PlainKeys()
         self.hints = Hints()
         self.seconds: Callable[[], float] = reactor.seconds
+
+    def for_reads(self) -> Store:
+        """This store with the timeout of reads. The two share what they know of keys."""
+        store, seconds = copy(self), self.settings.read_timeout_seconds
+        store.client = self.client.with_timeout(seconds)
+        store.settings = replace(self.settings, timeout_seconds=seconds)
+        return store
 
     def deadline(self) -> float:
         return self.seconds() + self.settings.timeout_seconds

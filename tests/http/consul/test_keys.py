@@ -88,6 +88,7 @@ class KeyTests(ProxyCase):
     @simulated
     async def test_outage(self):
         """Requests that wait for others have no more time than those."""
+        self.a = Proxy(self.kv, read_timeout_seconds=3)
         await self.a.put("k")
         self.enterContext(self.cut_off(self.kv))
         sent = [self.a.send(method, "kv/k") for method in ("PUT", "PUT", "GET", "GET")]

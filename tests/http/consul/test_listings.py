@@ -78,7 +78,7 @@ class NameTests(ListingCase):
         await self.b.send("PUT", f"session/destroy/{session}")
 
         async def delay_the_next():
-            self.before_next(RangeCopy, "refresh", lambda: self.sleep(3.1))
+            self.before_next(RangeCopy, "refresh", lambda: self.sleep(7.1))
 
         self.before_next(Store, "settle", delay_the_next)
         self.assertEqual((await self.a.get("p/?recurse")).status, 200)
@@ -106,6 +106,7 @@ class NameTests(ListingCase):
 
     @simulated
     async def test_progress_outlasts_the_timeout(self):
+        self.a = Proxy(self.kv, read_timeout_seconds=3)
         self.patch(scan, "RECORDS_MAX", 10)
         await self.kv.put_many({f"{{t}}{at}": "" for at in range(200)})
         self.slow_network(NetworkQuality(0.15))
@@ -195,7 +196,7 @@ class ManyTests(ListingCase):
     async def test_listings_queue_unless_there_is_an_outage(self):
         self.patch(shelf, "SMALL_AT_ONCE", 4)
         self.slow_network(NetworkQuality(0.15))
-        proxy = Proxy(self.kv)
+        proxy = Proxy(self.kv, read_timeout_seconds=3)
         await proxy.put("k")
         sent = [proxy.get(f"{number // 2}?keys") for number in range(48)]
         self.assertEqual({(await each).status for each in sent}, {404})

@@ -103,7 +103,7 @@ class QueryTests(ProxyCase):
     async def test_an_outage_delays_the_end_by_one_timeout(self):
         with self.cut_off(self.kv):
             waiting = self.a.get("k?index=1&wait=1s")
-            await self.sleep(4.1)
+            await self.sleep(8.1)
         self.assertEqual(self.successResultOf(waiting).status, 500)
 
     @simulated
@@ -134,3 +134,75 @@ class QueryTests(ProxyCase):
             self.assertNoResult(waiting)
             await self.sleep(0.3)
             self.assertEqual(self.successResultOf(waiting).status, 200)
+
+
+class TimeoutTests(ProxyCase):
+    def reads(self):
+        targets = "p/known", "p/other", "p/other", "p/?recurse", "p/?keys&separator=/"
+        sessions = self.a.send("GET", "session/list")
+        return [*map(self.a.get, targets), self.a.txn(op("get", "p/other")), sessions]
+
+    @simulated
+    async def test_reads_outlast_a_stall_and_writes_do_not(self):
+        await self.a.put("p/known")
+        await self.b.put("p/other")
+        with self.cut_off(self.kv):
+            reads = self.reads()
+            puts = self.a.send("PUT", "kv/k"), self.a.txn(op("get", "p/other"), op("set", "j"))
+            await self.sleep(3.2)
+            self.assertEqual([self.successResultOf(each).status for each in puts], [500] * 2)
+            await self.sleep(1.8)
+        self.assertEqual([(await each).status for each in reads], [200] * len(reads))
+
+    @simulated
+    async def test_reads_end_after_seven_seconds(self):
+        await self.a.put("p/known")
+        with self.cut_off(self.kv):
+            reads = self.reads()
+            await self.sleep(6.8)
+            for each in reads:
+                self.assertNoResult(each)
+            await self.sleep(0.3)
+        self.assertEqual({self.successResultOf(each).outcome for each in reads}, {b"not-done"})
+
+
+class EmptyListingTests(ProxyCase):
+    def listings(self):
+        """Each has a prefix of its own, with and without a hash tag."""
+        for prefix in (b"", b"{t}:"):
+            proxies = [Proxy(each, prefix=prefix) for each in (self.kv, self.other)]
+            for number, form in enumerate(("recurse", "keys", "keys&separator=/")):
+                yield *proxies, f"{number}/?{form}", f"{number}/k"
+
+    @simulated
+    async def test_it_writes_nothing_and_blocks(self):
+        await self.kv.put("{t}:other", "")
+        for one, two, target, _ in self.listings():
+            first, began = await one.get(target), self.now
+            later = await two.get(f"{target}&index={first.index}&wait=3s")
+            self.assertEqual((first.status, later.index), (404, first.index))
+            self.assertGreater(self.now - began, 3)
+        self.assertEqual(await self.kv.count(), 1)
+
+    @simulated
+    async def test_changes_between_two_queries(self):
+        """The record of the index expires before the last key goes."""
+        for one, two, target, key in self.listings():
+            index, began = (await one.get(target)).index, self.now
+            for change, status in ((one.put, 200), (one.delete, 404)):
+                await self.kv.delete_prefix("kvhttp:")
+                await change(key)
+                reply = await two.get(f"{target}&index={index}&wait=5s")
+                self.assertEqual(reply.status, status)
+                self.assertGreater(reply.index, index)
+                index = reply.index
+            self.assertLess(self.now - began, 1)
+            self.assertEqual((await one.get(target)).status, 404)
+            self.assertGreaterEqual((await two.get(target)).index, index)
+
+    @simulated
+    async def test_the_first_key_of_a_partition_is_above_the_index(self):
+        proxy = Proxy(self.kv, prefix=b"{t}:")
+        index = (await proxy.get("?recurse")).index
+        await proxy.put("k")
+        self.assertGreater(await proxy.entry("k", "ModifyIndex"), (index,))
