@@ -252,6 +252,14 @@ class RecordingTests(PageTests):
         self.assertIn("When 2 of 3 replicas have it on disk", steps)
         self.assertNotIn("leads", await self.text("#ring"))  # arrows would cross the labels
 
+    async def test_a_shared_log_is_one_row(self) -> None:
+        facts = cluster(shared=True)
+        facts["partitions"] = dict.fromkeys(facts["partitions"], facts["partitions"]["0"])
+        await self.show(facts)
+        rows = "[...document.querySelectorAll('#partitions tbody th')].map(th => th.textContent)"
+        self.assertEqual(await self.browser.evaluate(rows), ["all"])
+        self.assertIn("share one Raft log", await self.text("#partitions-note"))
+
     async def test_a_partition_that_moves(self) -> None:
         """It has one copy more for a while. The new copy is in the picture, but does not count."""
         facts = cluster(4)

@@ -74,6 +74,7 @@ class ClusterView:
     rates: Mapping[str, float | None] | None = None
     unreached: Collection[str] | None = None
     details: Mapping[str, Message] = field(default_factory=dict)
+    is_shared: bool = False
 
 
 def view_of(
@@ -139,6 +140,7 @@ def view_of(
         summary=status.summary(verdicts, states, rates.slowest_seconds if rates else 0.0),
         rates=_rates_row(rates) if rates else None,
         details=_details(status),
+        is_shared=partition_map.is_shared,
     )
 
 
@@ -373,6 +375,7 @@ def _parts(view: ClusterView) -> Message:
             "members": [*view.members],
             "copies": view.copies,
             "count": len(view.verdicts),
+            "shared": view.is_shared or None,  # not sent until it has been true
         }
     if view.summary is not None:
         parts["summary"] = [*view.summary]

@@ -307,29 +307,32 @@ const EMPTY_BAR_ENTRIES = 400; // The bar of a copy that lacks so many entries i
 let keptLines = new WeakMap(); // The line of each partition's row. It stays as long as the row.
 let keptFor = "";
 
-function drawPartitions({ members, partitions, copies: wanted }, chosen) {
+function drawPartitions({ members, partitions, copies: wanted, shared }, chosen) {
   const copies = Math.max(wanted, ...Object.values(partitions).map(row => row[4].length));
-  const look = [...members, copies].join();
+  const isShared = shared && new Set(Object.values(partitions).map(row => [row[0], row[3]].join())).size === 1;
+  const look = [...members, copies, isShared].join();
   if (keptFor !== look) {
     keptFor = look;
     keptLines = new WeakMap();
   }
-  const all = Object.entries(partitions), isLong = all.length > TABLE_ROWS_MAX;
+  const all = Object.entries(partitions).slice(0, isShared ? 1 : Infinity);
+  const isLong = all.length > TABLE_ROWS_MAX;
   const rows = isLong ? all.filter(([, row]) => row[3] || row[4].some(copy => copy[2])) : all;
   const header = (title, more) => element("th", { scope: "col", ...more }, title);
 
   draw(byId("partitions-note"), isLong
     ? `${rows.length} of ${all.length} partitions need attention. The table lists only these.`
-    : "Each one has its own leader, and a write counts when a majority of the replicas has it on disk. " +
+    : (isShared ? "They share one Raft log and one leader" : "Each one has its own leader") +
+      ", and a write counts when a majority of the replicas has it on disk. " +
       "Term: the number of its last election. Entries: how many changes it had so far.");
   draw(byId("partitions"),
     element("thead", element("tr",
       header("Partition"), header("Leader"), header("Term", { class: "number" }),
       header("Entries", { class: "number" }), header("Replicas", { colspan: copies }), header("State"))),
     element("tbody", rows.slice(0, TABLE_ROWS_MAX).map(([number, row]) => {
-      const isChosen = chosen === Number(number), kept = keptLines.get(row);
+      const isChosen = !isShared && chosen === Number(number), kept = keptLines.get(row);
       if (kept?.isChosen === isChosen) return kept.line;
-      const line = lineOf(number, row, members, copies, isChosen);
+      const line = lineOf(isShared ? "all" : number, row, members, copies, isChosen);
       keptLines.set(row, { line, isChosen });
       return line;
     })));
@@ -339,7 +342,7 @@ function lineOf(number, [leader, term, commit, trouble, copies], members, column
   const ordered = copies.toSorted((a, b) => members.indexOf(a[0]) - members.indexOf(b[0]));
   const cells = ordered.map(copy => cellOf(copy, leader, commit, members));
   while (cells.length < columns) cells.push(element("td"));
-  return element("tr", { key: number, class: isChosen && "chosen", "data-partition": number },
+  return element("tr", { key: number, class: isChosen && "chosen", "data-partition": number !== "all" && number },
     element("th", { scope: "row" }, number),
     element("td", { class: "leader", title: leader },
       leader ? [badge(members, leader, "small"), leader] : "none"),
