@@ -30,6 +30,10 @@ Completion of commands and options in bash (zsh and fish work in the same way):
   eval "$(_KVCLI_COMPLETE=bash_source kvcli)"
 """
 
+FILE_NAME = click.Path(readable=False)
+"""Shells complete it. The command itself reports a file that it cannot read."""
+
+_Result = TypeVar("_Result")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
@@ -64,7 +68,29 @@ class Commands(click.Group):
             raise click.UsageError(message, ctx)
         return super().resolve_command(ctx, args)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        letters_max = formatter.width - 6 - width
+        rest = dict(sorted(self.commands.items()))
+        for title, names in _SECTIONS.items():
+            rows = [
+                (name.ljust(width), rest.pop(name).get_short_help_str(letters_max))
+                for name in names.split() or [*rest]
+                if name in rest
+            ]
+            with formatter.section(title):
+                formatter.write_dl(rows)
 
+
+_SECTIONS = {
+    "One key": "get put delete cas incr touch",
+    "Many keys": "scan count du watch batch transaction import export",
+    "Locks and jobs": "lock register queue",
+    "Monitoring": "status top events where ring bench",
+    "Administration": "local member rebalance cluster cert",
+    "Backups and data directories": "backup restore check salvage migrate",
+    "Other commands": "",
+}
 _NAME_LETTERS_MAX = 60
 _NEAREST = {
     **dict.fromkeys(("set", "write"), "put"),
@@ -118,6 +144,7 @@ class DataCommand(click.Command):
 )
 @click.option(
     "--cert",
+    type=FILE_NAME,
     metavar="FILE",
     help="Your certificate, for nodes that ask for one.  [env var: KVTWIST_CERT]",
 )
@@ -208,6 +235,25 @@ class Invocation:
         from kvtwist.cli.run import run_with_client
 
         run_with_client(self.client, self.printer, work, is_write, extent, advice)
+
+    def query(self, read: Callable[[Client], Coroutine[Any, Any, _Result]]) -> _Result:
+        """Return the result of *read*, before `run`. The reactor can run only once, so this uses
+        an event loop and a client of its own."""
+        import asyncio
+
+        from twisted.internet.defer import Deferred
+
+        from kvtwist.client.loops.reactor import LoopReactor
+
+        async def main() -> _Result:
+            loop = asyncio.get_running_loop()
+            client = self.client(LoopReactor(loop))
+            try:
+                return await Deferred.fromCoroutine(read(client)).asFuture(loop)
+            finally:
+                await client.close().asFuture(loop)
+
+        return asyncio.run(main())
 
     def run_offline(self, work: Callable[[Printer], int]) -> None:
         """Like `run`, for *work* that needs no cluster."""

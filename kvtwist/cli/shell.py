@@ -13,20 +13,23 @@ such as ``status``, gets a process of its own.
 from __future__ import annotations
 
 import errno
+import glob
 import io
 import os
+import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, TypeVar, cast
 
 import click
 from click.shell_completion import ShellComplete
 
 from kvtwist import software
+from kvtwist.cli.confirmation import SHELL_VARIABLE
 from kvtwist.cli.exit_codes import (
     EXIT_BROKEN_PIPE,
     EXIT_NOT_FOUND,
@@ -45,6 +48,8 @@ from kvtwist.startup import end_imports
 if TYPE_CHECKING:
     from kvtwist.cli.extent import Extent
     from kvtwist.client import Client
+
+_Result = TypeVar("_Result")
 
 PROMPT: Final = "kvcli> "
 PROMPT_IN_QUOTES: Final = "> "
@@ -218,6 +223,8 @@ class Shell:
     def _start_process(self, words: list[str]) -> int:
         command = [sys.executable, "-P", "-c", _KVCLI, *self._options, *words]
         has_input = sys.stdin.isatty()
+        if has_input:
+            os.environ[SHELL_VARIABLE] = str(os.getpid())
         try:
             process = subprocess.Popen(command, stdin=None if has_input else subprocess.DEVNULL)
         except (OSError, ValueError) as error:  # a word is too long, or has a zero byte
@@ -246,6 +253,16 @@ class _SharedInvocation(Invocation):
         self._note_write = note_write
         self._client = client
         self._wait = wait
+
+    def query(self, read: Callable[[Client], Coroutine[Any, Any, _Result]]) -> _Result:
+        results: list[_Result] = []
+
+        async def carry_out() -> int:
+            results.append(await read(self._client))
+            return EXIT_OK
+
+        self._wait(carry_out())
+        return results[0]
 
     def run(
         self,
@@ -325,12 +342,18 @@ def _is_exit(words: list[str]) -> bool:
 
 
 def completions(before: str, word: str) -> list[str]:
-    """The commands and options that begin with *word*, after the text *before*."""
+    """The commands, options and file names that begin with *word*, after the text *before*."""
     try:
         words = split_command(before).words
     except ValueError:  # within quotes
         return []
     found = ShellComplete(cli, {}, "kvcli", "").get_completions(words, word)
+    if found and found[0].type == "file":
+        start = found[0].value  # without a "--from=" before it
+        return [
+            word.removesuffix(start) + shlex.quote(path) + ("/" if os.path.isdir(path) else " ")
+            for path in sorted(glob.glob(f"{glob.escape(start)}*"))
+        ]
     return [f"{each.value} " for each in found if each.type == "plain"]
 
 

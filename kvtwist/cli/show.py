@@ -77,6 +77,11 @@ class Printer:
         """Print one line on standard error."""
         _print(f"{speaker}: {' '.join(message.split())}", sys.stderr)
 
+    def warn_of_pattern(self, prefix: bytes) -> None:
+        """Explain why *prefix* has matched nothing, if it looks like a glob."""
+        if b"*" in prefix:
+            self.error("warning: a prefix is not a pattern: leave out the * and what follows it")
+
 
 def _print(text: str, stream: TextIO) -> None:
     """Print a line. Escapes replace control characters, which could drive the terminal, and

@@ -7,6 +7,7 @@ rest. It waits for more input only when it needs it, so a program can talk to it
 from __future__ import annotations
 
 import codecs
+import os
 import re
 from collections.abc import Iterator
 from typing import BinaryIO, Final
@@ -76,14 +77,24 @@ class Source:
 
     :param line_bytes_max: compared with the number of characters, which is never higher.
     :param encoding: by default UTF-8 or UTF-16, whichever it is.
+    :param name: the name of the file.
 
+    :ivar suffix: the extension of *name*, in lower case; ``.env`` also for ``.env.local``.
     :ivar text: the window. What is before `at` has been consumed.
     :ivar line: the number of the line at `at`.
     """
 
     def __init__(
-        self, stream: BinaryIO, line_bytes_max: int = LINE_BYTES_MAX, encoding: str | None = None
+        self,
+        stream: BinaryIO,
+        line_bytes_max: int = LINE_BYTES_MAX,
+        encoding: str | None = None,
+        name: str = "",
     ) -> None:
+        base = os.path.basename(name).lower()
+        self.suffix = base[base.rfind(".") :] if "." in base else ""
+        if base.startswith(".env."):
+            self.suffix = ".env"
         self.text, self.at, self.line = "", 0, 1
         self.line_bytes_max = line_bytes_max
         self._pieces = _decoded(stream, encoding)

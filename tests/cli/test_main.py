@@ -254,6 +254,10 @@ class HelpTests(CommandLineTestCase):
             for name in cli.commands:
                 self.assertRegex(out, rf"(?m)^  {name} +[A-Z]\w+ ")
 
+    def test_commands_are_grouped(self) -> None:
+        """A new command needs a section."""
+        self.assertRegex(self.kvcli("--help")[1], r"Other commands:\n  help .*\n  shell .*\n\n")
+
     def test_exit_codes_are_described(self) -> None:
         """C1: the help explains "not done" and "unknown"."""
         _, out, _ = self.kvcli("--help")

@@ -187,11 +187,32 @@ class ConversationTests(ShellCase):
         delete = "delete --prefix a:"
         console = self.type("put a:1 1", delete, delete, "get a:1", delete, "get a:1")
         self.assertTrue(console.out.endswith("\n1\n1 key deleted\n\n"), console.out)
-        confirm.assert_called_with("Delete all keys with the prefix 'a:'?", err=True)
+        question = r"Delete 1 key with the prefix 'a:' in cluster \w{8} at 10.0.0.1:8001\?"
+        self.assertRegex(confirm.call_args.args[0], question)
+        self.type(f"{delete} --dry-run", f"{delete} --yes")
+        self.assertEqual(confirm.call_count, 3)
+
+    def test_a_prefix_is_not_a_pattern(self) -> None:
+        self.patch(sys, "stdin", None)
+        self.type("put a*b 1")
+        for command in (
+            "scan",
+            "count",
+            "du",
+            "export",
+            "delete --dry-run --prefix",
+            "delete --prefix",
+        ):
+            self.assertIn("not a pattern", self.type(f"{command} b*").err, command)
+            self.assertEqual(self.type(f"{command} a*", f"{command} b").err, "", command)
 
 
 class LineTests(CommandTestCase):
     """The completion of a line."""
+
+    def test_file_names(self) -> None:
+        for before, option in (("import ", ""), ("export --from ", ""), ("export ", "--from=")):
+            self.assertEqual(completions(before, option + __file__[:-1]), [f"{option}{__file__} "])
 
     def test_completion(self) -> None:
         """Commands and their options are completed."""

@@ -63,6 +63,7 @@ view = blocking.Client(os.environ["KVTWIST_PEERS"]).with_prefix("view:")
 named = blocking.Client(os.environ["NAMED"], cert="missing.pem", cluster_id="0123abcd")
 async_kv = aio.Client()
 mail = kv.queue("mail")
+numbers = kv.typed("number:", int)
 at_import = kv.get("order:1")
 django.conf.settings.configure(
     SECRET_KEY="secret",
@@ -113,6 +114,8 @@ def test_same_keys(cleaned, kvtwist_cluster, kvtwist_client, again):
     for kv in (app.kv, app.named, app.kv.with_prefix(kvtwist_cluster.prefix), app.view):
         kv.increment("n")
     assert kvtwist_client.get("n").value == b"5"
+    app.numbers.put("a", 7)
+    assert kvtwist_client.get_json("number:a") == 7
     assert kvtwist_client.get("view:n").value == b"1"
 
 @pytest.mark.parametrize("again", range(2))

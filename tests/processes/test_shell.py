@@ -112,6 +112,58 @@ class ShellTests(SynchronousTestCase):
         terminal.type(CTRL_D, "\n")
         self.assertEqual(terminal.close(), 0)
 
+    def start(self, *words: str, script: str = 'exec "$@"') -> Terminal:
+        command = (*KVCLI, f"--peers={self.processes.peers}", *words)
+        return Terminal(
+            ("sh", "-c", f"cd; {script}", "sh", *command), str(self.processes.directory)
+        )
+
+    def test_questions(self) -> None:
+        """No, Ctrl-D and Ctrl-C destroy nothing. Scripts and pipes are not stopped."""
+        kvcli = self.processes.kvcli
+        kvcli("import", stdin=b"u0=old\nu1=old\nu01=old")
+        (self.processes.directory / "a.env").write_text("u0=new\nother=new\n")
+        bench = "bench --prefix=u --keys=1 --count=9"
+        for words, amount, answer, status in (
+            ("delete --prefix=u", "Delete 3 keys with the prefix 'u'", CTRL_C, -signal.SIGINT),
+            (bench, "Overwrite up to 1 key with the prefix 'u'", CTRL_D, 1),
+            ("import a.env", "Overwrite 1 existing key", "\n", 1),
+            ("import a.env", "Overwrite 1 existing key", "y\n", 0),
+        ):
+            terminal = self.start(*words.split())
+            question = rf"{amount} in cluster \w{{8}} at {self.processes.peers}\?"
+            self.assertRegex(terminal.wait_for("[y/N]"), question)
+            terminal.type(answer, "")
+            self.assertEqual(terminal.close(), status)
+            self.assertEqual(kvcli("get", "u0").stdout, b"old\n" if status else b"new\n")
+        terminal = self.start()
+        terminal.wait_for(PROMPT)
+        for line in (bench, "import a.env"):
+            terminal.type(f"{line}\n", "[y/N]")
+            terminal.type("n\n")
+        terminal.type(CTRL_D, "\n")
+        self.assertEqual(terminal.close(), 0)
+        script = '"$@" import a.env; "$@" import a.env --yes; echo | "$@" delete --prefix=u'
+        terminal = self.start(script=script)
+        said = terminal.wait_for("3 keys deleted")
+        self.assertEqual((said.count("about to overwrite 2 existing"), terminal.close()), (1, 0))
+
+    def test_question_of_fresh(self) -> None:
+        self.processes.nodes[1].kill()
+        terminal = self.start("local", "1", "--fresh", f"--port={self.processes.ports[0]}")
+        self.assertRegex(terminal.wait_for("[y/N]"), r"all data of cluster \w{8} in .*\(1 node, \d")
+        terminal.type("n\n", "")
+        self.assertEqual(terminal.close(), 1)
+        self.assertTrue((self.processes.directory / "node-1.kvtwist/CURRENT").exists())
+
+    def test_top_ends_and_restores_the_terminal(self) -> None:
+        for key, status in (("q", 0), (CTRL_C, 130)):
+            script = 'trap : INT; "$@"; echo "status $?"; stty -a; echo end'
+            terminal = self.start("top", "--interval=500ms", script=script)
+            terminal.wait_for("requests/s")
+            self.assertRegex(terminal.type(key, "\nend"), f"(?s)status {status}.* icanon.* echo ")
+            terminal.close()
+
     def test_sigterm(self) -> None:
         """It restores the terminal. The exit code says if a write may have been done."""
         command = (*KVCLI, f"--peers={self.processes.peers}")

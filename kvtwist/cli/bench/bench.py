@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from kvtwist.cli.bench.workload import LatencyHistogram, Random01, Tally, Workload
+from kvtwist.cli.existing import value_sizes
 from kvtwist.cli.exit_codes import EXIT_OK, EXIT_UNAVAILABLE, EXIT_UNKNOWN
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.run import MakeClient, exit_code_of, run
@@ -26,13 +27,16 @@ from kvtwist.cli.signals import Interruption
 from kvtwist.client import Client
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.raft.quorum import majority
+from kvtwist.core.text import excerpt
 from kvtwist.errors import KvtwistError, ManyFailed
+from kvtwist.gather import all_of
 
 DRAIN_SECONDS = 1.0
 """How long an interrupted run waits for operations in flight."""
 PREPARE_KEYS = 1000
 """The number of keys in each ``put_many`` of the preparation. It can show progress and stop between
 two of them."""
+ADDS_IN_FLIGHT = 256
 PROGRESS_SECONDS = 1.0
 PERCENTILES = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9}
 
@@ -42,7 +46,8 @@ class Load:
 
     :param clock: measures the latencies, and limits the time of the run.
 
-    :ivar prepared: the number of keys that were written before the measurement.
+    :ivar prepared: the number of keys that were found or written before the measurement.
+    :ivar other_sizes: how many of them were found with a value of another size.
     :ivar interrupted: whether the run was ended early.
     :ivar partition_map: the topology; ``None`` until it is known.
     """
@@ -52,6 +57,7 @@ class Load:
         self.gets = Tally("get", writes=False)
         self.puts = Tally("put", writes=True)
         self.prepared = 0
+        self.other_sizes = 0
         self.interrupted = False
         self.partition_map: PartitionMap | None = None
         self._client = client
@@ -92,7 +98,7 @@ class Load:
         return (self._clock.seconds() if ended is None else ended) - self._began_seconds
 
     async def run(self) -> None:
-        """Write the keys, then measure.
+        """Write the missing keys, then measure.
 
         :raises KvtwistError: there is no cluster, or a key could not be written before the
             measurement.
@@ -121,9 +127,24 @@ class Load:
         keys, value = self.workload.keys_to_prepare, self.workload.value()
         while self.prepared < keys and not self.interrupted:
             end = min(self.prepared + PREPARE_KEYS, keys)
-            numbers = range(self.prepared, end)
-            await self._client.put_many({self.workload.key(at): value for at in numbers})
+            wanted = [self.workload.key(at) for at in range(self.prepared, end)]
+            sizes = await value_sizes(self._client, wanted)
+            self.other_sizes += sum(size != len(value) for size in sizes.values())
+            await self._create([key for key in wanted if key not in sizes], value)
             self.prepared = end
+
+    async def _create(self, keys: list[bytes], value: bytes) -> None:
+        """A bulk write is faster, but would replace a key that an application has just created."""
+        if self.workload.has_own_keys:
+            await self._client.put_many(dict.fromkeys(keys, value))
+            return
+        left = iter(keys)
+
+        async def add_some() -> None:
+            for key in left:
+                await self._client.add(key, value)
+
+        await all_of(Deferred.fromCoroutine(add_some()) for _ in range(ADDS_IN_FLIGHT))
 
     async def _measure(self) -> None:
         random = Random(self.workload.seed).random
@@ -365,12 +386,25 @@ async def bench(load: Load, printer: Printer, clock: IReactorTime, progress: Pro
         return max(map(exit_code_of, error.errors.values()))
     finally:
         end_progress()
+    if load.other_sizes:
+        printer.error(
+            f"warning: {counted(load.other_sizes, 'key')} existed with another size than "
+            "--value-bytes, which distorts the figures of gets: choose an unused --prefix"
+        )
     if printer.as_json:
         printer.object(report_object(load))
     else:
         for line in report_lines(load, printer.columns_max):
             printer.line(line)
     return exit_code(load)
+
+
+async def overwritten(workload: Workload, client: Client) -> str | None:
+    """Say how many existing keys the puts can hit; ``None`` if there is none."""
+    prefix, count = workload.prefix, 0
+    async for item in client.scan(prefix, start=prefix + b"0", end=prefix + b":", keys_only=True):
+        count += workload.has_key(item.key)
+    return f"up to {counted(count, 'key')} with the prefix {excerpt(prefix)}" if count else None
 
 
 def run_bench(make_client: MakeClient, printer: Printer, workload: Workload) -> None:

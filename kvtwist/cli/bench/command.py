@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 
 import click
 
+from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.group import Invocation, cli, finite, json_too
 from kvtwist.cli.quantities import DURATION, size_between
 
@@ -79,7 +81,8 @@ from kvtwist.cli.quantities import DURATION, size_between
     show_default=True,
     help="The same seed sends the same operations in the same order.",
 )
-@click.option("--no-prepare", is_flag=True, help="Do not write the keys before reading them.")
+@click.option("--no-prepare", is_flag=True, help="Do not write missing keys before reading them.")
+@yes_option
 @json_too
 @click.pass_obj
 def bench(
@@ -108,15 +111,16 @@ def bench(
     kvcli bench --workload=get --in-flight=256 --seconds=30
     kvcli bench --distribution=zipf --count=100000 --json
 
-    The keys are bench:0, bench:1, and so on. Their old values are OVERWRITTEN, and the keys stay
-    there afterwards. If the workload has gets, all keys are written before the measurement. Failed
+    The keys are bench:0, bench:1, and so on. They stay there afterwards. Their old values are
+    OVERWRITTEN by puts; on a terminal, it asks first if such keys exist outside bench:. If the
+    workload has gets, the missing keys are written before the measurement. Failed
     operations are counted by error, without their latencies. One kvcli uses one processor core. If
     that core is busy, run several, and add their rates.
 
     Ctrl-C ends the measurement early, with a report. Exits with 0 if every operation was done (also
     a get of a missing key). Exits with 5 if the outcome of a put is unknown, otherwise with 3.
     """
-    from kvtwist.cli.bench.bench import run_bench
+    from kvtwist.cli.bench.bench import overwritten, run_bench
     from kvtwist.cli.bench.workload import Workload
 
     if read_share is not None and workload != "mixed":
@@ -137,4 +141,6 @@ def bench(
         seed=seed,
         prepare=not no_prepare,
     )
+    if wanted.read_share < 1 and not wanted.has_own_keys:
+        confirm_in_cluster(invocation, "overwrite", partial(overwritten, wanted))
     run_bench(invocation.client, invocation.printer, wanted)

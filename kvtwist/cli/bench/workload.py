@@ -26,7 +26,7 @@ class Workload:
     :ivar seconds: the time limit, or ``None``.
     :ivar count: the limit of operations, or ``None``.
     :ivar seed: the same seed gives the same value, operations and keys, in the same order.
-    :ivar prepare: whether to write all keys first, if the workload has gets.
+    :ivar prepare: whether to write the missing keys first, if the workload has gets.
     """
 
     read_share: float = 0.5
@@ -44,6 +44,15 @@ class Workload:
     def keys_to_prepare(self) -> int:
         """The number of keys to write before the measurement: all or 0."""
         return self.keys if self.prepare and self.read_share > 0 else 0
+
+    @property
+    def has_own_keys(self) -> bool:
+        """Whether the keys are under ``bench:``, where no application is expected to have any."""
+        return self.prefix.startswith(b"bench:")
+
+    def has_key(self, key: bytes) -> bool:
+        digits = key[len(self.prefix) :][:20]
+        return digits.isdigit() and int(digits) < self.keys and key == self.key(int(digits))
 
     def key(self, number: int) -> bytes:
         return b"%b%d" % (self.prefix, number)

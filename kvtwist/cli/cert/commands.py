@@ -9,6 +9,7 @@ import click
 
 from kvtwist.cli.group import Invocation, cli, json_too
 from kvtwist.cli.quantities import DAYS
+from kvtwist.cli.show import Printer
 from kvtwist.errors import ConfigurationError
 
 days_option = click.option(
@@ -126,7 +127,7 @@ def client(
     --write can be given several times.
     """
     from kvtwist.cli.cert.cert import issue, principals
-    from kvtwist.core.rights import ALL_KEYS, Kind
+    from kvtwist.core.rights import ALL_KEYS, INDEX_PREFIX, Kind
 
     if no_keys and (read or write):
         raise click.UsageError("--no-keys excludes --read and --write: use one of them")
@@ -134,6 +135,12 @@ def client(
     if not (no_keys or read or write):
         writes = ALL_KEYS
     issue(Path(), principals(Kind.CLIENT, names, reads, writes), days, also_trust, force)
+    for prefix in dict.fromkeys((*reads, *writes)):
+        if prefix and INDEX_PREFIX.startswith(prefix):
+            Printer(False).error(
+                f"warning: the prefix {prefix.decode()!r} also covers {INDEX_PREFIX.decode()!r}, "
+                "where all clients list their queues: choose a longer or another prefix"
+            )
 
 
 @cert.command()

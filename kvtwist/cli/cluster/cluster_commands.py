@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from kvtwist.cli.cluster.member_commands import timeout_option, waiting
+from kvtwist.cli.confirmation import yes_option
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.quantities import DURATION, WHOLE_SECONDS, size_between
 from kvtwist.core.address import DEFAULT_PORT
@@ -163,6 +164,7 @@ def top(
 
     It needs an admin's certificate. The nodes count only while it runs, which slows them a little.
     A node that is down or too old is named, and the others are shown. Name all gateways in --peers.
+    Ctrl-C ends it, and so does q except on Windows.
 
     A CALLER is a certificate at one IP address, with one LIBRARY; clients up to 0.3.0 are
     "unknown". A proxy is one caller. A client that comes through a tunnel has the address of the
@@ -179,6 +181,7 @@ def top(
     """
     if not 0.5 <= seconds <= 60:
         raise click.BadParameter("it must be from 500ms to 1m", param_hint="'--interval'")
+    from kvtwist.cli.cluster.quit_key import until_quit
     from kvtwist.cli.cluster.top import top as work
     from kvtwist.cli.cluster.top_output import View
     from kvtwist.cli.run import running_reactor
@@ -186,7 +189,9 @@ def top(
     def sample(client: Any, printer: Any) -> Any:
         is_screen = sys.stdout.isatty() and not (printer.as_json or all_callers)
         view = View(order, limit, seconds, all_callers, is_screen if is_live is None else is_live)
-        return work(client, printer, invocation.peers, view, running_reactor())
+        reactor = running_reactor()
+        sampling = work(client, printer, invocation.peers, view, reactor)
+        return until_quit(sampling, reactor) if view.is_live and sys.stdout.isatty() else sampling
 
     invocation.run(sample)
 
@@ -282,6 +287,7 @@ def _dashboard_port(
 )
 @click.option("--memory", is_flag=True, help="Keep data in memory only.")
 @click.option("--fresh", is_flag=True, help="DELETE the old data in this directory first.")
+@yes_option
 @click.option(
     "--replicas",
     type=click.IntRange(1),
@@ -320,7 +326,7 @@ def local(
 
     The data is in this directory, in node-1.kvtwist, node-2.kvtwist and so on. Start the cluster
     here again to use it again, also with other ports. If N is higher than before, new nodes join.
-    For a new cluster use --fresh, which deletes the old data.
+    For a new cluster use --fresh, which deletes the old data. On a terminal it asks first.
     """
     from kvtwist.cli.local.local import run_local
     from kvtwist.cli.local.proxies import HTTP, REDIS

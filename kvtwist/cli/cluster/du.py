@@ -104,6 +104,8 @@ async def du(client: Client, printer: Printer, prefix: bytes, limit: int) -> int
             "that run 0.3.0 or earlier"
         )
     _print(printer, levels, unknown)
+    if not levels.total.keys:
+        printer.warn_of_pattern(prefix)
     return EXIT_OK
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from textwrap import wrap
 
 from kvtwist.cli.cluster.asking import survey_of
 from kvtwist.cli.cluster.waiting import Wait
@@ -178,7 +179,33 @@ def _member_lines(
         if member.name in answers and str(member.address) in lost:
             rows[at] = (*rows[at][:-1], f"{rows[at][-1]}; others cannot reach it at this address")
     head = ("MEMBER", "ADDRESS", "LIVENESS", "OWNS", "LEADS", "REPLICAS", "LAG", "KEYS", "DISK")
-    return table((*head, "UP", "ANSWERS"), rows, columns_max)
+    return _fitted((*head, "UP", "ANSWERS"), rows, columns_max)
+
+
+def _fitted(
+    head: Sequence[str], rows: Sequence[Sequence[str]], columns_max: int | None
+) -> list[str]:
+    """Return the table of members. On a narrow terminal, troubles move below it, and the least
+    important columns are left out."""
+    lines = table(head, rows)
+    if columns_max is None or max(map(len, lines)) <= columns_max:
+        return lines
+    members, notes = [dict(zip(head, row, strict=True)) for row in rows], []
+    for cells in members:
+        name, liveness, answers = cells["MEMBER"], cells["LIVENESS"], cells.pop("ANSWERS")
+        cells["LIVENESS"] = liveness.split()[0]
+        if cells["LIVENESS"] not in ("alive", "-") or answers != "yes":
+            notes.append(f"{name}: {liveness}; answers: {answers}")
+    optional = ("OWNS", "UP", "REPLICAS", "LEADS")
+    for count in range(len(optional) + 1):
+        kept = [name for name in members[0] if name not in optional[:count]]
+        short = [[cells[name] for name in kept] for cells in members]
+        if max(map(len, table(kept, short))) <= columns_max:
+            break
+    if count:
+        notes.append(f"A wider terminal or a pipe also shows {', '.join(optional[:count])}.")
+    wrapped = [line for note in notes for line in wrap(note, columns_max, subsequent_indent="  ")]
+    return table(kept, short, columns_max) + wrapped
 
 
 def _answer_cells(

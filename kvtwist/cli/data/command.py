@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 import click
 
-from kvtwist.cli.exit_codes import EXIT_NOT_FOUND
 from kvtwist.cli.group import DataCommand, Invocation, cli
 
 if TYPE_CHECKING:
@@ -31,7 +30,7 @@ def data_command(
     is_write: bool = False,
     name: str | None = None,
     in_shell: bool = True,
-    question: Callable[..., str | None] | None = None,
+    confirm: Callable[..., None] | None = None,
     group: click.Group = cli,
     advice: str = "",
 ) -> Callable[[_Command], _Command]:
@@ -40,7 +39,7 @@ def data_command(
 
     :param name: by default that of the function.
     :param in_shell: whether `kvcli shell` can carry it out itself, on a second thread.
-    :param question: returns what to ask a person before the command begins, from its arguments.
+    :param confirm: gets the invocation and the arguments first, and exits if a person says no.
     :param advice: what to do after a signal, if it writes something else than keys.
     """
 
@@ -48,10 +47,8 @@ def data_command(
         def invoke(invocation: Invocation, **arguments: Any) -> None:
             if arguments.get("value") == b"-":
                 arguments["value"] = read_stdin()
-            if question is not None and sys.stdin is not None and sys.stdin.isatty():
-                text = question(**arguments)
-                if text is not None and not click.confirm(text, err=True):
-                    sys.exit(EXIT_NOT_FOUND)
+            if confirm is not None:
+                confirm(invocation, **arguments)
             invocation.run(
                 lambda client, printer: command(client, printer, **arguments),
                 is_write=is_write and not arguments.get("dry_run"),

@@ -1,4 +1,4 @@
-"""``kvcli delete --prefix --dry-run``."""
+"""Counts what ``kvcli delete --prefix`` would delete, for its question and for ``--dry-run``."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted, field_of, json_of
 from kvtwist.client import Client
+from kvtwist.core.text import excerpt
 
 SAMPLE_KEYS: Final = 10
 _PROGRESS_KEYS: Final = 1000
 
 
-async def preview(client: Client, printer: Printer, prefix: bytes, helper_keys: bool) -> int:
-    """Print what `Client.delete_prefix` would delete now, and return that command's exit code."""
+async def _count(
+    client: Client, prefix: bytes, helper_keys: bool
+) -> tuple[int, list[bytes], Counter[str]]:
+    """Return the number of keys, the first of them, and the numbers of helper keys by kind."""
     sample: list[bytes] = []
     helpers: Counter[str] = Counter()
     count, progress = 0, ProgressLine(sys.stderr)
@@ -32,6 +35,18 @@ async def preview(client: Client, printer: Printer, prefix: bytes, helper_keys: 
                 progress.show(f"{counted(count, 'key')} found")
     finally:
         progress.clear()
+    return count, sample, helpers
+
+
+async def amount(client: Client, prefix: bytes, helper_keys: bool) -> str:
+    count, _, helpers = await _count(client, prefix, helper_keys)
+    among = f" ({by_kind(helpers)})" if helpers else ""
+    return f"{counted(count, 'key')}{among} with the prefix {excerpt(prefix)}"
+
+
+async def preview(client: Client, printer: Printer, prefix: bytes, helper_keys: bool) -> int:
+    """Print what `Client.delete_prefix` would delete now, and return that command's exit code."""
+    count, sample, helpers = await _count(client, prefix, helper_keys)
     if printer.as_json:
         keys = [json_of("key", key) for key in sample]
         printer.object(
@@ -45,4 +60,6 @@ async def preview(client: Client, printer: Printer, prefix: bytes, helper_keys: 
             printer.line(f"  and {count - len(sample):,} more")
         if helpers:
             printer.line(f"Among them are {by_kind(helpers)}: --no-helper-keys spares those")
+    if not count:
+        printer.warn_of_pattern(prefix)
     return EXIT_OK if count else EXIT_NOT_FOUND

@@ -13,7 +13,7 @@ import click
 
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
-from kvtwist.cli.group import DataCommand, Invocation, bytes_argument, cli, json_too
+from kvtwist.cli.group import FILE_NAME, DataCommand, Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, counted, field_of, json_of
@@ -119,6 +119,7 @@ async def scan(
         separator=separator,
         snapshot=snapshot,
     )
+    item = None
     async for item in items:
         is_folder = not item.version
         if printer.as_json and is_folder:
@@ -130,6 +131,8 @@ async def scan(
             printer.line(field_of(item.key))
         else:
             printer.line(f"{field_of(item.key)}\t{field_of(item.value)}")
+    if item is None and limit != 0:
+        printer.warn_of_pattern(prefix)
     return EXIT_OK
 
 
@@ -161,6 +164,8 @@ async def count(
         printer.object({"count": number})
     else:
         printer.line(str(number))
+    if not number:
+        printer.warn_of_pattern(prefix)
     return EXIT_OK
 
 
@@ -168,7 +173,9 @@ async def count(
 @bytes_argument("prefix", default="")
 @_snapshot_option
 @helper_keys_option
-@click.option("--from", "file", metavar="FILE", help="Read this backup; - is standard input.")
+@click.option(
+    "--from", "file", type=FILE_NAME, metavar="FILE", help="Read this backup; - is standard input."
+)
 @click.option("--digest", metavar="HEX", help="With --from: refuse a backup with another digest.")
 @click.option(
     "--helper-keys",
@@ -269,6 +276,10 @@ async def watch(
     from kvtwist.cli.run import running_reactor
 
     watched = os.fsencode(prefix or "") if key is None else key
+    if watched.endswith(b"*"):
+        printer.error(
+            "warning: the * is taken literally: to watch many keys, use --prefix without it"
+        )
     changes = client.watch(watched, helper_keys=not no_helper_keys)
     async with aclosing(changes):
         printing = defer.Deferred.fromCoroutine(_print_changes(changes, printer, key))
@@ -334,4 +345,6 @@ async def delete_all(
         printer.object({"deleted": deleted})
     else:
         printer.line(f"{counted(deleted, 'key')} deleted")
+    if not deleted:
+        printer.warn_of_pattern(prefix)
     return EXIT_OK if deleted else EXIT_NOT_FOUND

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
+from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.data.command import data_command, key_unless_prefix, version_fields
 from kvtwist.cli.data.many_keys import delete_all, helper_keys_option
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
-from kvtwist.cli.group import bytes_argument, json_too
+from kvtwist.cli.group import Invocation, bytes_argument, json_too
 from kvtwist.cli.quantities import TIME_TO_LIVE
 from kvtwist.cli.show import Printer, json_of, text_of
 from kvtwist.errors import ConfigurationError
@@ -123,17 +125,28 @@ async def get(client: Client, printer: Printer, key: bytes, raw: bool, stale: bo
     return EXIT_OK
 
 
-def deletion_question(prefix: str | None, dry_run: bool = False, **_: object) -> str | None:
-    """What to ask before many keys are deleted."""
-    return f"Delete all keys with the prefix {prefix!r}?" if prefix and not dry_run else None
+def _confirm_deletion(
+    invocation: Invocation,
+    prefix: str | None,
+    version: int | None,
+    dry_run: bool,
+    no_helper_keys: bool,
+    **_: object,
+) -> None:
+    if prefix and version is None and not dry_run:
+        from kvtwist.cli.data.delete_preview import amount
+
+        count = partial(amount, prefix=os.fsencode(prefix), helper_keys=not no_helper_keys)
+        confirm_in_cluster(invocation, "delete", count, asks_scripts=True)
 
 
-@data_command(is_write=True, question=deletion_question)
+@data_command(is_write=True, confirm=_confirm_deletion)
 @click.argument("key", required=False, callback=key_unless_prefix)
 @_version_option
 @click.option("--prefix", is_eager=True, help="Delete all keys with this prefix.")
 @click.option("--dry-run", is_flag=True, help="Only show what --prefix would delete.")
 @helper_keys_option
+@yes_option
 @json_too
 async def delete(
     client: Client,
@@ -147,8 +160,9 @@ async def delete(
     """Delete KEY; exit with 1 if there is none.
 
     With --version, delete KEY only if it is at that version; otherwise exit with 1. With --prefix,
-    delete many keys. On a terminal this asks first. --dry-run prints their number, the first ten,
-    and how many belong to queues, semaphores and lock waiters.
+    delete many keys. On a terminal this asks first; an answer from a pipe is not read.
+    --dry-run prints their number, the first ten, and how many belong to queues, semaphores and lock
+    waiters.
     """
     if key is None:
         if version is not None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Collection, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvtwist.cli import confirmation
 from kvtwist.cli.show import counted
 from kvtwist.core.cluster.groups import EACH
 from kvtwist.core.cluster.topology import Topology
+from kvtwist.core.words import size
 from kvtwist.errors import ConfigurationError, StorageError, StoreLocked
 from kvtwist.storage.directory import NeedsMigration, NodeRecord, check_format, read_map, read_node
 from kvtwist.storage.rocks import RocksEngine
@@ -96,8 +98,10 @@ def delete_old_data() -> None:
 
     :raises ConfigurationError: one is in use, or cannot be deleted. The remaining ones are kept.
     """
-    for name in _names_here():
-        path = _directory_of(name)
+    paths = [_directory_of(name) for name in _names_here()]
+    if paths and confirmation.is_wanted():
+        confirmation.confirm(f"delete {_described(paths)}")
+    for path in paths:
         try:
             with closing(RocksEngine(path, read_only=True)):
                 pass
@@ -110,6 +114,23 @@ def delete_old_data() -> None:
                 shutil.rmtree(path)
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be deleted: {error.strerror}") from error
+
+
+def _described(paths: Collection[Path]) -> str:
+    ids, size_bytes = set[str](), 0
+    for path in paths:
+        try:
+            if (record := _record(path)) and record[1]:
+                ids.add(f"cluster {record[1].cluster_id[:8]}")
+        except StoreLocked:
+            raise
+        except ConfigurationError:
+            pass  # damaged data can be deleted too
+        with suppress(OSError):
+            size_bytes += sum(each.lstat().st_size for each in path.rglob("*"))
+    clusters = " and ".join(sorted(ids)) or "an unknown cluster"
+    amount = f"{counted(len(paths), 'node')}, {size(size_bytes)}"
+    return f"all data of {clusters} in {Path.cwd()} ({amount})"
 
 
 def _names_here() -> list[str]:

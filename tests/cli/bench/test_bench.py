@@ -324,6 +324,27 @@ class LoadTests(ClusterTestCase):
         self.assertEqual(self.client.many, [PREPARE_KEYS, 3])
         self.assertEqual({name for name, _ in self.client.asked}, {"get"})
 
+    def test_existing_values_stay(self) -> None:
+        wait = self.cluster.network.result_of
+        for prefix in (b"user:", b"bench:"):
+            wait(self.client.put(prefix + b"3", b"alice"))
+            self.assertEqual(self.run_to_end(self.load(count=9, read_share=1, prefix=prefix)), 0)
+            self.assertEqual(wait(self.client.get(prefix + b"3")).value, b"alice")
+            self.assertEqual(wait(self.client.count(prefix)), 20)
+        self.assertEqual(self.errors.getvalue().count("1 key existed with another size"), 2)
+
+    def test_a_key_that_appears_during_the_preparation_stays(self) -> None:
+        get_many = self.client.get_many
+
+        async def read_then_create(keys: Any) -> Any:
+            found = await get_many(keys)
+            await self.client.put(b"user:3", b"alice")
+            return found
+
+        self.patch(self.client, "get_many", read_then_create)
+        self.run_to_end(self.load(count=1, read_share=1, prefix=b"user:"))
+        self.assertEqual(self.cluster.network.result_of(self.client.get(b"user:3")).value, b"alice")
+
     def test_no_prepare(self) -> None:
         """``--no-prepare`` writes no keys before. A get of a missing key counts as done."""
         load = self.load(count=30, read_share=1, prepare=False)

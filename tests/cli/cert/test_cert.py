@@ -67,6 +67,17 @@ class CertTests(CommandLineTestCase):
         path.write_text(f"{path.read_text()}a note\n")
         self.assert_usage_error("cert", "revoke", "web", says="line 4 of issued.txt")
 
+    def test_a_prefix_that_covers_the_queue_index(self) -> None:
+        self.cert("init")
+        for option, warns in (
+            ("--write=kv", 1),
+            ("--read=k", 1),
+            ("--write=kv:", 0),
+            ("--read=", 0),
+        ):
+            code, _, err = self.kvcli("cert", "client", "web", "--force", option)
+            self.assertEqual((code, err.count("also covers 'kvtwist-index:'")), (0, warns))
+
     def test_rights_of_clients(self) -> None:
         """A client gets all keys, keys with some prefixes, or none."""
         self.cert("init")

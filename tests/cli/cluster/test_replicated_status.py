@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 from kvtwist import __version__
 from kvtwist.cli.cluster import ring as cluster_commands
 from kvtwist.cli.cluster.status import status
+from kvtwist.cli.show import Printer
 from kvtwist.client.sending.detour import Detour
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import META, group_of
@@ -58,6 +59,18 @@ class ReplicatedTestCase(StatusTestCase):
 
 class StatusTests(ReplicatedTestCase):
     """``kvcli status``."""
+
+    def test_a_narrow_terminal(self) -> None:
+        """Each member has one row, and its troubles follow the table."""
+        self.cluster.crash(3)
+        self.cluster.run(30.0)
+        for columns, last in ((80, "UP"), (60, "DISK")):
+            self.patch(Printer, "columns_max", columns)
+            lines = self.status(PEERS)[2:7]
+            firsts = [line.split()[0] for line in lines]
+            self.assertEqual(firsts, ["MEMBER", "node-1", "node-2", "node-3", "node-1:"])
+            self.assertEqual(lines[0].split()[-1], last)
+            self.assertLessEqual(max(map(len, lines)), columns)
 
     def test_all_well(self) -> None:
         """The whole output for a healthy cluster."""

@@ -25,6 +25,40 @@ class RefusalTestCase(SynchronousTestCase):
         self.assertRegex(str(self.assertRaises(ConfigurationError, read, text, format_)), pattern)
 
 
+class OtherFormatTests(RefusalTestCase):
+    def read(self, text, name="", format_=None):
+        notes = Notes()
+        records = read_records(Source(io.BytesIO(text.encode()), name=name), notes, format_)
+        return {each.key: each.value for each in records}, "".join(notes.lines())
+
+    def test_toml_is_imported_with_a_warning(self):
+        for value, name in (("8_000", ""), ("[1]", ""), ("80", "a.TOML")):
+            found, notes = self.read(f"port = {value}", name)
+            self.assertEqual(found, {b"port": value.encode()})
+            self.assertIn("looks like TOML", notes)
+            self.assertEqual(self.read(f"port = {value}", name, "env"), (found, ""))
+
+    def test_refusals_name_the_format(self):
+        self.assert_refused("db:\n  host: db1\n", "^(?!.*etcdctl).*looks like YAML")
+        self.assert_refused("[db]\nhost = db1\n", "looks like INI")
+        self.assert_refused("a = 1\n[db]\nhost = 'db1'\n", "looks like INI or TOML")
+        self.assert_refused('{"error":"Sorry","message":"Try again"}', "--format=flat")
+        self.assert_refused("COLUMNS=id,name,value\nA=1\n", "--format=env")
+
+    def test_the_extension_decides_only_in_doubt(self):
+        for name in ("a.env", "dir/.env", ".env.local"):
+            right = {b"COLUMNS": b"id,name,value", b"A": b"1"}
+            self.assertEqual(self.read("COLUMNS=id,name,value\nA=1\n", name), (right, ""))
+        for text, name in product(("key,value\na,b", '{"a": "b"}'), ("a.env", "a.yaml")):
+            self.assertEqual(self.read(text, name), ({b"a": b"b"}, ""))
+
+    def test_windows_paths(self):
+        for value in (r'"C:\new\table"', r'".\temp"', r'"\\host\bin"'):
+            self.assertIn("single quotes", self.read(f"A={value}")[1])
+        for value in (r"'C:\new'", r"C:\new", r'"C:\\new"', r'"Note:\nb"'):
+            self.assertEqual(self.read(f"A={value}")[1], "")
+
+
 class EnvTests(RefusalTestCase):
     def test_every_form(self):
         text = "\n# a\nexport A=x,y # b\nB = 'Zoë #'\n\nC=\"1\n2\\n\"\nD= # none\nE='\\\\'\nF=a=#b"

@@ -17,7 +17,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.data import backup_export, one_key
+from kvtwist.cli.data import backup_export
 from kvtwist.cli.data.importing import transfer
 from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
@@ -293,7 +293,6 @@ class DeleteTests(ClusterCommandTestCase):
             )
         self.assertEqual(self.command("count")[1], "15\n")
         self.assertEqual(self.command("delete", "--prefix=x", "--dry-run")[0], 1)
-        self.assertIsNone(one_key.deletion_question("p:", dry_run=True))
 
     def test_dry_run_of_one_key(self):
         self.command("put", "a", "1")

@@ -68,6 +68,11 @@ class ViewTests(SynchronousTestCase):
         assert message is not None
         return message
 
+    def test_a_shared_log(self) -> None:
+        self.assertNotIn("shared", self.message(0.0, view(verdict())))
+        self.assertIs(self.message(1.0, view(verdict(), is_shared=True))["shared"], True)
+        self.assertIsNone(self.message(2.0, view(verdict()))["shared"])
+
     def test_first_view(self) -> None:
         """The first message has everything."""
         message = self.message(0.0, view(verdict(), summary=("good", "Everything works.", "")))

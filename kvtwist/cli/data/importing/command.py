@@ -5,13 +5,18 @@ from __future__ import annotations
 import codecs
 import os
 from contextlib import ExitStack
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
+from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.data.command import binary_stdin
 from kvtwist.cli.data.many_keys import meta_prefix_option
-from kvtwist.cli.group import DataCommand, Invocation, cli, json_too
+from kvtwist.cli.group import FILE_NAME, DataCommand, Invocation, cli, json_too
 from kvtwist.cli.source import Source, line_limit_option
+
+if TYPE_CHECKING:
+    from kvtwist.client import Client
 
 
 def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | None:
@@ -25,7 +30,7 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
 
 
 @cli.command("import", cls=DataCommand)
-@click.argument("file", default="-")
+@click.argument("file", type=FILE_NAME, default="-")
 @click.option(
     "--format",
     "format_",
@@ -38,6 +43,7 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
 @click.option("--dry-run", is_flag=True, help="Only check FILE. Needs no cluster.")
 @meta_prefix_option
 @line_limit_option
+@yes_option
 @json_too
 @click.pass_obj
 def import_(
@@ -66,7 +72,8 @@ def import_(
     Each key gets a new version. Numbers and objects are stored as their JSON text. A field that
     cannot be stored gets a warning. An import is not atomic. It stops at the first line that it
     cannot read. If a node refuses a key, later lines of the same chunk may be written, too. The
-    error says how much was written. You can repeat the import.
+    error says how much was written. You can repeat the import. On a terminal, it asks before it
+    overwrites keys.
 
     A flat object is detected if it is the whole input, has no object inside, and has no member
     "key" or "value". Name the format of any other.
@@ -80,16 +87,30 @@ def import_(
     """
     from kvtwist.cli.data.importing.transfer import Transfer
 
+    def transfer_of(stream: BinaryIO) -> Transfer:
+        source = Source(stream, line_bytes_max, encoding, name=file)
+        return Transfer(source, format_, os.fsencode(prefix), missing, meta_prefix)
+
+    async def overwritten(client: Client) -> str | None:
+        if not stream.seekable():
+            return f"any existing keys that {file} names (a pipe cannot be counted)"
+        position = stream.tell()
+        try:
+            stream.seek(0)
+            return await transfer_of(stream).overwritten(client)
+        finally:
+            stream.seek(position)
+
     with ExitStack() as stack:
         try:
             stream = binary_stdin() if file == "-" else stack.enter_context(open(file, "rb"))
         except OSError as error:
             name = "the input" if file == "-" else file
             raise click.ClickException(f"cannot read {name}: {error.strerror}") from error
-        source = Source(stream, line_bytes_max, encoding)
-        transfer = Transfer(source, format_, os.fsencode(prefix), missing, meta_prefix)
+        transfer = transfer_of(stream)
         if dry_run:
             invocation.run_offline(transfer.check)
         else:
-            transfer.read_ahead()
+            if transfer.read_ahead() and file != "-" and not missing:
+                confirm_in_cluster(invocation, "overwrite", overwritten, extent=transfer.extent)
             invocation.run(transfer.write, is_write=True, extent=transfer.extent)

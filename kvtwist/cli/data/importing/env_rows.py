@@ -25,6 +25,11 @@ _BEFORE_VALUE: Final = re.compile(r"\s*(?:export\s+)?(?:'[^']+'|[^=\s]+)\s*=([^\
 _MASKS: Final = {"\\": "\udc80", "'": "\udc81", '"': "\udc82"}
 """The parser gets these in the place of escapes. `check_decoded` refuses a file that has them."""
 _ESCAPE: Final = re.compile(r"""\\([\\'"])""")
+_WINDOWS_PATH: Final = re.compile(r'[^=]*=\s*"(?:(?:[^"]*[;=])?[A-Za-z]:|\.\.?|%\w+%|\\)\\')
+_PATH_NOTE: Final = (
+    r"in double quotes, \n, \t and the like are stored as control characters: "
+    "put a Windows path in single quotes"
+)
 
 
 def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> Iterator[Row]:
@@ -48,7 +53,13 @@ def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> 
         names.add(key)
         if _VARIABLE.search(value):
             notes.add(number, "${...} is stored as written: variables are not expanded")
+        if _is_damaged_path(written, value):
+            notes.add(number, _PATH_NOTE)
         yield Row(str(number), [("key", key), ("value", value)], written[:200], "env")
+
+
+def _is_damaged_path(written: str, value: str) -> bool:
+    return bool(_WINDOWS_PATH.match(written) and re.search(r"[\x07-\r]", value))
 
 
 def _statements(text: str) -> Iterator[tuple[str | None, str | None, tuple[str, int], bool]]:

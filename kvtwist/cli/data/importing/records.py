@@ -13,8 +13,9 @@ from typing import Any, Final, NamedTuple
 from kvtwist.cli.data.importing.env_rows import env_rows
 from kvtwist.cli.data.importing.flat_rows import flat_if_detected, flat_rows, is_failure
 from kvtwist.cli.data.importing.json_rows import Number, json_rows, json_text
+from kvtwist.cli.data.importing.other_formats import advice, other_format
 from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
-from kvtwist.cli.data.importing.table_rows import numbered, table_rows
+from kvtwist.cli.data.importing.table_rows import ETCD_HINT, numbered, table_rows
 from kvtwist.cli.quantities import ttl_seconds
 from kvtwist.cli.source import Source, bad_input
 from kvtwist.core.text import excerpt
@@ -50,6 +51,19 @@ def read_records(source: Source, notes: Notes, format_: str | None = None) -> It
     """:param format_: a choice of ``--format``.
     :raises ConfigurationError: at the first line that cannot be used.
     """
+    other = None if format_ else other_format(source.suffix, source.peek(4096))
+    try:
+        yield from _records(source, notes, format_)
+    except ConfigurationError as error:
+        if other is None or {*notes.formats} - {"env"}:
+            raise
+        cause = str(error).replace(ETCD_HINT, "")
+        raise ConfigurationError(f"{cause}; {advice(other)}") from error
+    if other is not None and "env" in notes.formats:
+        notes.add(1, f"read as a .env file (--format=env confirms that), but {advice(other)}")
+
+
+def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Record]:
     guessed: dict[str, bool] = {}
     for row in _rows(source, notes, format_):
         fields, names = _fields(row, notes)
@@ -92,7 +106,10 @@ def _refusal(row: Row, cause: str, kind: str, format_: str | None) -> Configurat
     is_keyless = kind in ("json", "jsonl") and not names & {"key", "keybase64"}
     if is_keyless and is_failure(row):
         message = json_text(row.fields[1][1])[:300]
-        return bad_input(row.place, f"the command that wrote the input has failed: {message}")
+        hint = "if these are your own keys, pass --format=flat"
+        return bad_input(
+            row.place, f"the command that wrote the input has failed: {message} ({hint})"
+        )
     if format_ and "kvs" in names:
         cause += " (a response of etcd needs --format=etcd)"
     elif is_keyless and names:

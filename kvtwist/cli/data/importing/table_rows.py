@@ -18,6 +18,7 @@ from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 
 TITLE_LINES_MAX: Final = 20
 """The header is looked for in so many lines that are not blank."""
+ETCD_HINT: Final = " (etcdctl get needs -w json)"
 _HEADER_LETTERS_MAX: Final = 1 << 16
 _SEPARATOR: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
 _SYNONYMS: Final = {"keys": "key", "name": "key", "values": "value", "val": "value"}
@@ -38,7 +39,7 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
     """
     csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
     lines = numbered(source)
-    layout, read_ahead = _find_layout(lines, notes, format_)
+    layout, read_ahead = _find_layout(lines, notes, format_, source.suffix == ".env")
     if layout is None:
         yield from env_rows(source, chain(read_ahead, lines), notes)
         return
@@ -53,6 +54,8 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
         elif len(cells) < needed or any(map(str.strip, cells[len(names) :])):
             cause = f"expected {len(names)} cells and found {len(cells)}"
             hint = f" (quote a cell that has a {layout.delimiter!r})" * (len(cells) > needed)
+            if ASSIGNMENT.match(written):
+                hint += " (a .env file needs --format=env)"
             raise bad_input(number, cause + hint, written)
         else:
             yield Row(str(number), _fields(names, cells), written, kind, layout.delimiter)
@@ -64,7 +67,7 @@ def numbered(source: Source) -> Iterator[_Line]:
 
 
 def _find_layout(
-    lines: Iterator[_Line], notes: Notes, format_: str | None
+    lines: Iterator[_Line], notes: Notes, format_: str | None, is_named_env: bool
 ) -> tuple[_Layout | None, list[_Line]]:
     """Read up to the header. Without one, also return the lines that were read. A ``.env`` file has
     no layout."""
@@ -77,7 +80,8 @@ def _find_layout(
         if not filled and (found := _SEPARATOR.fullmatch(line)):
             delimiters, separator = found[1], [(number, line)]
             continue
-        if layout := _header(line, delimiters):
+        is_of_env = is_named_env and not format_ and ASSIGNMENT.match(line)
+        if not is_of_env and (layout := _header(line, delimiters)):
             check_decoded(line, number)
             _note_header((number, line), filled, notes)
             return layout, []
@@ -147,7 +151,7 @@ def _delimiter_without_header(number: int, line: str, delimiters: str, format_: 
             if fitting:
                 expected += " (two columns without a header need --format=csv or tsv)"
             else:
-                expected += " (etcdctl get needs -w json)"
+                expected += ETCD_HINT
         raise bad_input(number, f"expected {expected}", line)
     return fitting[0]
 

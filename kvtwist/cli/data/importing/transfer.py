@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 from typing import Final
 
 from twisted.internet import threads
@@ -13,6 +14,7 @@ from kvtwist.cli.data.consul_flags import META_PREFIX, has_tag, sidecar_key
 from kvtwist.cli.data.importing.records import Record, read_records
 from kvtwist.cli.data.importing.rows import Notes
 from kvtwist.cli.data.many_keys import AT_ONCE
+from kvtwist.cli.existing import GETS_AT_ONCE, value_sizes
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.extent import Extent, reworded
 from kvtwist.cli.progress import ProgressLine
@@ -37,8 +39,8 @@ from kvtwist.node.limits import Limits
 CHUNK_BYTES: Final = 8 << 20
 """A chunk ends after so many bytes, or `AT_ONCE` records."""
 PUTS_IN_FLIGHT: Final = 256
-GETS_AT_ONCE: Final = 64
-"""Few, because the present values may have any size."""
+COUNTED_KEYS_MAX: Final = 100_000
+"""At most so many keys are looked up for the question before an import."""
 
 _NO_KEYS: Final = "the input has no keys: if it is an export, that has failed or found none"
 
@@ -74,12 +76,32 @@ class Transfer:
         self._progress = ProgressLine(sys.stderr)
         self.extent = Extent(skipped=0 if only_missing else None)
 
-    def read_ahead(self) -> None:
-        """Read the first chunk now, while Ctrl-C still ends a wait for the input at once."""
+    def read_ahead(self) -> bool:
+        """Read the first chunk now, while Ctrl-C still ends a wait for the input at once.
+
+        Returns whether there is something to write.
+        """
         try:
             self._first = self._next_chunk()
         except ConfigurationError as error:
             self._first = error
+            return False
+        return bool(self._first)
+
+    async def overwritten(self, client: Client) -> str | None:
+        """Use up the input to say how many of its keys exist; ``None`` if none does."""
+        existing, count = set[bytes](), 0
+        try:
+            with suppress(ConfigurationError):  # the import stops there too, and reports it
+                while chunk := self._next_chunk():
+                    if count >= COUNTED_KEYS_MAX:
+                        return f"{len(existing):,} of the first {count:,} keys, and perhaps others,"
+                    existing.update(await value_sizes(client, [*chunk]))
+                    count += len(chunk)
+                    self._progress.show(f"{counted(count, 'key')} checked")
+        finally:
+            self._progress.clear()
+        return counted(len(existing), "existing key") if existing else None
 
     def check(self, printer: Printer) -> int:
         """Read everything, and write nothing.
