@@ -59,8 +59,11 @@ class Dialer:
             handle.close()
             return
         number = handle.detach()
-        os.close(number)  # first, because the process may be at its limit of open files
-        null = os.open(os.devnull, os.O_RDWR)
+        try:  # without freeing the number, which another thread could take
+            null = os.open(os.devnull, os.O_RDWR)
+        except OSError:  # the process is at its limit of open files
+            os.close(number)
+            null = os.open(os.devnull, os.O_RDWR)
         if null != number:
             os.dup2(null, number, inheritable=False)
             os.close(null)

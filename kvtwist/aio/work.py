@@ -10,6 +10,7 @@ from inspect import isawaitable
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from kvtwist.aio import django_jobs
 from kvtwist.recipes.queues.handlers import Running, check_result
 from kvtwist.recipes.queues.worker import Worker
 
@@ -19,8 +20,9 @@ def start(call: Callable[[], object], variables: Context) -> Running:
 
     async def run() -> object:
         try:
-            returned = call()
-            return check_result(await returned if isawaitable(returned) else returned)
+            async with django_jobs.recycling():
+                returned = call()
+                return check_result(await returned if isawaitable(returned) else returned)
         except (Exception, SystemExit):
             return Failure()
 
@@ -51,6 +53,7 @@ async def work_until_stopped(worker: Worker, stop: asyncio.Event | None) -> None
                 worker.stop()
     finally:
         stopping.cancel()
+    await django_jobs.flush()
     working.result()
     if cancellation is not None:
         raise cancellation

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import _thread
 import inspect
-import os
 import queue
 import threading
 from collections.abc import Callable
@@ -26,10 +25,12 @@ from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_function, checked_list
+from kvtwist.client import django_connections
 from kvtwist.client.loop_client import described
 from kvtwist.client.loops.thread import LoopThread
 from kvtwist.client.pending_records import VersionNeeded, call_with_records
 from kvtwist.client.user_functions import Elsewhere
+from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.acquisition import checked_callback
 from kvtwist.recipes.log import StandardLog
 
@@ -37,6 +38,8 @@ _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
 _Wrapped = TypeVar("_Wrapped")
 _Function = Callable[[Any], object]
+
+_IDLE_SECONDS = 1.0
 
 
 class _MirrorThread:
@@ -58,9 +61,16 @@ class _MirrorThread:
         assert self._calls is not None
         self.number = threading.get_ident()
         while True:
-            function, change, result = self._calls.get()
+            try:
+                function, change, result = self._calls.get(timeout=_IDLE_SECONDS)
+            except queue.Empty:
+                if not own.is_inherited:
+                    # Not after each change: a first scan would connect once for each key.
+                    django_connections.close_old()
+                function, change, result = self._calls.get()
             if own.is_inherited:  # a greenlet survives a fork
                 return
+            django_connections.close_broken()
             try:
                 outcome = (None,) if result.called else _outcome(function, change)  # cancelled
             except BaseException as error:  # the other mirrors need this thread
@@ -77,13 +87,12 @@ _inherited: list[LoopThread] = []
 
 def _forked() -> None:
     global worker, _mirrors
-    worker.is_inherited = True
+    worker.forked()
     _inherited.append(worker)
     worker, _mirrors = LoopThread(), _MirrorThread()
 
 
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=_forked)
+after_fork(_forked)
 
 
 def blocked(
@@ -112,6 +121,7 @@ def _translated(
 
     @described(method, is_blocking=True)
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        notice_fork()
         given, lender = [*args], _Lender() if is_updating else None
         for name, position in special:
             prepare = partial(lender.lend, name) if lender and name in _UPDATING else _PREPARE[name]
@@ -173,7 +183,13 @@ def _outcome(function: _Function, argument: object) -> tuple[Any] | Failure:
 
 
 def on_new_thread(function: Callable[..., object], *arguments: object) -> None:
-    _thread.start_new_thread(function, arguments)
+    def run() -> None:
+        try:
+            function(*arguments)
+        finally:
+            django_connections.close_all()
+
+    _thread.start_new_thread(run, ())
 
 
 def _on_change(function: _Function | None) -> _Function | None:

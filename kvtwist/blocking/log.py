@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import _thread
 import atexit
-import os
 import queue
+import sys
 import threading
 from contextlib import suppress
 from typing import Final
 
+from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.log import StandardLog, write_record
 
 RECORDS_MAX: Final = 1000
@@ -33,6 +34,9 @@ class ThreadLog(StandardLog):
 
     def flush(self) -> None:
         """Wait until the handlers have all records, but not for one that hangs."""
+        if sys.is_finalizing():
+            return
+        notice_fork()
         records = self._records
         if records is not None and threading.get_ident() not in (self._number, self._writer):
             with records.all_tasks_done:
@@ -65,5 +69,4 @@ class ThreadLog(StandardLog):
 
 thread_log = ThreadLog()
 atexit.register(thread_log.flush)  # runs before that of `logging`, which closes the handlers
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=thread_log.forget)
+after_fork(thread_log.forget)

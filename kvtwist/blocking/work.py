@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
+import queue
 import signal
 import sys
 import threading
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
-from queue import SimpleQueue
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
@@ -16,6 +16,9 @@ from twisted.python.failure import Failure
 
 from kvtwist.blocking import calls
 from kvtwist.blocking.log import thread_log
+from kvtwist.client import django_connections
+from kvtwist.errors import Unavailable
+from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.queues.handlers import Running, check_result
 from kvtwist.recipes.queues.worker import Worker
 
@@ -28,7 +31,8 @@ class Threads:
 
     def __init__(self) -> None:
         self._loop = calls.worker.loop
-        self._calls: SimpleQueue[tuple[Callable[[], object], Deferred[Any]] | None] = SimpleQueue()
+        self._calls: queue.SimpleQueue[tuple[Callable[[], object], Deferred[Any]] | None]
+        self._calls = queue.SimpleQueue()  # looked up only now, because gevent replaces it
         self._count = self._idle = 0
 
     def start(self, call: Callable[[], object]) -> Running:
@@ -48,6 +52,7 @@ class Threads:
     def _run(self) -> None:
         for call, result in iter(self._calls.get, None):
             self._loop.call_soon_threadsafe(self._returned, result, _outcome_of(call))
+        django_connections.close_all()
 
     def _returned(self, result: Deferred[object], outcome: object) -> None:
         self._idle += 1
@@ -55,10 +60,13 @@ class Threads:
 
 
 def _outcome_of(call: Callable[[], object]) -> object:
+    django_connections.close_old()
     try:
         return check_result(call())
     except BaseException:
         return Failure()
+    finally:
+        django_connections.close_old()
 
 
 class _Working:
@@ -98,21 +106,24 @@ class _Working:
 
 def work_until_stopped(make: Callable[[Threads], Worker], stop: threading.Event | None) -> None:
     """A first signal is a stop, and a second one ends the grace time."""
+    notice_fork()
     own, threads, working, stopping = calls.worker, Threads(), _Working(), stop or threading.Event()
     with _handled(working.signalled):
         try:
             own.call(lambda: working.begin(make(threads)))
             has_ended = False
             while not has_ended and not own.is_inherited:
+                own.check()
                 has_ended = working.has_ended.wait(LOOK_SECONDS)
                 if working.signals:
                     stopping.set()  # for the program's other threads
                 if stopping.is_set():
                     working.stop(max(1, working.signals))
-        except BaseException:  # from another signal's handler
+        except BaseException:  # from another signal's handler, or the I/O thread is gone
             working.stop(2)
-            if working.worker is not None:
-                working.has_ended.wait()
+            with suppress(Unavailable):
+                while working.worker is not None and not working.has_ended.wait(LOOK_SECONDS):
+                    own.check()
             raise
         finally:
             threads.close()
@@ -144,21 +155,27 @@ def _restore_handlers() -> None:
         signal.signal(*_replaced.popitem())
 
 
-if sys.platform != "win32":  # so that `terminate` ends a handler's child
+def _forked() -> None:
+    """Give a handler's child the program's signal handlers, so that `terminate` ends it."""
+    with suppress(ValueError):  # after a fork in C, this may not count as the main thread
+        _restore_handlers()
+
+
+after_fork(_forked)
+
+if sys.platform != "win32":
     _forking = threading.local()
 
     def _hold_signals() -> None:
         """A child must not get one before it has the program's handlers."""
         _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _replaced) if _replaced else None
 
-    def _release_signals(is_child: bool) -> None:
-        if is_child:
-            _restore_handlers()
-        if _forking.mask is not None:
+    def _release_signals() -> None:
+        if getattr(_forking, "mask", None) is not None:  # uWSGI may run only the child's hook
             signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
 
     os.register_at_fork(
         before=_hold_signals,
-        after_in_parent=lambda: _release_signals(False),
-        after_in_child=lambda: _release_signals(True),
+        after_in_parent=_release_signals,
+        after_in_child=_release_signals,  # after `_forked`, whose hook is older
     )

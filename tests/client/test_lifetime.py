@@ -169,6 +169,115 @@ task.react(main)
         )
 
 
+class ForkWithoutHooksTests(ProgramCase):
+    def test_first_use(self):
+        """Whatever a child does first notices the fork."""
+        program = """
+import ctypes
+from concurrent.futures import ThreadPoolExecutor
+sys.setswitchinterval(1000)  # a child would wait for a thread that has asked for the GIL
+kv = blocking.Client(peers)
+kv.increment("count")
+mirror, watch = kv.mirror(), kv.watch("")
+
+def threads():
+    sys.setswitchinterval(1e-6)
+    [*ThreadPoolExecutor(8).map(kv.increment, ["count"] * 8)]
+
+for first in (
+    threads,
+    lambda: fails(Unavailable, mirror.copy),
+    lambda: fails(Unavailable, lambda: next(watch)),
+    lambda: print(mirror.is_in_sync, flush=True),
+    lambda: asyncio.run(aio.Client(peers).increment("count")),
+    lambda: kv.queue("jobs").work(print, until_empty=True),
+    kv.close,
+):
+    # The I/O thread must not be waiting for the GIL either: only the hooks would reset that.
+    parked, free = threading.Event(), threading.Event()
+    blocking.calls.worker.loop.call_soon_threadsafe(lambda: (parked.set(), free.wait()))
+    parked.wait()
+    if not (child := ctypes.PyDLL(None).fork()):
+        ctypes.PyDLL(None).alarm(30)
+        first()
+        os._exit(0)
+    free.set()
+    assert os.waitpid(child, 0)[1] == 0
+print(kv.increment("count").number)
+"""
+        self.assert_prints(program, "False\n11\n")
+
+
+class ExitTests(ProgramCase):
+    def test_finalization(self):
+        """Calls work in atexit handlers, and fail afterwards."""
+        program = """
+import atexit
+kv = blocking.Client(peers)
+
+class Global:
+    def __del__(self):
+        print(fails(Unavailable, lambda: kv.delete("key"))[:17])
+        kv.close()
+
+def generator():
+    try:
+        yield
+    finally:
+        print(fails(Unavailable, lambda: kv.update("key", bytes))[:17])
+
+freed, unfinished = Global(), generator()
+next(unfinished)
+"""
+        failures = "Python is exiting\n" * 2
+        self.assert_prints(program, failures)
+        program += 'kv.put("key", "v"); atexit.register(lambda: print(kv.get("key").value))'
+        self.assert_prints(program, "b'v'\n" + failures)
+
+    def test_thread_ends(self):
+        """Calls in flight, later calls and workers all end, without waiting for a timer."""
+        program = """
+from kvtwist.client.loops import thread
+from kvtwist.errors import OutcomeUnknown
+from twisted.internet.defer import Deferred
+thread._WAKE_SECONDS = 1000
+kv, worker, errors = blocking.Client(peers), blocking.calls.worker, []
+
+def handle(job):
+    errors.append(
+        fails(OutcomeUnknown, lambda: worker.call(lambda: worker.loop.stop() or Deferred()))
+    )
+
+kv.queue("jobs").put("")
+errors.append(fails(Unavailable, lambda: kv.queue("jobs").work(handle)))
+errors.append(fails(Unavailable, lambda: kv.get("key")))
+until(lambda: len(errors) == 3)
+print(all("thread has ended" in each for each in errors))
+"""
+        self.assert_prints(program, "True\n")
+
+
+class WithoutDjangoTests(ProgramCase):
+    def test_work(self):
+        """Workers do not import Django, and do not load its settings."""
+        program = """
+def work():
+    jobs = blocking.Client(peers).queue("jobs")
+    jobs.put("")
+    jobs.work(id, until_empty=True)
+    jobs.put("")
+    asyncio.run(aio.Client(peers).queue("jobs").work(id, until_empty=True))
+
+work()
+print({"django", "asgiref"} & {*sys.modules})
+os.environ["DJANGO_SETTINGS_MODULE"] = "django.conf.global_settings"
+import django.db
+work()
+print(django.conf.settings.configured)
+"""
+        self.assert_prints(program, "set()\nFalse\n")
+
+
 class DroppedTests(ProgramCase):
     def assert_closes(self, program):
         """The program drops three clients. They close, and each warns once."""

@@ -8,17 +8,20 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.forks import notice_fork
 
 _Result = TypeVar("_Result")
 
 _START_SECONDS = 2.0
 _WAKE_SECONDS = 1.0
+_ENDED = "the client's thread has ended with an error: see standard error"
 
 
 class LoopThread:
@@ -28,7 +31,8 @@ class LoopThread:
     gevent may patch the standard library at any time. So this class looks up ``threading`` and
     ``_thread`` only when it uses them, and never waits while it holds a lock.
 
-    :ivar is_inherited: whether it belongs to the parent of this process.
+    The deadlines of calls are timers on the thread. So no call waits once the thread is gone: after
+    a fork, after an error, or while Python exits.
     """
 
     def __init__(self) -> None:
@@ -36,7 +40,26 @@ class LoopThread:
         self._started: tuple[asyncio.AbstractEventLoop, threading.Event] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._number = 0
-        self.is_inherited = False
+        self._is_inherited = self._has_ended = False
+        self._waiting: set[threading.Lock] = set()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the thread belongs to the parent of this process."""
+        notice_fork()
+        return self._is_inherited
+
+    def forked(self) -> None:
+        self._is_inherited = True
+
+    def check(self) -> None:
+        """:raises Unavailable: when the thread is gone."""
+        if sys.is_finalizing():
+            raise Unavailable("Python is exiting: make this call earlier, or in an atexit handler")
+        if self.is_inherited:
+            raise Unavailable("this began in the parent process: begin it again after the fork")
+        if self._has_ended:
+            raise Unavailable(_ENDED)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -44,8 +67,7 @@ class LoopThread:
 
     def call(self, function: Callable[[], Deferred[_Result]]) -> _Result:
         """Call *function* on the thread, and wait for its result."""
-        if self.is_inherited:
-            raise Unavailable("this began in the parent process: begin it again after the fork")
+        self.check()
         loop = self.loop
         if threading.get_ident() == self._number:
             raise RuntimeError("a function that the client calls must not use a blocking client")
@@ -62,14 +84,22 @@ class LoopThread:
             running.append(maybeDeferred(function).addBoth(ended))
 
         try:
+            self._waiting.add(done)
             loop.call_soon_threadsafe(begin)
             # Python notices a Ctrl-C that arrives just before the wait only when this one ends.
-            while not done.acquire(timeout=_WAKE_SECONDS):
-                self._check(loop)
+            while not (self._has_ended or done.acquire(timeout=_WAKE_SECONDS)):
+                if self.is_inherited:  # a signal handler or another greenlet has forked
+                    raise OutcomeUnknown(
+                        "the process was forked during this call: the parent has its result"
+                    )
         except BaseException:  # Ctrl-C
             if not self.is_inherited:
                 loop.call_soon_threadsafe(lambda: running[0].cancel() if running else None)
             raise
+        finally:
+            self._waiting.discard(done)
+        if not results:
+            raise OutcomeUnknown(_ENDED)
         result = results[0]
         if isinstance(result, Failure):
             result.raiseException()
@@ -80,29 +110,30 @@ class LoopThread:
 
         What the parent process has begun is left to it. When Python exits, the thread is gone.
         """
-        if self.is_inherited or sys.is_finalizing():
+        if sys.is_finalizing() or self.is_inherited:
             return
         if self._loop and threading.get_ident() == self._number:  # as the garbage collector may be
             self._loop.call_soon(function)
         else:
             self.call(function)
 
-    def _check(self, loop: asyncio.AbstractEventLoop) -> None:
-        """:raises OutcomeUnknown: when a call would wait for ever."""
-        if self.is_inherited:  # a signal handler or another greenlet has forked
-            raise OutcomeUnknown(
-                "the process was forked during this call: the parent has its result"
-            )
-        if not loop.is_running():
-            raise OutcomeUnknown("the client's thread has ended with an error: see standard error")
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            loop.run_forever()
+        finally:
+            self._has_ended = True
+            for done in self._waiting.copy():
+                with suppress(RuntimeError):  # this call has just got its result
+                    done.release()
 
     def _start(self) -> asyncio.AbstractEventLoop:
+        self.check()
         with self._starting:
             if self._started is None:
                 # The default event loop of Windows does not work with Twisted.
                 loop, is_running = asyncio.SelectorEventLoop(self._selector()), threading.Event()
                 loop.call_soon(is_running.set)
-                self._number = _thread.start_new_thread(loop.run_forever, ())
+                self._number = _thread.start_new_thread(self._run, (loop,))
                 self._started = loop, is_running
         started, is_running = self._started
         if not is_running.wait(_START_SECONDS):

@@ -6,7 +6,6 @@ member.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -30,6 +29,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.rights import ALL_KEYS
 from kvtwist.endpoint import Dialer, is_name
 from kvtwist.errors import ConfigurationError, HelloRefused, KvtwistError, NotSent
+from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.log import Log
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS, VALUE_BYTES_MAX_MAX
@@ -68,9 +68,7 @@ class Links:
     :ivar log: of the client, its mirrors and its recipes.
     :ivar on_ping: called about once a second for each connection.
     :ivar check_calls: called with a link at each of its pings, and often while it is silent.
-    :ivar is_stopped: whether the client can send nothing more.
     :ivar why_stopped: the reason, for errors.
-    :ivar is_inherited: whether the client belongs to the parent of this process.
     """
 
     def __init__(
@@ -83,6 +81,7 @@ class Links:
         insecure: bool = False,
         expected_id: str = "",
     ) -> None:
+        notice_fork()  # later, these links would count as the parent's
         self._reactor = reactor
         self.cluster_id = ""
         self.expected_id = expected_id
@@ -90,9 +89,9 @@ class Links:
         self.timeouts = timeouts
         call_soon = reactor.loop.call_soon if isinstance(reactor, LoopReactor) else None
         self._write_batch = WriteBatch(call_soon)
-        self.is_stopped = False
+        self._is_stopped = False
         self.why_stopped = "the client is closed"
-        self.is_inherited = False
+        self._is_inherited = False
         self.followed: PartitionMap | None = None
         self.log = Log()
         self._connection_log = ConnectionLog(self.log_change)
@@ -412,7 +411,7 @@ class Links:
 
     def stop(self) -> Deferred[None]:
         """Close all connections. Fires when they are closed."""
-        self.is_stopped = True
+        self._is_stopped = True
         if self.has_no_reactor:
             self._release()
             return succeed(None)
@@ -421,6 +420,18 @@ class Links:
         stopping = [each.addErrback(log_if_bug) for route in self.all() for each in route.stop()]
         _wake(self._waiting)
         return DeferredList(stopping).addCallback(lambda _: None)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the client can send nothing more."""
+        notice_fork()
+        return self._is_stopped
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the client belongs to the parent of this process."""
+        notice_fork()
+        return self._is_inherited
 
     @property
     def has_no_reactor(self) -> bool:
@@ -437,9 +448,9 @@ class Links:
         """
         is_used = any(each.direct.was_connected for each in self.all()) or bool(self.cluster_id)
         if is_used or isinstance(self._reactor, LoopReactor):
-            self.is_inherited = True
-            if not self.is_stopped:
-                self.is_stopped, self.why_stopped = True, INHERITED
+            self._is_inherited = True
+            if not self._is_stopped:
+                self._is_stopped, self.why_stopped = True, INHERITED
             self._release()
 
     def _release(self) -> None:
@@ -524,5 +535,4 @@ def _forked() -> None:
         links.forked()
 
 
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=_forked)
+after_fork(_forked)
