@@ -9,7 +9,7 @@ exactly one group:
 * ``start``: one quick start with real nodes.
 * ``isolated``: those that install packages, start nodes in networks of their own, or have no tight
   deadline. So they can run beside the next group.
-* ``interop``: Consul and its clients, with the HTTP proxy. They mostly wait.
+* ``interop``: Consul and its clients, with the HTTP proxy; application servers. They mostly wait.
 * ``processes``: the others that start real nodes, and slow ones with deadlines in real time.
 * ``slow``: the others that ``slow.txt`` names. They can wait for the processor.
 * ``quick``: the rest, so also each new or renamed test.

@@ -51,13 +51,19 @@ def output(directory: Path, *command: str, stdin: str = "", status: int = 0) -> 
 
 
 @cache
-def python() -> tuple[str, ...]:
-    """A Python with `FROM_PYPI`. They are outside the checkout, which the user ``postgres`` may be
+def installed(*packages: str) -> Path:
+    """A directory with *packages*. It is outside the checkout, which the user ``postgres`` may be
     unable to read. This needs PyPI."""
     processes = Processes(nodes=0)
     atexit.register(processes.close)
     directory = processes.directory
     install = (sys.executable, "-m", "pip", "install", "--target=.")
-    output(directory, *install, "--disable-pip-version-check", *FROM_PYPI)
+    output(directory, *install, "--disable-pip-version-check", *packages)
     output(directory, "chmod", "-R", "a+rX", ".")
+    return directory
+
+
+def python() -> tuple[str, ...]:
+    """A Python with `FROM_PYPI`."""
+    directory = installed(*FROM_PYPI)
     return clean(f"PYTHONPATH={directory}", os.path.realpath(sys.executable), "-P", "-S")

@@ -1,0 +1,48 @@
+"""An application for `tests.interop.test_hosts`, whose client is used at import and at exit."""
+
+import atexit
+import os
+from contextlib import suppress
+
+from kvtwist import aio, blocking
+from kvtwist.errors import Unavailable
+
+kv = blocking.Client(timeout_seconds=20).with_prefix(os.environ["PREFIX"])
+async_kv = aio.Client(timeout_seconds=20).with_prefix(os.environ["PREFIX"])
+kv.increment("count", 0)  # opens a session, which no child may use
+atexit.register(lambda: kv.put(f"exited:{os.getpid()}", ""))
+
+
+class CallsWhenFreed:
+    def __del__(self, kv=kv, expected=suppress(Unavailable)):  # noqa: B008
+        """Python may have cleared the globals by now."""
+        with expected:
+            kv.get("count")
+
+
+freed_at_exit = CallsWhenFreed()
+
+
+def count():
+    return f"{os.getpid()} {kv.increment('count').number}"
+
+
+def wsgi(environ, start_response):
+    start_response("200 OK", [])
+    return [count().encode()]
+
+
+async def asgi(scope, receive, send):
+    counted = await async_kv.increment("count")
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body", "body": f"{os.getpid()} {counted.number}".encode()})
+
+
+if "CELERY_BROKER_URL" in os.environ:
+    from celery import Celery
+
+    app = Celery()
+
+    @app.task(name="count")
+    def count_into(key):
+        kv.put(key, count())
