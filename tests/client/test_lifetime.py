@@ -256,6 +256,17 @@ print(all("thread has ended" in each for each in errors))
 """
         self.assert_prints(program, "True\n")
 
+    def test_descriptors_closed(self):
+        """uWSGI's master closes them all before it reloads. That is worth no traceback."""
+        program = """
+kv = blocking.Client(peers)
+kv.put("key", "v")
+os.close(blocking.calls.worker.loop._selector.fileno())
+until(lambda: len(sys._current_frames()) == 1)
+print("file descriptors" in fails(Unavailable, lambda: kv.get("key")))
+"""
+        self.assert_prints(program, "True\n")
+
 
 class WithoutDjangoTests(ProgramCase):
     def test_work(self):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import errno
+import os
 import selectors
 import sys
 import threading
@@ -21,7 +23,6 @@ _Result = TypeVar("_Result")
 
 _START_SECONDS = 2.0
 _WAKE_SECONDS = 1.0
-_ENDED = "the client's thread has ended with an error: see standard error"
 
 
 class LoopThread:
@@ -41,6 +42,7 @@ class LoopThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._number = 0
         self._is_inherited = self._has_ended = False
+        self._why_ended = "the client's thread has ended with an error: see standard error"
         self._waiting: set[threading.Lock] = set()
 
     @property
@@ -59,7 +61,7 @@ class LoopThread:
         if self.is_inherited:
             raise Unavailable("this began in the parent process: begin it again after the fork")
         if self._has_ended:
-            raise Unavailable(_ENDED)
+            raise Unavailable(self._why_ended)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -99,7 +101,7 @@ class LoopThread:
         finally:
             self._waiting.discard(done)
         if not results:
-            raise OutcomeUnknown(_ENDED)
+            raise OutcomeUnknown(self._why_ended)
         result = results[0]
         if isinstance(result, Failure):
             result.raiseException()
@@ -120,6 +122,11 @@ class LoopThread:
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
             loop.run_forever()
+        except OSError as error:
+            if error.errno != errno.EBADF:
+                raise
+            # uWSGI's master does this just before it reloads.
+            self._why_ended = "the client's thread has ended: its file descriptors were closed"
         finally:
             self._has_ended = True
             for done in self._waiting.copy():
@@ -158,6 +165,8 @@ class LoopThread:
                 events = super().select(timeout)
                 if thread.is_inherited:
                     threading.Event().wait()
+                if timeout and not events and hasattr(self, "fileno"):
+                    os.fstat(self.fileno())  # no timer may use descriptors that the host has closed
                 return events
 
         return Selector()
