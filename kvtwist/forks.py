@@ -7,6 +7,7 @@ none. So code calls `notice_fork` before it relies on a thread, a socket or a se
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from os import getpid
@@ -27,6 +28,14 @@ def notice_fork() -> None:
     """Run the resets if this process is a new child. Other threads wait for them here."""
     if getpid() != _pid:
         _reset()
+
+
+def is_unsafe_for_threads() -> bool:
+    """Whether this is a uWSGI master that forks without the GIL, which a thread may hold then."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid"):
+        return False
+    return uwsgi.masterpid() == getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt
 
 
 def _reset() -> None:

@@ -2,6 +2,8 @@
 
 import atexit
 import os
+import sys
+import threading
 from contextlib import suppress
 
 from kvtwist import aio, blocking
@@ -11,6 +13,15 @@ kv = blocking.Client(timeout_seconds=20).with_prefix(os.environ["PREFIX"])
 async_kv = aio.Client(timeout_seconds=20).with_prefix(os.environ["PREFIX"])
 kv.increment("count", 0)  # opens a session, which no child may use
 atexit.register(lambda: kv.put(f"exited:{os.getpid()}", ""))
+
+if os.environ["FORKS_WITHOUT_GIL"] == "True":
+    # A worker would hang inside uWSGI if the I/O thread ran at the moment of the fork.
+    sys.setswitchinterval(1000)  # so the thread gives up the GIL only when it waits
+    parked, free = threading.Event(), threading.Event()
+    blocking.calls.worker.loop.call_soon_threadsafe(lambda: (parked.set(), free.wait()))
+    parked.wait()
+    sys.setswitchinterval(0.005)
+    atexit.register(free.set)
 
 
 class CallsWhenFreed:

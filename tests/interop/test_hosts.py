@@ -30,6 +30,7 @@ AT_ONCE = 8
 class Host(NamedTuple):
     command: str
     runs_atexit: bool = True
+    forks_without_gil: bool = False
 
 
 UWSGI = (
@@ -38,8 +39,8 @@ UWSGI = (
 )
 GUNICORN = "gunicorn --workers {workers} --bind 127.0.0.1:{port} hosted:wsgi"
 HOSTS = {
-    "uwsgi": Host(UWSGI),
-    "uwsgi_threads": Host(f"{UWSGI} --threads 4"),
+    "uwsgi": Host(UWSGI, forks_without_gil=True),
+    "uwsgi_threads": Host(f"{UWSGI} --threads 4", forks_without_gil=True),
     "uwsgi_fork_hooks": Host(f"{UWSGI} --py-call-uwsgi-fork-hooks"),
     "uwsgi_lazy_apps": Host(f"{UWSGI} --lazy-apps"),
     "gunicorn_sync": Host(GUNICORN),
@@ -89,13 +90,10 @@ def have_ended(pids):
 class HostTests(SynchronousTestCase):
     def setUp(self):
         self.processes = self.enterContext(closing(Processes(nodes=0)))
-        self.kv = self.enterContext(Client(peers(), timeout_seconds=20)).with_prefix(self.prefix)
         (self.port,) = free_ports(1)
+        self.prefix = f"{self.processes.directory.name}:"
+        self.kv = self.enterContext(Client(peers(), timeout_seconds=20)).with_prefix(self.prefix)
         self.numbers = []
-
-    @property
-    def prefix(self):
-        return f"{self.id()}:"
 
     def start(self, host):
         shutil.copy(Path(__file__).with_name("hosted.py"), self.processes.directory)
@@ -103,6 +101,7 @@ class HostTests(SynchronousTestCase):
         variables = [
             f"PYTHONPATH={CHECKOUT}:{installed(*FROM_PYPI)}:{sysconfig.get_path('purelib')}",
             f"KVTWIST_PEERS={peers()}",
+            f"FORKS_WITHOUT_GIL={host.forks_without_gil}",
             f"PREFIX={self.prefix}",
         ]
         if name == "celery":
@@ -161,6 +160,7 @@ class HostTests(SynchronousTestCase):
             # Workers that shared a session would get each other's numbers.
             self.assertEqual(sorted(self.numbers), [*range(1, len(self.numbers) + 1)])
             self.assertNotRegex(program.output, "Traceback|NO MERCY|SIGKILL|Segmentation")
+            self.assertEqual("a new worker may hang" in program.output, host.forks_without_gil)
             if host.runs_atexit:
                 self.assertEqual([pid for pid in old if not self.kv.get(f"exited:{pid}")], [])
         except Exception as error:

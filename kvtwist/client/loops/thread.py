@@ -17,7 +17,8 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvtwist.errors import OutcomeUnknown, Unavailable
-from kvtwist.forks import notice_fork
+from kvtwist.forks import is_unsafe_for_threads, notice_fork
+from kvtwist.recipes.log import write_record
 
 _Result = TypeVar("_Result")
 
@@ -148,6 +149,12 @@ class LoopThread:
                 "this process does not run threads. With uWSGI, use --enable-threads"
             )
         self._loop = started
+        if is_unsafe_for_threads():
+            write_record(
+                "a kvtwist client has started its thread in uWSGI's master, so a new worker may "
+                "hang: use --py-call-uwsgi-fork-hooks or --lazy-apps",
+                None,
+            )
         return started
 
     def _selector(self) -> selectors.BaseSelector:
