@@ -42,9 +42,12 @@ COMPILED = {
     "node/membership": "liveness witness",
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
-    "node/replication": "applier backlog batches bulk_lane compaction group_log host large_writes "
-    "lagging_followers leader_balancer lock_queue lock_waits multiraft partition persistence "
-    "proposals raft_partitions reads replica room snapshot_install transport",
+    "node/replication": "host leader_balancer raft_partitions room",
+    "node/replication/driving": "applier batches lagging_followers multiraft replica "
+    "snapshot_install",
+    "node/replication/log": "backlog compaction large_writes persistence proposals",
+    "node/replication/messaging": "bulk_lane transport",
+    "node/replication/serving": "group_log lock_queue lock_waits partition reads",
     "node/observing": "partitions request",
     "client": "results",
     "client/sending": "retries runner sessions window",

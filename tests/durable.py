@@ -13,8 +13,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client
 from kvtwist.core.cluster.topology import ClusterSettings
 from kvtwist.core.state.snapshot import restore
-from kvtwist.node.replication import compaction, multiraft
-from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.driving import multiraft
+from kvtwist.node.replication.driving.multiraft import MultiRaft
+from kvtwist.node.replication.log import compaction
 from kvtwist.service import Node
 from kvtwist.storage.backup import BackupReader
 from kvtwist.storage.offline.salvage import Salvage, read_disk

@@ -52,7 +52,7 @@ from kvtwist.client import Watch as CoreWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
-from kvtwist.client.watch import close_with
+from kvtwist.client.watching.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX

@@ -17,11 +17,11 @@ from kvtwist.api.operations import (
 from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
 from kvtwist.client.client import Client
 from kvtwist.client.delete_record import DeleteRecord
-from kvtwist.client.mirror import Mirror
 from kvtwist.client.scan import Scan
 from kvtwist.client.snapshots.copy import RangeCopy
 from kvtwist.client.snapshots.rounds import ChangeProbe
-from kvtwist.client.watch import Watch
+from kvtwist.client.watching.mirror import Mirror
+from kvtwist.client.watching.watch import Watch
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member

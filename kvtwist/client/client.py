@@ -56,8 +56,6 @@ from kvtwist.client.cursor import Position, read_cursor
 from kvtwist.client.delete_record import DeleteRecord
 from kvtwist.client.dropped import close_when_dropped
 from kvtwist.client.json_values import from_json, to_json
-from kvtwist.client.mirror import Follower, Mirror, SnapshotFollower
-from kvtwist.client.peek import peek
 from kvtwist.client.prefixes import checked_prefix, stripped
 from kvtwist.client.queue_index import unlist_queues
 from kvtwist.client.ranges import DeleteMany, checked_prefix_to_delete, count_keys
@@ -73,14 +71,16 @@ from kvtwist.client.sending.scan_pages import ScanPages
 from kvtwist.client.snapshots.copy import RangeCopy, snapshot
 from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
 from kvtwist.client.successor import Successor
-from kvtwist.client.take_turn import take_turn
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, endless_lock
 from kvtwist.client.update_rounds import UpdateLines
 from kvtwist.client.updates import Update, UpdateMany, UpdateOne
 from kvtwist.client.user_functions import result_of_call
-from kvtwist.client.waits import KeyWaits
-from kvtwist.client.watch import Watch, WatchedCluster
+from kvtwist.client.watching.mirror import Follower, Mirror, SnapshotFollower
+from kvtwist.client.watching.peek import peek
+from kvtwist.client.watching.take_turn import take_turn
+from kvtwist.client.watching.waits import KeyWaits
+from kvtwist.client.watching.watch import Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
 from kvtwist.core.cluster.cluster_ids import parse_cluster_id
 from kvtwist.core.cluster.partition_map import PartitionMap

@@ -25,9 +25,9 @@ from kvtwist.node.observing.holds import Holds
 from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.node.port.hello import MemberGreeter
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.readiness import Readiness
-from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.requests.backup_server import BackupServer
 from kvtwist.node.requests.bulk_requests import BulkRequests
 from kvtwist.node.requests.range_changes import RangeChanges

@@ -21,7 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist import aio, blocking
 from kvtwist.client import Client, Condition, Delete, Put
 from kvtwist.client.loops.reactor import LoopReactor
-from kvtwist.client.watch_polls import Polls
+from kvtwist.client.watching.watch_polls import Polls
 from kvtwist.errors import (
     ConfigurationError,
     NotANumber,

@@ -7,7 +7,7 @@ from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Increment, Put
 from kvtwist.node.observing import holds
-from kvtwist.node.replication.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import Claim
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.atomic_reads import AtomicReadCase
 from tests.cluster import CLIENT_IP

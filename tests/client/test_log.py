@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import blocking
 from kvtwist.blocking import log as blocking_log
-from kvtwist.client.watch import Watch
+from kvtwist.client.watching.watch import Watch
 from kvtwist.errors import LockLost, Overloaded
 from kvtwist.recipes.log import Log, StandardLog
 from kvtwist.testing import SimulatedCluster

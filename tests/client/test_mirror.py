@@ -5,7 +5,7 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.mirror import REFRESH_PAUSE_SECONDS_MAX
+from kvtwist.client.watching.mirror import REFRESH_PAUSE_SECONDS_MAX
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
 from kvtwist.recipes.log import StandardLog
 from kvtwist.testing import SimulatedCluster

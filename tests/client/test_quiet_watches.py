@@ -6,7 +6,7 @@ from random import Random
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.client import watch_backlog
+from kvtwist.client.watching import watch_backlog
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.errors import Compacted, Unavailable

@@ -14,7 +14,7 @@ from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable, UnknownCommand
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
-from kvtwist.node.replication import range_reads
+from kvtwist.node.replication.serving import range_reads
 from kvtwist.node.requests import page_answers
 from kvtwist.service import parts
 from kvtwist.testing.memory_engine import MemoryView

@@ -1,8 +1,8 @@
 """Snapshot mirrors show only states that have existed."""
 
 from kvtwist.client import Delete, Increment, Put
-from kvtwist.client import mirror as mirror_module
 from kvtwist.client.snapshots.copy import RangeCopy
+from kvtwist.client.watching import mirror as mirror_module
 from kvtwist.errors import TooLarge
 from tests.client import test_mirror
 from tests.client.test_snapshots import KEYS, SnapshotCase

@@ -15,8 +15,8 @@ from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import TooLarge, Unavailable
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.expiry import Expiry
-from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX
 from kvtwist.wire import commands
 from kvtwist.wire.pages import range_arguments, ranges_of

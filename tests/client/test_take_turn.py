@@ -3,7 +3,7 @@
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.take_turn import LONG_VALUES_MAX
+from kvtwist.client.watching.take_turn import LONG_VALUES_MAX
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Compacted, MalformedRequest, Unavailable
 from kvtwist.node.limits import Limits

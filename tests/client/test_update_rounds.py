@@ -18,7 +18,7 @@ from kvtwist.client.updates import UpdateOne
 from kvtwist.client.user_functions import Elsewhere
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable, VersionMismatch
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from tests.client.test_forms import NodeCase
 from tests.recipes.case import RecipeCase, simulated, together
 

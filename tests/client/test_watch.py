@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Change, Client, Watch
-from kvtwist.client.watch_polls import Polls
+from kvtwist.client.watching.watch_polls import Polls
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state import changes
 from kvtwist.core.state.changes import VALUE_BYTES_MAX

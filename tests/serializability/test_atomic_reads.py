@@ -12,9 +12,9 @@ from kvtwist.core.ring import partition_of
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
-from kvtwist.node.replication import reads
-from kvtwist.node.replication.reads import Reads
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.serving import reads
+from kvtwist.node.replication.serving.reads import Reads
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire.observations import Observation
 from tests.client.atomic_reads import AtomicReadCase

@@ -13,7 +13,7 @@ from kvtwist.core.cluster.groups import VOTER, WantedReplica, group_of
 from kvtwist.core.cluster.topology import ClusterSettings, FoundingRecord, Member
 from kvtwist.core.raft import HardState, Ready
 from kvtwist.errors import StoreDamaged
-from kvtwist.node.replication.recovery import ReplicaRecovery
+from kvtwist.node.replication.driving.recovery import ReplicaRecovery
 from kvtwist.storage import logs
 from kvtwist.storage.directory import NODE_MARK, DataDirectory, put_map
 from kvtwist.storage.engine import Batch

@@ -42,10 +42,10 @@ from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.replication import compaction
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.log import compaction
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.storage.directory import DataDirectory
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.opening import Storage

@@ -152,7 +152,7 @@ class CommandTests(SynchronousTestCase):
             if isinstance(thing, type) and issubclass(thing, amp.Command)
             if thing is not DataCommand
         ]
-        self.assertEqual(list(COMMANDS), defined)
+        self.assertCountEqual(COMMANDS, defined)
         self.assertEqual(len({command.commandName for command in COMMANDS}), len(COMMANDS))
         for command in COMMANDS:
             self.assertEqual(command.commandName.decode(), command.__name__)

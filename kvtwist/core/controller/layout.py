@@ -12,7 +12,7 @@
 4. **Decide**, by one conditional write of the map. With the reports of **all** holders, it has new
    groups, whose replicas have fresh ids: the *heirs*. Otherwise it only has the next generation.
 5. **Switch.** The batch that stores this map on a node replaces the logs, and keeps the states
-   (`kvtwist.node.replication.recovery`).
+   (`kvtwist.node.replication.driving.recovery`).
 
 So every heir begins with the same state, and finds it on its own disk after any crash. An old
 leader that misses the map commits nothing. It confirms no read once a majority has switched, and no

@@ -22,7 +22,7 @@ class LogClock:
 
     **Invariant:** stamps are higher than those of earlier leaders. So the first entry of a leader
     always moves log time. The other replicas measure how long log time has stood still
-    (`kvtwist.node.replication.proposals.LogTimestamps`), and must begin again at this entry.
+    (`kvtwist.node.replication.log.proposals.LogTimestamps`), and must begin again at this entry.
     Otherwise a new record could expire early under the next leader.
     """
 

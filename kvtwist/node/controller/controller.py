@@ -35,7 +35,7 @@ from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.leader_balancer import BALANCE_TICKS
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.opening import Storage
 from kvtwist.storage.store import StoreCondition

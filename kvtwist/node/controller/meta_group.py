@@ -44,7 +44,7 @@ from kvtwist.errors import (
     Overloaded,
 )
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 
 REQUESTS_MAX: Final = 100
 """So many requests for another map can wait."""

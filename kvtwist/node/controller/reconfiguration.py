@@ -23,7 +23,7 @@ from kvtwist.core.controller.reconfiguration import HandOverFirst, WaitFor, next
 from kvtwist.core.controller.succession import STABLE_TICKS, Facts, successors
 from kvtwist.errors import KvtwistError
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 
 TRUST_TICKS: Final = 20
 """Two election timeouts. After that a leader knows which replicas answer."""

@@ -18,9 +18,9 @@ from typing import Any, Final, TypeAlias
 from kvtwist.errors import KvtwistError
 from kvtwist.node.observing.partitions import observe_replica
 from kvtwist.node.observing.request import ObserveRequest
-from kvtwist.node.replication.lock_queue import Claim
-from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.transactions.ages import AGE_PER_SECOND, Ages
 
 HOLD_SECONDS_MAX: Final = 0.5

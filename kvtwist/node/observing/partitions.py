@@ -12,8 +12,8 @@ from kvtwist.core.state.records import FoundRecord, RecordTuple
 from kvtwist.errors import KvtwistError
 from kvtwist.node.observing.request import Moment, ObserveRequest
 from kvtwist.node.partitions.memory import MemoryPartitions
-from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.wire.amp.arguments import NATURAL_MAX
 
 

@@ -25,7 +25,7 @@ ADVANCE_MS: Final = 60_000
 
 
 class ExpiringGroup(Protocol):
-    """A `kvtwist.node.replication.partition.Partition`, or a partition in memory."""
+    """A `kvtwist.node.replication.serving.partition.Partition`, or a partition in memory."""
 
     @property
     def leads(self) -> bool:

@@ -16,7 +16,7 @@ from kvtwist.node.membership.peers import Peers
 from kvtwist.node.membership.revocations import Revocations
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.port.admission import Admission
-from kvtwist.node.replication.transport import RaftTransport
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.wire.connection.connection import Arguments, Connection
 from kvtwist.wire.handshake import Handshake, came_later, shown
 from kvtwist.wire.rate_limited_log import RateLimitedLog

@@ -31,15 +31,15 @@ from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.membership.witness import Witness
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
 from kvtwist.node.replication.disk_speeds import DiskSpeed, DiskSpeeds
+from kvtwist.node.replication.driving.multiraft import MultiRaft
+from kvtwist.node.replication.driving.recovery import ReplicaRecovery
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
-from kvtwist.node.replication.multiraft import MultiRaft
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.recovery import ReplicaRecovery
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.room import Room
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.replication.stalls import Stalls
 from kvtwist.node.replication.status import node_status, partition_figures, status_page
-from kvtwist.node.replication.transport import RaftTransport
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.node.ticks import TICK_SECONDS

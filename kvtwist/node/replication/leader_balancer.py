@@ -22,7 +22,7 @@ from kvtwist.core.backoff import backoff
 from kvtwist.core.cluster.groups import Group
 from kvtwist.core.controller.succession import Cause, Facts, successors, too_distant
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 
 BALANCE_TICKS: Final = 10
 HANDOVERS_MAX: Final = 8

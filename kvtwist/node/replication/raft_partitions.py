@@ -32,9 +32,14 @@ from kvtwist.node.partitions.callbacks import SubmittedRequest
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
-from kvtwist.node.replication.partition import MakeCommand, Partition
-from kvtwist.node.replication.range_reads import PageRead, PageReader, Settling, read_applied
-from kvtwist.node.replication.transport import RaftTransport
+from kvtwist.node.replication.messaging.transport import RaftTransport
+from kvtwist.node.replication.serving.partition import MakeCommand, Partition
+from kvtwist.node.replication.serving.range_reads import (
+    PageRead,
+    PageReader,
+    Settling,
+    read_applied,
+)
 from kvtwist.storage.store import Store, StoreCondition
 
 _OPEN: Final = StoreCondition.OPEN  # faster than a look-up in the enum

@@ -21,8 +21,8 @@ from kvtwist.core.cluster.groups import META, NEW, Group, meta_voters
 from kvtwist.core.cluster.topology import JOINING, Topology
 from kvtwist.core.controller.rows import useful_voters
 from kvtwist.errors import KvtwistError
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.host import ReplicaHost
-from kvtwist.node.replication.replica import Replica
 
 CHECK_TICKS: Final = 5
 QUICK_READ_TICKS: Final = 20

@@ -32,7 +32,7 @@ from kvtwist.core.state.entries import command_in
 from kvtwist.core.words import names
 from kvtwist.errors import DiskFull, KvtwistError, Unavailable
 from kvtwist.node.membership.liveness import NodeLiveness
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.storage.space import DiskSpace
 from kvtwist.wire.rate_limited_log import RateLimitedLog
 

@@ -13,8 +13,8 @@ from kvtwist.core.raft import Role
 from kvtwist.core.raft.quorum import majority
 from kvtwist.core.status.replica_status import FollowerProgress, OtherReplica, ReplicaStatus
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.replication.stalls import COMMIT, Stalls
 from kvtwist.storage.store import Store, StoreCondition
 

@@ -13,7 +13,7 @@ from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import Commit, Part
 from kvtwist.errors import DifferentTags, KvtwistError
-from kvtwist.node.replication.lock_waits import Resume
+from kvtwist.node.replication.serving.lock_waits import Resume
 from kvtwist.node.requests.request import DataRequest, Routing
 from kvtwist.wire.commands import Transaction, whose_write
 from kvtwist.wire.connection.connection import Arguments

@@ -59,7 +59,7 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class SnapshotTarget(Protocol):
-    """The replica that gets a snapshot: a `kvtwist.node.replication.replica.Replica`."""
+    """The replica that gets a snapshot: a `kvtwist.node.replication.driving.replica.Replica`."""
 
     group: int
 

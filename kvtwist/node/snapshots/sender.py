@@ -14,7 +14,7 @@ The other node gives the `InstallSnapshot` message to its Raft core when it has 
 
 The log keeps the entries after the snapshot, until the replica has installed it. Otherwise the
 replica would need another snapshot at once. There is a limit for that
-(`kvtwist.node.replication.compaction`, R14).
+(`kvtwist.node.replication.log.compaction`, R14).
 
 A view keeps disk space in use (S5). So only a few snapshots are sent at the same time. A view is
 closed when
@@ -68,7 +68,7 @@ _log = Logger(namespace="kvtwist.node")
 
 class SnapshotSource(Protocol):
     """The leader that sends its state:
-    `kvtwist.node.replication.lagging_followers.LaggingFollowers`."""
+    `kvtwist.node.replication.driving.lagging_followers.LaggingFollowers`."""
 
     group: int
     partition_count: int

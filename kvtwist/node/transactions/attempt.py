@@ -16,7 +16,7 @@ from kvtwist.core.state.plan import join
 from kvtwist.core.state.steps import ABORT, NO_PART, Commit, Prepare, Step
 from kvtwist.core.text import quoted
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
-from kvtwist.node.replication.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_queue import Claim
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.node.transactions.gate import Ticket

@@ -17,11 +17,11 @@ from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.steps import Begin, Commit
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.membership.versions import MemberVersions
-from kvtwist.node.replication.group_log import SWITCHING
-from kvtwist.node.replication.lock_queue import Claim
-from kvtwist.node.replication.lock_waits import Resume
-from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving.group_log import SWITCHING
+from kvtwist.node.replication.serving.lock_queue import Claim
+from kvtwist.node.replication.serving.lock_waits import Resume
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.requests.request import DataRequest
 from kvtwist.node.requests.router import Router
 from kvtwist.node.requests.transaction_request import TransactionRequest

@@ -17,7 +17,7 @@ from typing import Protocol
 from kvtwist.core.state.answers import TransactionId
 from kvtwist.core.state.transactions import attempt_index
 from kvtwist.errors import NotLeader
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.transactions.gate import Gate
 
 

@@ -21,8 +21,8 @@ from kvtwist.core.state.commands import decode, encode
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.steps import ABORT, Prepare, Resolve, Step, stamped
 from kvtwist.errors import KvtwistError, MalformedRequest, Overloaded, Refused, Unavailable
-from kvtwist.node.replication.lock_queue import Claim
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving.lock_queue import Claim
 from kvtwist.node.requests.router import Router
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.node.transactions.ages import Ages

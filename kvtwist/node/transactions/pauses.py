@@ -15,7 +15,7 @@ from twisted.protocols import amp
 
 from kvtwist.core.cluster.groups import is_seal
 from kvtwist.errors import Unavailable
-from kvtwist.node.replication.group_log import SWITCHING
+from kvtwist.node.replication.serving.group_log import SWITCHING
 from kvtwist.node.requests.backup_server import check_partitions
 from kvtwist.node.requests.router import Router
 from kvtwist.node.transactions.coordinator import Coordinator

@@ -1,7 +1,7 @@
 """Makes the data directory of a new cluster's first node from a backup.
 
 Each founder gets all partitions, because the owners are not known yet. When the cluster is founded,
-each node deletes the partitions that it does not own (`kvtwist.node.replication.recovery`).
+each node deletes the partitions that it does not own (`kvtwist.node.replication.driving.recovery`).
 
 The directory has a new identity, and belongs to no cluster. It may be a mount point, so it cannot
 be renamed. Its files are written in a subdirectory, and moved up when the whole backup is verified

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvtwist.client.client import Client
-from kvtwist.client.watch import Change, Watch
+from kvtwist.client.watching.watch import Change, Watch
 from kvtwist.errors import Unavailable
 from tests.chaos.values import name_of
 

@@ -14,7 +14,7 @@ from kvtwist.cli.cluster.waiting import Wait
 from kvtwist.core.address import Address
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import DiskFull, HasLeft, Refused, Unavailable
-from kvtwist.node.replication import compaction
+from kvtwist.node.replication.log import compaction
 from kvtwist.node.snapshots import sender
 from tests.cli.cluster.test_replicated_status import ReplicatedTestCase
 from tests.cli.test_commands import PEERS, CommandTestCase

@@ -27,7 +27,7 @@ from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import DiskFull, KvtwistError, Overloaded, Refused, Unavailable
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.partitions import reader
-from kvtwist.node.replication.applier import Applier
+from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.requests.backup_server import PIN_IDLE_SECONDS_MAX, BackupServer
 from kvtwist.node.transactions.coordinator import Coordinator

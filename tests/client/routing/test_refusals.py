@@ -3,7 +3,7 @@
 from kvtwist import errors
 from kvtwist.client.sending import retries
 from kvtwist.client.sending.retries import attempt_seconds
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from tests.durable import DurableCase
 
 

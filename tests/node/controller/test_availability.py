@@ -9,7 +9,7 @@ from kvtwist.core.cluster.groups import META, SHARED
 from kvtwist.core.controller import layout
 from kvtwist.errors import Unavailable
 from kvtwist.node.controller.gossip import MapGossip
-from kvtwist.node.replication import compaction, large_writes
+from kvtwist.node.replication.log import compaction, large_writes
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.storage.layout import RECORD
 from tests.durable import DurableCluster, salvaged_values

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft.configuration import Remove
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from tests.node.test_salvage import SalvageCase
 
 GROUP = group_of(0)

@@ -32,8 +32,8 @@ from kvtwist.core.state.scan import BYTES_MAX, ScanRange
 from kvtwist.core.state.snapshot import restore
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import ConditionsFailed, ConfigurationError, KvtwistError, Refused
-from kvtwist.node.replication.group_log import GroupLog
 from kvtwist.node.replication.host import ReplicaHost
+from kvtwist.node.replication.serving.group_log import GroupLog
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.storage import logs
 from kvtwist.storage.backup import BackupReader

@@ -17,8 +17,8 @@ from kvtwist.core.state.commands import NO_SESSION, Write
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import DiskFull, StoreDamaged
 from kvtwist.node.controller.reconfiguration import Reconfiguration
-from kvtwist.node.replication import recovery
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving import recovery
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.storage.engine import Batch
 from kvtwist.wire.handshake import Handshake
 from tests.cluster import ip_of

@@ -18,8 +18,8 @@ from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.errors import DiskFull, ManyFailed, TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.memory import RECORD_BYTES
-from kvtwist.node.replication.group_log import GroupLog
-from kvtwist.node.replication.proposals import LogTimestamps
+from kvtwist.node.replication.log.proposals import LogTimestamps
+from kvtwist.node.replication.serving.group_log import GroupLog
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCase
 from tests.inside import partitions_of

@@ -17,7 +17,7 @@ from kvtwist.core.raft.messages import AppendRequest, AppendResponse, Message
 from kvtwist.core.state.commands import NO_SESSION, SinglePut, encode
 from kvtwist.errors import HelloRefused
 from kvtwist.node.port.secure_port import SecurePort
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.wire import commands
 from kvtwist.wire.codecs.raft_codec import write_messages
 from kvtwist.wire.connection.connection import Arguments, Connection, responders

@@ -30,9 +30,9 @@ from kvtwist.node.events import NodeEvents
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.replication.lagging_followers import LaggingFollowers
-from kvtwist.node.replication.multiraft import MultiRaft
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.lagging_followers import LaggingFollowers
+from kvtwist.node.replication.driving.multiraft import MultiRaft
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.snapshots.receiver import SnapshotReceiver
 from kvtwist.node.snapshots.sender import SnapshotSender
 from kvtwist.storage import logs
@@ -120,7 +120,7 @@ class Link:
 
 
 class FakeTransport:
-    """Sends no pulses: `kvtwist.node.replication.multiraft.Transport`."""
+    """Sends no pulses: `kvtwist.node.replication.driving.multiraft.Transport`."""
 
     has_unsent = False
 

@@ -1,7 +1,7 @@
 """A leader that is behind refuses writes. `tests.client.test_overload` has the rates."""
 
 from kvtwist.errors import Overloaded
-from kvtwist.node.replication.backlog import WRITES_MIN
+from kvtwist.node.replication.log.backlog import WRITES_MIN
 from kvtwist.wire.commands import Delete, OpenSession, Put, Touch
 from kvtwist.wire.request_id import pack_request_id
 from tests.durable import DurableCase

@@ -4,7 +4,7 @@ import contextlib
 
 from kvtwist.client import Condition, Delete, Increment, Put
 from kvtwist.errors import DiskFull
-from kvtwist.node.replication.transport import RaftTransport
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from tests.node.replication.test_room import MIB, RESERVE, VALUE, RoomCase
 from tests.recipes.case import start
 

@@ -11,9 +11,9 @@ from twisted.protocols import amp
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.raft import Configuration, Role
-from kvtwist.node.replication import compaction
+from kvtwist.node.replication.driving.multiraft import SAVE_TICKS
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
-from kvtwist.node.replication.multiraft import SAVE_TICKS
+from kvtwist.node.replication.log import compaction
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.snapshots import read_snapshot
 from kvtwist.wire import commands

@@ -13,8 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster.groups import Group, first_group
 from kvtwist.core.controller.succession import STABLE_TICKS, Facts
 from kvtwist.node.events import NodeEvents
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.leader_balancer import HANDOVERS_MAX, LeaderBalancer
-from kvtwist.node.replication.replica import Replica
 
 
 class FakeReplica:

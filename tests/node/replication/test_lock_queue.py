@@ -5,7 +5,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import KeyLocked
-from kvtwist.node.replication.lock_queue import Claim, LockQueue
+from kvtwist.node.replication.serving.lock_queue import Claim, LockQueue
 
 
 class LockQueueTests(SynchronousTestCase):

@@ -11,7 +11,7 @@ from kvtwist.core.raft.messages import AppendRequest
 from kvtwist.core.state.commands import NO_SESSION, Write, encode
 from kvtwist.core.state.operations import Put
 from kvtwist.errors import OutcomeUnknown
-from kvtwist.node.replication import proposals
+from kvtwist.node.replication.log import proposals
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.states import remove_group
 from kvtwist.testing.disk import full

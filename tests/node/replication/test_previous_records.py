@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import StoreFailed
 from kvtwist.node.limits import Limits
-from kvtwist.node.replication.applier import Applier
+from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.storage import prefetch
 from kvtwist.storage.engine import NOT_CACHED
 from kvtwist.storage.states import new_state

@@ -22,8 +22,8 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.node.replication.compaction import LOG_BYTES_MAX, LOG_ENTRIES_MAX
-from kvtwist.node.replication.multiraft import SAVE_TICKS, UNSAVED_BYTES_MAX
+from kvtwist.node.replication.driving.multiraft import SAVE_TICKS, UNSAVED_BYTES_MAX
+from kvtwist.node.replication.log.compaction import LOG_BYTES_MAX, LOG_ENTRIES_MAX
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import (

@@ -29,11 +29,11 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.limits import Limits
-from kvtwist.node.replication import proposals
-from kvtwist.node.replication.batches import BatchReceipt
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.driving.batches import BatchReceipt
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.log import proposals
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.service import Node
 from kvtwist.storage.engine import Batch
 from kvtwist.testing.network import Host

@@ -17,7 +17,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.wire.amp.boxes import ERROR_CODE
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.codecs.error_codec import unpack_error

@@ -16,10 +16,10 @@ from kvtwist.core.state.answers import Answer, SessionOpened
 from kvtwist.core.state.commands import OpenSession
 from kvtwist.core.state.records import RecordTuple
 from kvtwist.errors import DiskFull, KvtwistError
-from kvtwist.node.replication.applier import COMMANDS_PER_FETCH
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.driving.applier import COMMANDS_PER_FETCH
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.reads import READS_PER_FETCH
+from kvtwist.node.replication.serving.partition import Partition
+from kvtwist.node.replication.serving.reads import READS_PER_FETCH
 from kvtwist.storage.layout import ENTRY
 from kvtwist.wire.amp.boxes import ANSWER, ERROR_CODE, VALUE_BYTES_MAX, Box
 from kvtwist.wire.request_id import pack_request_id

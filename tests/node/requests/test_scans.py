@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvtwist.core.state.scan import ScanRange
 from kvtwist.errors import NotLeader, Unavailable
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
-from kvtwist.node.replication.range_reads import PAGES_PER_JOB_MAX
+from kvtwist.node.replication.serving.range_reads import PAGES_PER_JOB_MAX
 from tests.durable import DurableCase
 from tests.inside import partitions_of
 

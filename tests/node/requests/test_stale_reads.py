@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Client
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.errors import KvtwistError, ManyFailed, NotLeader, Unavailable
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.wire.commands import STALE, Get, GetMany
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
 from tests.durable import DurableCase

@@ -1,6 +1,6 @@
 """Snapshots between whole nodes, over links that are long or narrow."""
 
-from kvtwist.node.replication import compaction
+from kvtwist.node.replication.log import compaction
 from kvtwist.node.snapshots import receiver, sender
 from tests.durable import DurableCase, shorten_logs
 from tests.inside import partitions_of

@@ -26,8 +26,9 @@ from kvtwist.errors import (
 from kvtwist.node.partitions import reader
 from kvtwist.node.partitions.deferreds import DeferredReader
 from kvtwist.node.partitions.reader import DURATION_SECONDS_MAX, PIECE_BYTES_MAX
-from kvtwist.node.replication import applier, compaction
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving import applier
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.log import compaction
 from kvtwist.node.snapshots import receiver, sender
 from kvtwist.node.snapshots.receiver import IDLE_SECONDS_MAX, INCOMING_MAX
 from kvtwist.node.snapshots.sender import OUTGOING_MAX

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.core.raft import RaftSettings
 from kvtwist.core.state.commands import Write
 from kvtwist.core.state.operations import Put
-from kvtwist.node.replication import compaction
+from kvtwist.node.replication.log import compaction
 from kvtwist.wire.commands import OfferSnapshot
 from tests.durable import shorten_logs
 from tests.node.replication.groups import GENERATION, Group

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist.client import Get, Increment, Put
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import KeyLocked, KvtwistError, Unavailable
-from kvtwist.node.replication.lock_queue import LockQueue
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.lock_queue import LockQueue
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.transactions import participant
 from kvtwist.node.transactions.ages import Ages
 from kvtwist.node.transactions.gate import PLACES, Gate, Ticket

@@ -11,7 +11,7 @@ from kvtwist.core.state.commands import Advance
 from kvtwist.core.state.steps import Commit, Forget, Prepare, Resolve
 from kvtwist.errors import NotLeader, OutcomeUnknown, Unavailable
 from kvtwist.node.partitions.deferreds import DeferredReader
-from kvtwist.node.replication.reads import _must_wait
+from kvtwist.node.replication.serving.reads import _must_wait
 from kvtwist.node.transactions.leaderships import Leadership
 from kvtwist.node.transactions.messenger import Messenger
 from kvtwist.node.transactions.participant import Participants

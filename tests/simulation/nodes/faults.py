@@ -11,7 +11,7 @@ from random import Random
 from kvtwist.core.address import Address
 from kvtwist.core.state.commands import Advance
 from kvtwist.errors import KvtwistError, StoreFailed
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.testing.clock import Clock
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.testing.disk import Disk, failed, full

@@ -28,9 +28,9 @@ from kvtwist.core.raft.messages import (
 )
 from kvtwist.core.state.answers import GenerationMismatch, GenerationSet
 from kvtwist.node.partitions.callbacks import ReadCallback
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.reads import Reads
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.serving.partition import Partition
+from kvtwist.node.replication.serving.reads import Reads
 from kvtwist.storage.layout import BASE
 from kvtwist.testing.trace import Trace
 from tests.simulation.nodes.layouts import LayoutRules

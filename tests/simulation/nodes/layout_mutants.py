@@ -13,11 +13,11 @@ from kvtwist.core.state import entries, one_phase
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.sessions import Sessions
 from kvtwist.node.controller.reconfiguration import Reconfiguration
-from kvtwist.node.replication import group_log
-from kvtwist.node.replication.applier import Applier
+from kvtwist.node.replication.driving.applier import Applier
+from kvtwist.node.replication.driving.multiraft import MultiRaft
+from kvtwist.node.replication.driving.recovery import ReplicaRecovery
 from kvtwist.node.replication.host import ReplicaHost
-from kvtwist.node.replication.multiraft import MultiRaft
-from kvtwist.node.replication.recovery import ReplicaRecovery
+from kvtwist.node.replication.serving import group_log
 from kvtwist.node.requests.transaction_request import TransactionRequest
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.states import StoredState

@@ -8,7 +8,7 @@ from kvtwist.core.cluster.groups import META, SHARED, group_of, is_seal
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Entry
 from kvtwist.core.state.commands import SetGeneration
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.storage.states import load_header
 from tests.simulation.nodes.ledger import GroupLedger, Holder, Ledger, digest_of
 

@@ -16,8 +16,8 @@ from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Configuration, Entry
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.snapshot import Snapshot
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.storage import logs
 from kvtwist.storage.directory import read_map, read_node
 from kvtwist.storage.engine import Batch, EngineView

@@ -43,18 +43,18 @@ from kvtwist.node.controller.meta_group import MetaGroup
 from kvtwist.node.controller.reconfiguration import Reconfiguration
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.node.membership.handshakes import Handshakes
-from kvtwist.node.replication import recovery
-from kvtwist.node.replication.applier import Applier
-from kvtwist.node.replication.compaction import Compaction
-from kvtwist.node.replication.group_log import GroupLog
-from kvtwist.node.replication.multiraft import MultiRaft
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.persistence import ReplicaPersistence
-from kvtwist.node.replication.proposals import Proposals
+from kvtwist.node.replication.driving import recovery
+from kvtwist.node.replication.driving.applier import Applier
+from kvtwist.node.replication.driving.multiraft import MultiRaft
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.log.compaction import Compaction
+from kvtwist.node.replication.log.persistence import ReplicaPersistence
+from kvtwist.node.replication.log.proposals import Proposals
+from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.raft_partitions import RaftPartitions
-from kvtwist.node.replication.reads import ExpiredReads, ReadRounds
-from kvtwist.node.replication.replica import Replica
-from kvtwist.node.replication.transport import RaftTransport
+from kvtwist.node.replication.serving.group_log import GroupLog
+from kvtwist.node.replication.serving.partition import Partition
+from kvtwist.node.replication.serving.reads import ExpiredReads, ReadRounds
 from kvtwist.node.requests import router
 from kvtwist.recipes.renewal import Renewal
 from kvtwist.storage import logs

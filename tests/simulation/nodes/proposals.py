@@ -6,8 +6,8 @@ from collections import defaultdict
 from typing import Any
 
 from kvtwist.errors import KvtwistError, OutcomeUnknown
-from kvtwist.node.replication.proposals import DEPOSED_TICKS, Proposals
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.log.proposals import DEPOSED_TICKS, Proposals
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.planting import Patch
 

@@ -9,7 +9,7 @@ from kvtwist.core.cluster.topology import ACTIVE, Topology, place_groups
 from kvtwist.core.controller.rows import useful_voters
 from kvtwist.core.raft import Configuration
 from kvtwist.node.controller.meta_group import MetaGroup
-from kvtwist.node.replication.multiraft import MultiRaft
+from kvtwist.node.replication.driving.multiraft import MultiRaft
 from tests.inside import controller_of, partitions_of
 from tests.simulation.nodes.ledger import groups_in
 from tests.simulation.nodes.supervised import SupervisedMachine

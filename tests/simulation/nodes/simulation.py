@@ -29,7 +29,7 @@ from zope.interface import provider
 
 from kvtwist.client import Client
 from kvtwist.errors import KvtwistError
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from tests.linearizability.history import ABSENT, Kind, Operation
 from tests.simulation.nodes import lasting
 from tests.simulation.nodes.clients import EXPIRING, PAIR, ClientProcess

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvtwist.errors import Unavailable
 from kvtwist.node.partitions.callbacks import notify
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.supervised import SupervisedMachine

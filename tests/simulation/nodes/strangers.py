@@ -12,7 +12,7 @@ from twisted.protocols import amp
 from kvtwist.core.address import Address
 from kvtwist.core.raft import Entry, EntryKind, Message, Raft, Role
 from kvtwist.core.raft.messages import AppendRequest, AppendResponse, VoteResponse
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.testing.network import Network
 from kvtwist.wire.codecs.raft_codec import write_messages
 from kvtwist.wire.commands import RaftMessages

@@ -10,8 +10,8 @@ from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from kvtwist.client import watch_polls
 from kvtwist.client.sending import sessions
+from kvtwist.client.watching import watch_polls
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller import layout, planner, rows
@@ -19,7 +19,8 @@ from kvtwist.core.state import changes
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
 from kvtwist.node.partitions import reader
-from kvtwist.node.replication import backlog, compaction, large_writes, multiraft, recovery
+from kvtwist.node.replication.driving import multiraft, recovery
+from kvtwist.node.replication.log import backlog, compaction, large_writes
 from kvtwist.node.requests import scans
 from kvtwist.node.snapshots import receiver
 from kvtwist.recipes import locks

@@ -17,8 +17,8 @@ from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
 from kvtwist.node.membership.versions import MemberVersions
-from kvtwist.node.replication.applier import Applier
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.applier import Applier
+from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.transactions import recovery
 from kvtwist.node.transactions.participant import Participants
 from tests.simulation.nodes.faults import Nemesis

@@ -13,10 +13,10 @@ from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
-from kvtwist.node.replication import range_reads, reads
-from kvtwist.node.replication.lock_queue import LockQueue
-from kvtwist.node.replication.partition import Partition
 from kvtwist.node.replication.raft_partitions import RaftPartitions
+from kvtwist.node.replication.serving import range_reads, reads
+from kvtwist.node.replication.serving.lock_queue import LockQueue
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.requests import range_changes
 from kvtwist.node.transactions.attempt import Attempt
 from kvtwist.node.transactions.leaderships import Leadership

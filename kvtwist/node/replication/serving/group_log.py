@@ -29,11 +29,11 @@ from kvtwist.core.state.entries import encode_shared, positions, route
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.partitions.callbacks import WriteCallback
-from kvtwist.node.replication.backlog import Backlog
-from kvtwist.node.replication.large_writes import LargeWrites
-from kvtwist.node.replication.persistence import ReplicaPersistence
-from kvtwist.node.replication.proposals import Proposals
-from kvtwist.node.replication.reads import ReadRounds
+from kvtwist.node.replication.log.backlog import Backlog
+from kvtwist.node.replication.log.large_writes import LargeWrites
+from kvtwist.node.replication.log.persistence import ReplicaPersistence
+from kvtwist.node.replication.log.proposals import Proposals
+from kvtwist.node.replication.serving.reads import ReadRounds
 
 SWITCHING: Final = "writes pause, because the partitions change their Raft groups"
 

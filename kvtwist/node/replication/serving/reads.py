@@ -37,8 +37,8 @@ from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.partitions.callbacks import ReadCallback, notify
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.expiry import ExpiringGroup
-from kvtwist.node.replication.lock_waits import LockWaits
-from kvtwist.node.replication.proposals import dropped_error
+from kvtwist.node.replication.log.proposals import dropped_error
+from kvtwist.node.replication.serving.lock_waits import LockWaits
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.states import StoredState
 

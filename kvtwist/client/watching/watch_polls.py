@@ -36,7 +36,7 @@ from kvtwist.client.sending.retries import (
 )
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import RequestRunner
-from kvtwist.client.watch_backlog import Backlog
+from kvtwist.client.watching.watch_backlog import Backlog
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT, fills_page

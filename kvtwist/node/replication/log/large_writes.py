@@ -13,8 +13,8 @@ from kvtwist.core.raft import Dropped, Raft, Reason
 from kvtwist.core.state.commands import Logged, stored_bytes, uses_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.node.partitions.callbacks import notify
-from kvtwist.node.replication.bulk_lane import LARGE_BYTES
-from kvtwist.node.replication.proposals import dropped_error
+from kvtwist.node.replication.log.proposals import dropped_error
+from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
 """Large writes wait while the log has more uncommitted bytes."""

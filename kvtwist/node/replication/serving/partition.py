@@ -24,11 +24,11 @@ from kvtwist.node.partitions.callbacks import ReadCallback, WriteCallback
 from kvtwist.node.partitions.deferreds import Barrier, DeferredReader, DeferredWriter
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.parked_reads import ParkedReads
-from kvtwist.node.replication.group_log import GroupLog
-from kvtwist.node.replication.lock_queue import LockQueue
-from kvtwist.node.replication.lock_waits import LockWaits
-from kvtwist.node.replication.proposals import LogTimestamps
-from kvtwist.node.replication.reads import Reads
+from kvtwist.node.replication.log.proposals import LogTimestamps
+from kvtwist.node.replication.serving.group_log import GroupLog
+from kvtwist.node.replication.serving.lock_queue import LockQueue
+from kvtwist.node.replication.serving.lock_waits import LockWaits
+from kvtwist.node.replication.serving.reads import Reads
 from kvtwist.storage.states import StoredState
 
 _LEADER: Final = Role.LEADER  # faster than a look-up in the enum
@@ -80,7 +80,7 @@ class Partition:
     # -- writes and reads -----------------------------------------------------------------------
 
     def propose(self, make_command: MakeCommand) -> Deferred[Answer]:
-        """Propose a command. Fires as `kvtwist.node.replication.group_log` says."""
+        """Propose a command. Fires as `kvtwist.node.replication.serving.group_log` says."""
         callback = DeferredWriter()
         error = self.submit_write(make_command(self.stamp_ms()), callback)
         return callback if error is None else fail(error)
@@ -212,7 +212,7 @@ class Partition:
     # -- time, and the end ----------------------------------------------------------------------
 
     def tick(self, number: int, may_write: bool) -> None:
-        """As `kvtwist.node.replication.replica.Replica.tick`."""
+        """As `kvtwist.node.replication.driving.replica.Replica.tick`."""
         self._timestamps.tick(self.machine.log_time_ms)
         self._may_write = self.reads.expired.may_write = may_write
         if self.parked_reads.by_key and not self.leads:

@@ -16,7 +16,7 @@ from kvtwist.core.raft.messages import InstallSnapshot
 from kvtwist.core.raft.progress import SendMode
 from kvtwist.core.status.replica_status import FAILED_SNAPSHOTS_MAX, OUTDATED_SNAPSHOTS_MAX
 from kvtwist.errors import DiskFull, KvtwistError, StorageError, Unavailable
-from kvtwist.node.replication.compaction import Compaction
+from kvtwist.node.replication.log.compaction import Compaction
 
 _ERROR_CHARACTERS_MAX = 200
 _IN_FLIGHT_BYTES_MAX = 8 << 20

@@ -8,12 +8,12 @@ from twisted.internet.defer import Deferred
 
 from kvtwist.api.records import Change
 from kvtwist.client.cursor import cursor_at, read_cursor, short_id
-from kvtwist.client.peek import peek
 from kvtwist.client.scan import partitions_of
 from kvtwist.client.sending.calls import PARKED_ANSWER_SECONDS, is_crowded
 from kvtwist.client.sending.retries import whole_ms
 from kvtwist.client.sending.scan_pages import ScanPages
-from kvtwist.client.watch_polls import (
+from kvtwist.client.watching.peek import peek
+from kvtwist.client.watching.watch_polls import (
     ANSWER_SECONDS,
     FIRST_WAIT_SECONDS,
     KINDS,

@@ -12,7 +12,7 @@ soon send at the same moment, and an idle node wakes up once for all of them.
 
 A message is accepted only from the member that has the sending replica (R11). All others are
 dropped. Messages may get lost: a message that cannot be sent now is not kept. Only large appends
-wait for room on a connection (`kvtwist.node.replication.bulk_lane`).
+wait for room on a connection (`kvtwist.node.replication.messaging.bulk_lane`).
 
 After its start, a node accepts no Raft message until it has tried to reach each member once. Any of
 them may know that its directory is an old copy (`kvtwist.node.membership.witness`).
@@ -41,8 +41,8 @@ from kvtwist.node.membership.connections import MemberConnections
 from kvtwist.node.membership.liveness import NodeLiveness
 from kvtwist.node.membership.peers import Peers, leads_to
 from kvtwist.node.membership.witness import Witness
-from kvtwist.node.replication.bulk_lane import HUGE_BYTES, BulkLane, is_large
-from kvtwist.node.replication.grace import Grace
+from kvtwist.node.replication.messaging.bulk_lane import HUGE_BYTES, BulkLane, is_large
+from kvtwist.node.replication.messaging.grace import Grace
 from kvtwist.wire.codecs.raft_codec import read_messages, write_messages
 from kvtwist.wire.commands import RaftMessages
 from kvtwist.wire.connection.connection import Arguments, Connection
@@ -96,7 +96,7 @@ class RaftTransport:
     :ivar cleanup_bytes: the same for cleanups.
     :ivar on_room: called with the name and both rooms of a member, at each of its pulses.
     :ivar on_excused: called at each tick with the name of a member that counts as heard
-        (`kvtwist.node.replication.grace`).
+        (`kvtwist.node.replication.messaging.grace`).
     :ivar has_unsent: whether messages wait for `flush`.
     :ivar has_tried_all: whether this node has tried to reach each member since its start.
     :ivar dropped_message_count: messages for a replica that is not here, or from one that the

@@ -6,7 +6,7 @@ from kvtwist.api.records import Item
 from kvtwist.client.cursor import cursor_at
 from kvtwist.client.scan import items_of, partitions_of
 from kvtwist.client.sending.scan_pages import ScanPages
-from kvtwist.client.watch_polls import WatchedCluster
+from kvtwist.client.watching.watch_polls import WatchedCluster
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.recipes.context import Peeked
 

@@ -1,7 +1,7 @@
 """Applies the committed entries of one replica to its partitions, and then answers reads.
 
 The reactor never waits for the disk. When a command needs a record that is not in memory, `apply`
-stops and names it. `kvtwist.node.replication.multiraft` then runs `fetch` on a thread, passes the
+stops and names it. `multiraft` then runs `fetch` on a thread, passes the
 result to `add_fetched`, and calls `apply` again. The state of a snapshot is loaded in the same way.
 
 All partitions are saved in one batch, at one index. So no disk has half of an entry.
@@ -20,10 +20,10 @@ from kvtwist.core.state import entries
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import Logged, SetGeneration, SinglePut
 from kvtwist.core.state.steps import Decide, Resolve
-from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords, MissingRecords
-from kvtwist.node.replication.group_log import GroupLog
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.snapshot_install import SnapshotInstall
+from kvtwist.node.replication.driving.batches import BatchReceipt, FetchedRecords, MissingRecords
+from kvtwist.node.replication.driving.snapshot_install import SnapshotInstall
+from kvtwist.node.replication.serving.group_log import GroupLog
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.storage.engine import Batch, Engine
 from kvtwist.storage.prefetch import Prefetcher
 from kvtwist.storage.states import StoredState, load_state

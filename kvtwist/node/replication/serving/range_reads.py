@@ -20,7 +20,7 @@ from kvtwist.errors import KvtwistError, NotLeader
 from kvtwist.gather import all_of
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
-from kvtwist.node.replication.partition import Partition
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.states import items_end, scan_end, scan_group
 from kvtwist.storage.store import Store

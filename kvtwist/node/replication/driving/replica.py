@@ -1,6 +1,6 @@
 """One replica of a group: its Raft core, its log in the store, and its partitions.
 
-A replica does nothing by itself. `kvtwist.node.replication.multiraft` collects the work of all
+A replica does nothing by itself. `multiraft` collects the work of all
 replicas, does it together, and reports back.
 
 The parts of a replica:
@@ -28,14 +28,14 @@ from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import SetGeneration
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.errors import KvtwistError, OutcomeUnknown
-from kvtwist.node.replication.applier import Applier, DecodedEntry
-from kvtwist.node.replication.batches import BatchReceipt
-from kvtwist.node.replication.compaction import Compaction
-from kvtwist.node.replication.group_log import GroupLog, Refusal
-from kvtwist.node.replication.lagging_followers import LaggingFollowers
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.persistence import ReplicaPersistence
-from kvtwist.node.replication.snapshot_install import SnapshotInstall
+from kvtwist.node.replication.driving.applier import Applier, DecodedEntry
+from kvtwist.node.replication.driving.batches import BatchReceipt
+from kvtwist.node.replication.driving.lagging_followers import LaggingFollowers
+from kvtwist.node.replication.driving.snapshot_install import SnapshotInstall
+from kvtwist.node.replication.log.compaction import Compaction
+from kvtwist.node.replication.log.persistence import ReplicaPersistence
+from kvtwist.node.replication.serving.group_log import GroupLog, Refusal
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.group_snapshots import GroupWriter
 from kvtwist.storage.prefetch import Prefetcher

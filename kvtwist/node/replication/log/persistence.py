@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.core.raft import Raft, Ready, SnapshotMetadata
 from kvtwist.errors import KvtwistError, Unavailable
-from kvtwist.node.replication.compaction import Compaction
+from kvtwist.node.replication.log.compaction import Compaction
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.watermarks import Watermark

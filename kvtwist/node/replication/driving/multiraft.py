@@ -33,7 +33,7 @@ next batch together.
 **Snapshots.** The data of an incoming snapshot is in the store before the core accepts it. The
 batch of that turn makes the data the state of the group. The replica applies and reads nothing
 until this batch is durable and the new state is loaded (`_fetched`,
-`kvtwist.node.replication.snapshot_install`).
+`kvtwist.node.replication.driving.snapshot_install`).
 
 **A later map** can end replicas of this node, and give it new ones (`end`, `add`). `end` first
 commits everything that was gathered. So no write of a replica can follow the deletion of its data.
@@ -71,9 +71,9 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.node.events import NodeEvents
-from kvtwist.node.replication.batches import BatchReceipt, FetchedRecords
-from kvtwist.node.replication.partition import Partition
-from kvtwist.node.replication.replica import Replica
+from kvtwist.node.replication.driving.batches import BatchReceipt, FetchedRecords
+from kvtwist.node.replication.driving.replica import Replica
+from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.ticks import TICK_SECONDS
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.prefetch import Prefetcher
@@ -98,7 +98,7 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class Transport(Protocol):
-    """Sends messages to other nodes: `kvtwist.node.replication.transport.RaftTransport`."""
+    """Sends messages to other nodes: `RaftTransport`."""
 
     @property
     def has_unsent(self) -> bool:

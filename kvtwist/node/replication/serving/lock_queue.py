@@ -21,7 +21,7 @@ from collections.abc import Callable, Container
 from kvtwist.core.state.answers import Locked, TransactionId
 from kvtwist.errors import KvtwistError
 from kvtwist.node.partitions.callbacks import notify
-from kvtwist.node.replication.lock_waits import Resume
+from kvtwist.node.replication.serving.lock_waits import Resume
 from kvtwist.wire.answer_shapes import error_of
 
 

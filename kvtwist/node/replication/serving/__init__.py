@@ -1,0 +1,1 @@
+"""Serves a partition's requests at its replica: writes, reads, ranges, and waits for locks."""
