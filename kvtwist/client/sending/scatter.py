@@ -211,7 +211,10 @@ class Scatter:
         elif weight and not errors:
             window.answered(sent_at, weight)
         for part in box:
-            own = {at: errors[at] for at in part.indexes if at in errors} if errors else {}
+            if not errors:
+                part.partition.is_doubtful = False
+                continue
+            own = {at: errors[at] for at in part.indexes if at in errors}
             lessons = {*map(retries.lesson_of, own.values())}
             part.partition.is_doubtful = "useless" in lessons or "silent" in lessons
             if own:

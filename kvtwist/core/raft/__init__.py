@@ -25,6 +25,9 @@ and do the following:
 5. Make a snapshot for each of ``snapshots_wanted`` and pass it to `Raft.send_snapshot`. Report the
    result with `Raft.snapshot_sent`.
 
+**Reads need no `Ready`**, because they persist nothing. To save its cost, the caller may use
+`Raft.begin_read_round`, `Raft.answer_heartbeat` and `Raft.take_reads`.
+
 **Order of writes.** Persist `Ready` values in their order. You can take the next one, and send its
 messages, while a write is in progress. One call of `Raft.persisted` can report several writes: use
 the last number. A `Ready` with nothing to persist needs no report. If you report it, do so after

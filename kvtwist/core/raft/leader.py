@@ -98,6 +98,15 @@ def _tick_quiescence(state: State, leading: Leading) -> None:
         state.is_quiescent = True
 
 
+def tick_quiescent_reads(state: State, leading: Leading) -> None:
+    """Wake up if a round has been open for a whole tick. The heartbeats then go to all replicas,
+    and a leader without a majority steps down."""
+    if leading.rounds[0].number <= leading.round_at_tick:
+        wake(state, leading)
+        state.send_heartbeats(leading)
+    leading.round_at_tick = leading.round
+
+
 def wake(state: State, leading: Leading) -> None:
     """End the quiescence of the group.
 

@@ -176,6 +176,8 @@ class Raft:
     def tick(self) -> None:
         state = self._state
         if state.is_quiescent:
+            if state.leading is not None and state.leading.rounds:
+                leader.tick_quiescent_reads(state, state.leading)
             return
         state.now += 1
         if state.leading is not None:
@@ -270,8 +272,10 @@ class Raft:
         If the leader has no majority, neither comes until it steps down. So the caller needs its
         own deadline.
         """
-        self._wake_to_act()
-        return reads.request(self._state, context)
+        state = self._state
+        if state.leading is None or state.settings.lease_reads:
+            self._wake_to_act()
+        return reads.request(state, context)
 
     def campaign(self) -> None:
         """Start an election without waiting for the election timer.
@@ -315,6 +319,11 @@ class Raft:
                 state.elapsed_ticks = 0
         elif replica in state.leading.progress:
             state.leading.progress[replica].is_active = True
+
+    def ask_last(self, replica: int) -> None:
+        """The node of *replica* is silent, so let the next reads of a leader ask other voters."""
+        if (progress := self.progress().get(replica)) is not None:
+            progress.round = 0
 
     def wake(self) -> None:
         """End the quiescence of the group, if this replica is its leader, and restart its idle
@@ -390,6 +399,24 @@ class Raft:
             reads_lost,
             wanted,
         )
+
+    def begin_read_round(self) -> list[Message]:
+        """Begin the round for the waiting reads, if that is possible, and return its heartbeats."""
+        state, leading = self._state, self._state.leading
+        if leading is None or state.outbox or not reads.may_begin_round(state, leading):
+            return []
+        reads.begin_round(state, leading)
+        heartbeats, state.outbox = state.outbox, []
+        return heartbeats
+
+    def answer_heartbeat(self, heartbeat: Heartbeat) -> HeartbeatResponse | None:
+        """Return the answer to a heartbeat that brings no news. Otherwise call `step`."""
+        return reads.answer_at_once(self._state, heartbeat)
+
+    def take_reads(self) -> list[ReadState]:
+        """Take the confirmed reads, so that the next `Ready` does not have them."""
+        confirmed, self._state.reads = self._state.reads, []
+        return confirmed
 
     def _gather(self) -> None:
         """Create the messages that are shared by all requests since the last `Ready`."""

@@ -11,6 +11,9 @@
 All reads between two `Ready` values share a round. A number is used for one round only, and a new
 leader starts without rounds. So an answer to an earlier round never confirms a later one (R5).
 
+**A quiescent group stays quiescent.** The heartbeats of its rounds have the flag ``quiesce``. It
+wakes up only if a round gets no majority within a tick. That affects the cost, and not the rules.
+
 **A follower** asks the leader for the index. It never uses the number of a request again, even
 after a restart.
 """
@@ -18,8 +21,15 @@ after a restart.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
-from kvtwist.core.raft.messages import ReadIndexRequest, ReadIndexResponse, ReadState
+from kvtwist.core.raft.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    ReadState,
+)
 from kvtwist.core.raft.quorum import majority, reached_by_majority
 from kvtwist.core.raft.state import (
     NO_REPLICA,
@@ -32,6 +42,8 @@ from kvtwist.core.raft.state import (
     State,
     WaitingRead,
 )
+
+_FOLLOWER: Final = Role.FOLLOWER  # faster than a look-up in the enum
 
 
 def request(state: State, context: bytes) -> Dropped | None:
@@ -64,9 +76,9 @@ def begin_round(state: State, leading: Leading) -> None:
     next_round(state, leading)
     leading.rounds.append(ReadRound(leading.round, index, reads))
     if state.settings.narrow_reads:
-        state.send_round(leading, last_responders(state, leading))
+        state.send_round(leading, last_responders(state, leading), state.is_quiescent)
     else:
-        state.send_heartbeats(leading)
+        state.send_heartbeats(leading, state.is_quiescent)
     confirm_rounds(state, leading)
 
 
@@ -118,6 +130,23 @@ def _answer(state: State, reads: tuple[WaitingRead, ...], index: int) -> None:
 
 
 # -- at a follower ----------------------------------------------------------------------------
+
+
+def answer_at_once(state: State, heartbeat: Heartbeat) -> HeartbeatResponse | None:
+    """Return the answer to a heartbeat that changes nothing but the election timer."""
+    if (
+        heartbeat.term != state.term
+        or heartbeat.sender != state.leader
+        or heartbeat.to != state.replica
+        or heartbeat.commit != state.log.commit_index
+        or heartbeat.quiesce != state.is_quiescent
+        or state.leader == NO_REPLICA
+        or state.role is not _FOLLOWER
+        or not state.is_vote_durable
+    ):
+        return None
+    state.elapsed_ticks = 0
+    return HeartbeatResponse(state.replica, heartbeat.sender, state.term, heartbeat.round)
 
 
 def forward(state: State) -> None:

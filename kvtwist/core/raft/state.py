@@ -157,6 +157,7 @@ class Leading:
     :ivar sent_commit: the commit index that all reachable replicas have got, or get with the next
         messages.
     :ivar round: the latest round of heartbeats. No number is used twice (R5).
+    :ivar round_at_tick: *round* at the last tick at which a quiescent leader had reads.
     :ivar round_ticks: with leases, the start of each round that a majority has not answered yet.
     :ivar waiting_reads: reads that wait for the next round.
     :ivar rounds: rounds whose reads wait for answers.
@@ -175,6 +176,7 @@ class Leading:
     uncommitted_bytes: int = 0
     sent_commit: int = 0
     round: int = 0
+    round_at_tick: int = 0
     round_ticks: deque[tuple[int, int]] = field(default_factory=deque)
     waiting_reads: list[WaitingRead] = field(default_factory=list)
     rounds: deque[ReadRound] = field(default_factory=deque)
@@ -291,6 +293,10 @@ class State:
             self._written_number = self._next_number
         voted, written = self._voted_number, self._written_number
         self._hold(message, written if written > voted else voted)
+
+    @property
+    def is_vote_durable(self) -> bool:
+        return self._voted_number <= self._durable_number
 
     def _hold(self, message: Message, number: int) -> None:
         if number <= self._durable_number:

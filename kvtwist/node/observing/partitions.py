@@ -30,7 +30,10 @@ def observe_memory(partitions: MemoryPartitions, request: ObserveRequest, number
 def observe_replica(partitions: RaftPartitions, request: ObserveRequest, number: int) -> None:
     replica = partitions.leading_replica(number)
     for position in request.positions[number]:
-        if error := replica.submit_read(_KeyRead(replica, request, position)):
+        read = _KeyRead(replica, request, position)
+        if read.is_stale and (record := replica.record_in_memory(read.key)):
+            read.found(record)
+        elif error := replica.submit_read(read):
             raise error
 
 

@@ -88,7 +88,9 @@ class ObserveRequests:
     def responders(self) -> dict[type[amp.Command], Responder]:
         return {ObserveKeys: self._respond}
 
-    def _respond(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
+    def _respond(
+        self, connection: Connection, arguments: Arguments
+    ) -> Arguments | Deferred[Arguments]:
         router, rights = self._router, connection.principal.reading
         _check(arguments["keys"], arguments["versions"])
         numbers = [router.partition_for(rights, key, None) for key in arguments["keys"]]
@@ -103,6 +105,8 @@ class ObserveRequests:
                 self._observe(request, number)
             except KvtwistError as error:
                 request.fail(positions, error)
+        if request.done.called:
+            return self._answer(None, request)
         done = router.with_deadline(request.done, ObserveKeys, router.deadline(arguments))
         return done.addBoth(self._answer, request)
 

@@ -370,6 +370,7 @@ class ReplicaHost:
             if replica.raft.leader == self.groups[id].replica_of(name):
                 replica.suspect()
         for group, replica in self.led_groups():
+            replica.raft.ask_last(group.replica_of(name) or 0)
             voters = replica.raft.configuration.voters
             alive = sum(self.is_alive(group.member_of(voter) or "") for voter in voters)
             if alive < majority(len(voters)):

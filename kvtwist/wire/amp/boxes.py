@@ -179,6 +179,7 @@ class BoxReader:
         end = len(stream)
         boxes: list[Box] = []
         box, at = self._box, 0
+        pairs_max, bytes_max = self.limits.box_pairs_max, self.limits.box_bytes_max
         while at + 2 <= end:
             key_bytes = stream[at + 1]
             if stream[at]:
@@ -204,9 +205,7 @@ class BoxReader:
             self._pairs += 1
             self._box_bytes += pair_end - at
             box[stream[key_at:key_end]] = stream[value_at:pair_end]
-            if self._pairs > self.limits.box_pairs_max or (
-                self._box_bytes > self.limits.box_bytes_max
-            ):
+            if self._pairs > pairs_max or self._box_bytes > bytes_max:
                 box = self._box = self._envelope_of(box)
             at = pair_end
         self.boxes += len(boxes)

@@ -149,6 +149,50 @@ class WakingTests(SynchronousTestCase):
         group.deliver()
         self.assertEqual(group.members[1].reads, [ReadState(b"r", 2)])
 
+    def test_a_read_wakes_nobody(self):
+        group = quiescent_group(settings=replace(QUIET, narrow_reads=True))
+        del group.sent[:]
+        group[1].read_index(b"r")
+        group[1].tick()
+        group.deliver()
+        group.tick(3)
+        self.assertEqual((len(group.members[1].reads), len(group.sent)), (1, 2))
+
+    def test_a_read_passes_a_silent_follower(self):
+        for is_known, ticks in ((False, 2), (True, 0)):
+            group = quiescent_group(settings=replace(QUIET, narrow_reads=True))
+            group.isolate(2)
+            if is_known:
+                group[1].ask_last(2)
+            group[1].read_index(b"r")
+            group.deliver()
+            group.tick(ticks)
+            self.assertEqual((len(group.members[1].reads), group[1].is_quiescent), (1, is_known))
+
+    def test_a_read_at_a_leader_that_was_replaced_in_its_sleep(self):
+        for heals in (False, True):
+            group = quiescent_group()
+            group.isolate(1)
+            group[2].suspect()
+            group[3].suspect()
+            group.tick(5 * BASE)
+            self.assertEqual((group[1].role, group[2].term), (Role.LEADER, group[1].term + 1))
+            if heals:
+                group.heal()
+            group[1].read_index(b"r")
+            group.deliver()
+            group.tick(3 * BASE)
+            self.assertEqual((group.members[1].reads, group.members[1].reads_lost), ([], [b"r"]))
+
+    def test_only_a_heartbeat_without_news_is_answered_at_once(self):
+        group, usual = quiescent_group(), [1, 2, 1, 2, 7, True]
+        self.assertEqual(
+            group[2].answer_heartbeat(Heartbeat(*usual)), HeartbeatResponse(2, 1, 1, 7)
+        )
+        for at, other in ((0, 3), (1, 3), (2, 0), (2, 2), (3, 3), (5, False)):
+            heartbeat = Heartbeat(*usual[:at], other, *usual[at + 1 :])
+            self.assertIsNone(group[2].answer_heartbeat(heartbeat), heartbeat)
+
     def test_read_at_a_follower(self) -> None:
         """A read at a follower is answered."""
         group = quiescent_group()

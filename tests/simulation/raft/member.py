@@ -25,6 +25,7 @@ from kvtwist.core.raft import (
     Role,
     SnapshotMetadata,
 )
+from kvtwist.core.raft.messages import Heartbeat
 from kvtwist.core.state.logtime import LogClock
 from tests.simulation.raft.disk import Disk, Write
 from tests.simulation.raft.machine import TICK_MS, Answer, Machine
@@ -181,9 +182,28 @@ class Member:
         """A message has arrived. Returns whether the member runs."""
         if self._is_there(self.receive, message):
             assert self.raft is not None
-            self.raft.step(message)
-            self._turn()
+            is_heartbeat = self._skips_readys and isinstance(message, Heartbeat)
+            if is_heartbeat and (answer := self.raft.answer_heartbeat(message)):
+                self._act_for_reads([answer], [])
+            else:
+                self.raft.step(message)
+                if self._skips_readys:
+                    self._act_for_reads([], self.raft.take_reads())
+                self._turn()
         return self.raft is not None
+
+    @property
+    def _skips_readys(self) -> bool:
+        """Whether its reads use no `Ready`, as those of a node."""
+        return self.settings.narrow_reads
+
+    def _act_for_reads(self, messages: list[Message], reads: list[ReadState]) -> None:
+        if messages or reads:
+            self._watch.took_for_reads(self, messages, reads)
+            for message in messages:
+                self._send(message)
+            self._due.extend(reads)
+            self._answer_reads()
 
     def snapshot_sent(self, epoch: int, to: int, delivered: bool) -> None:
         """A snapshot that was sent in that epoch was delivered, or has failed."""
@@ -268,6 +288,8 @@ class Member:
 
     def _act(self) -> None:
         raft, took = self.raft, False
+        if raft is not None and self._skips_readys:
+            self._act_for_reads(raft.begin_read_round(), [])
         while raft is not None and raft.has_ready():
             took = True
             ready = raft.ready()

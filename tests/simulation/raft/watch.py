@@ -6,7 +6,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
-from kvtwist.core.raft import Entry, Ready, SnapshotMetadata
+from kvtwist.core.raft import Entry, Message, ReadState, Ready, SnapshotMetadata
 from tests.simulation.raft.machine import Answer
 
 if TYPE_CHECKING:
@@ -31,6 +31,11 @@ class Watch(Protocol):
 
     def took(self, member: Member, ready: Ready) -> None:
         """The member has taken a Ready, and not acted on it yet."""
+
+    def took_for_reads(
+        self, member: Member, messages: list[Message], reads: list[ReadState]
+    ) -> None:
+        """The member has taken messages or confirmed reads without a Ready."""
 
     def stepped(self, member: Member, took: bool) -> None:
         """The member has finished its work. Returns whether anything has changed."""

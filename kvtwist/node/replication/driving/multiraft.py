@@ -20,6 +20,9 @@ acknowledgements that waited for the sync, and more entries become ready to be a
 turn follows at once. While a sync is under way, new entries stay in their cores, and go into the
 next batch together.
 
+Heartbeats that only confirm reads change nothing on disk. So a follower answers them, and the
+leader answers the confirmed reads, without a turn (`step`).
+
 **What is not synced**, and why that is safe:
 
 * The changes of applied entries are written every `SAVE_TICKS`, without sync, together with the
@@ -277,6 +280,8 @@ class MultiRaft:
             self._rate_limited_log.warn(f"group {group}: a message was dropped: {why}")
         except Exception:
             self._stop_replica(replica, Failure())
+        if replica.log.rounds.active and group not in self._changed:
+            self._apply(replica)
 
     # -- turns --------------------------------------------------------------------------------
 

@@ -23,7 +23,13 @@ from typing import Final
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.core.raft import Change, InvalidMessage, Message, Proposed, Raft, Ready, Role
-from kvtwist.core.raft.messages import AppendRequest, InstallSnapshot, TimeoutNow
+from kvtwist.core.raft.messages import (
+    AppendRequest,
+    Heartbeat,
+    HeartbeatResponse,
+    InstallSnapshot,
+    TimeoutNow,
+)
 from kvtwist.core.state.answers import Answer
 from kvtwist.core.state.commands import SetGeneration
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
@@ -122,7 +128,9 @@ class Replica:
         """
         if self._proposals.waiting or self._rounds.active or self._persistence.waiting:
             return True
-        return self._snapshot_install.is_switching or self.raft.role is _LEADER
+        if self._snapshot_install.is_switching:
+            return True
+        return self.log.applied_index < self._log.commit_index and self.raft.role is _LEADER
 
     @property
     def has_unsaved_entries(self) -> bool:
@@ -184,7 +192,8 @@ class Replica:
         self._compaction.tick()
         self._report_ready()
         self._proposals.tick()
-        self.log.large_writes.resume()
+        if self.log.large_writes.waiting:
+            self.log.large_writes.resume()
         self.log.backlog.tick(self.log.applied_index, self._log.last_index)
         for partition in self.partitions:
             partition.tick(number, may_write)
@@ -211,8 +220,14 @@ class Replica:
         self._compaction.message_received(message.sender)
         if isinstance(message, AppendRequest) and message.entries:
             self._append(message)
+        elif isinstance(message, Heartbeat) and (answer := self.raft.answer_heartbeat(message)):
+            self._send(self.group, answer)
+            return
         else:
             self.raft.step(message)
+            if isinstance(message, HeartbeatResponse):  # `MultiRaft.step` answers them
+                for read in self.raft.take_reads():
+                    self._rounds.confirm(read)
         if self.raft.has_ready():
             self._on_change(self)
 
@@ -333,7 +348,9 @@ class Replica:
 
         Returns a receipt for `batch_written`; ``None`` if the replica needs no report.
         """
-        self._rounds.end_round()
+        if self._rounds.end_round():
+            for heartbeat in self.raft.begin_read_round():
+                self._send(self.group, heartbeat)
         ready = self.raft.ready() if self.raft.has_ready() else None
         last_installed = None
         if not self._snapshot_install.is_free:

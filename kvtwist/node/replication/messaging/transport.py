@@ -317,6 +317,8 @@ class RaftTransport:
                 self._on_message(id, message)
             else:
                 self.dropped_message_count += 1  # as a replica moves, this is normal
+        if self.has_unsent:  # answers to heartbeats need no turn
+            self.flush()
 
     def _accepts(self, connection: Connection, lineages: bytes | None = None) -> bool:
         assert connection.handshake is not None

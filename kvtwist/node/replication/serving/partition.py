@@ -122,6 +122,13 @@ class Partition:
             return Unavailable(str(self.log.stop_reason))
         return self.reads.submit(reader)
 
+    def record_in_memory(self, key: bytes) -> FoundRecord | None:
+        """Return what a stale read would find, if that is in memory and has no TTL."""
+        if self.log.stop_reason is not None or self.state.records.is_missing(key):
+            return None
+        record = self.state.read(key)
+        return None if record is None or record[2] else record
+
     def when_saved(self) -> Deferred[None]:
         """Fires when the store has all changes that were answered before this call."""
         return self.catch_up().addCallback(lambda _: self.log.applied_is_saved())

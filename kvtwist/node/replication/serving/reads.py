@@ -119,12 +119,14 @@ class ReadRounds:
         self._next.append((reads, callbacks))
         return None
 
-    def end_round(self) -> None:
-        """The round begins with this `Ready`. Later reads need another round."""
-        if self._next:
-            for reads, _ in self._next:
-                reads.next_round = None
-            self._next = []
+    def end_round(self) -> bool:
+        """Make later reads wait for another round. Returns whether this one has any reads."""
+        if not self._next:
+            return False
+        for reads, _ in self._next:
+            reads.next_round = None
+        self._next = []
+        return True
 
     def confirm(self, read: ReadState) -> None:
         """A majority has confirmed that this replica is the leader."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from kvtwist.core.raft import Entry, Raft, Ready, Role, SnapshotMetadata
 from kvtwist.core.raft.messages import AppendRequest
@@ -69,14 +70,30 @@ class Inspector:
                 log = ledger.leader_logs.get(entry.term)
                 if log is not None and entry.index == len(log):
                     log.append(entry.term)
-        for message in ready.messages:
+        self._check_messages(view, ready.messages)
+        self._note(view, raft, ready)
+
+    def took_for_reads(self, member, sent, reads):
+        """The member has taken messages or confirmed reads without a Ready."""
+        view = self.ledger.views[member.replica]
+        if member.is_leading:
+            self._leads(view, member.raft)
+        if member.raft.commit_index > self.ledger.commit_index:
+            self._commits(view, member.raft)
+        self._check_messages(view, sent)
+        only_reads = SimpleNamespace(reads=reads, reads_lost=())
+        if wrong := readys.read_is_fresh(self.ledger, view, only_reads):
+            raise Violation("read_is_fresh", wrong)
+
+    def _check_messages(self, view, sent):
+        ledger = self.ledger
+        for message in sent:
             ask(PLACES["Message"], ledger, view, message)
             checks = PLACES.get(type(message).__name__)
             if checks is not None:
                 ask(checks, ledger, view, message)
             if type(message) is AppendRequest:
                 view.has_sent_entries = True
-        self._note(view, raft, ready)
 
     def _note(self, view: View, raft: Raft, ready: Ready) -> None:
         view.number = ready.number

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvtwist.core.raft import ReadState, reads, replication
+from kvtwist.core.raft.messages import HeartbeatResponse
 from kvtwist.core.raft.raft import Raft
 from kvtwist.core.raft.state import Leading, ReadRound, State
 from tests.simulation.planting import Patch, instead
@@ -81,6 +82,43 @@ def lost_reads_forgotten(patch: Patch) -> None:
         return drop_all
 
     patch.replace(reads, "drop_all", made)
+
+
+@mutant
+def heartbeat_of_any_term_answered_at_once(patch: Patch) -> None:
+    """A replica confirms the reads of a leader whose term is over (R5)."""
+
+    def made(before: Any) -> Any:
+        def answer_at_once(state: State, beat: Any) -> Any:
+            if beat.term < state.term:
+                return HeartbeatResponse(state.replica, beat.sender, beat.term, beat.round)
+            return before(state, beat)
+
+        return answer_at_once
+
+    patch.replace(reads, "answer_at_once", made)
+
+
+@mutant
+def heartbeat_answered_before_the_term_is_durable(patch: Patch) -> None:
+    """The answer to a heartbeat leaves before its term is on disk (R1)."""
+    patch.replace(State, "is_vote_durable", instead(True))
+
+
+@mutant
+def quiescent_leader_reads_alone(patch: Patch) -> None:
+    """A quiescent leader takes the silence for a confirmation (R5)."""
+
+    def made(before: Any) -> Any:
+        def begin_round(state: State, leading: Leading) -> None:
+            before(state, leading)
+            if state.is_quiescent and leading.rounds:
+                begun = leading.rounds.pop()
+                reads._answer(state, begun.reads, begun.index)
+
+        return begin_round
+
+    patch.replace(reads, "begin_round", made)
 
 
 @mutant

@@ -1,0 +1,148 @@
+"""Counts the Python bytecodes of one call at a time, in a client and three simulated nodes.
+
+The counts are the same on each run and machine, for one version of Python. They include Twisted and
+the nodes' background work during the call. They leave out the simulator, and all that runs in C.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from types import FrameType
+from typing import Any
+from unittest.mock import patch
+
+from twisted.internet.task import deferLater
+
+HERE = Path(__file__).resolve().parent.parent
+CALLS = 100
+LISTED_KEYS = 100
+READ_KEYS = 10
+VALUE = b"v" * 100
+ROWS = (
+    "put",
+    "get",
+    "atomic read",
+    "first listing",
+    "repeated listing",
+    "idle second",
+    "10 gets/s",
+)
+
+
+def counted(run: Callable[[], object]) -> Counter[str]:
+    """Return the number of bytecodes that each function executes during *run*."""
+    counts = Counter[str]()
+
+    def enter(frame: FrameType, *_: object) -> Any:
+        file = frame.f_code.co_filename
+        if "kvtwist/testing/" in file or file == __file__:
+            return None
+        name = f"{Path(file).stem}.{frame.f_code.co_qualname}"
+        frame.f_trace_opcodes, frame.f_trace_lines = True, False
+
+        def step(_frame: FrameType, event: str, _: object) -> Any:
+            counts[name] += event == "opcode"
+            return step
+
+        return step
+
+    sys.settrace(enter)
+    try:
+        run()
+    finally:
+        sys.settrace(None)
+    return counts
+
+
+def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float]:
+    """Return the bytecodes of each row. It imports kvtwist late, since `main` picks the commit."""
+    from kvtwist.client import Get
+    from kvtwist.testing import SimulatedCluster
+
+    def key(number: int) -> str:
+        return f"{number // LISTED_KEYS}/{number % LISTED_KEYS}"
+
+    async def listing(number: int) -> None:
+        assert len([item async for item in kv.scan(f"{number}/")]) == LISTED_KEYS
+
+    def slow_get(number: int) -> Awaitable[object]:
+        reading = kv.get(key(number))
+        return deferLater(cluster.reactor, 0.1, lambda: reading)
+
+    calls: dict[str, tuple[Callable[[int], Awaitable[object]], int, int]] = {
+        # the call, how often it is made, and how many calls make one result
+        "put": (lambda n: kv.put(key(n), VALUE), CALLS, 1),
+        "get": (lambda n: kv.get(key(n)), CALLS, 1),
+        "atomic read": (
+            lambda n: kv.transaction(*[Get(key(n + 9 * k)) for k in range(READ_KEYS)]),
+            CALLS,
+            1,
+        ),
+        "first listing": (lambda n: listing(1 + n), 4, 1),
+        "repeated listing": (lambda _: listing(0), 8, 1),
+        "idle second": (lambda _: deferLater(cluster.reactor, 1), 3, 1),
+        "10 gets/s": (slow_get, 30, 10),
+    }
+
+    async def repeat(row: str, first: int) -> None:
+        call, count, _ = calls[row]
+        for number in range(count):
+            await call(first * count + number)
+
+    def cost(row: str) -> float:
+        cluster.advance(5)
+        cluster.run(repeat(row, 0))  # a warm-up, on other keys
+        counts = counted(lambda: cluster.run(repeat(row, 1)))
+        results = calls[row][1] / calls[row][2]
+        for name, count in counts.most_common(profile_lines):
+            print(f"{count / results:10.0f}  {name}", file=sys.stderr)
+        return counts.total() / results
+
+    # The simulator's recording asks the nodes for their status, which would double their idle work.
+    with patch("kvtwist.testing.recorder.Recorder._tick"), SimulatedCluster() as cluster:
+        kv = cluster.client()
+        cluster.advance(15)
+        cluster.run(kv.change_map("set", "groups", layout))
+        cluster.advance(30)
+        cluster.run(kv.put_many({key(number): VALUE for number in range(9 * LISTED_KEYS)}))
+        return {row: cost(row) for row in rows}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Python bytecodes of one call at a time")
+    parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
+    parser.add_argument("--only", action="append", choices=ROWS, help="a row; may be repeated")
+    parser.add_argument("--groups", choices=("each", "one"), help="only this layout")
+    parser.add_argument("--profile", type=int, default=0, metavar="N", help="list N functions")
+    parser.add_argument("--once", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.once:
+        print(json.dumps(measure(options.once, options.only or [*ROWS], options.profile)))
+        return
+    from harness.commits import checkout  # ``--once`` runs without the harness
+
+    def run(tree: Path, layout: str) -> Any:
+        command = [sys.executable, "-P", __file__, *sys.argv[1:], f"--once={layout}"]
+        environment = os.environ | {"PYTHONPATH": str(tree), "PYTHONHASHSEED": "0"}
+        return json.loads(subprocess.check_output(command, env=environment))
+
+    with checkout(options.beside or "HEAD") as other:
+        print(
+            f"{'bytecodes':<24}{'here':>9}", f"{options.beside:>9}  ratio" if options.beside else ""
+        )
+        for layout in [options.groups] if options.groups else ["each", "one"]:
+            there = run(other, layout) if options.beside else {}
+            for row, here in run(HERE, layout).items():
+                rest = f"{there[row]:>9,.0f}{here / there[row]:>7.2f}" if there else ""
+                print(f"{f'{row}, {layout}':<24}{here:>9,.0f}", rest, flush=True)
+
+
+if __name__ == "__main__":
+    main()
