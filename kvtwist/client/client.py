@@ -1022,6 +1022,15 @@ def delete_prefix_with(
     return client._started(DeleteRecord(client, whole).delete_keys(items, delete_many, unlist))
 
 
+def add_many(client: Client, values: Mapping[bytes, bytes]) -> Deferred[dict[bytes, int]]:
+    """Write the keys that do not exist, as `Client.put_many` does. The others get version 0.
+
+    A key whose leader runs release 0.4.0 or an earlier one fails with `UnknownCommand`.
+    """
+    columns = client._whole([*values]), [*values.values()]
+    return client._send_bulk(commands.AddMany, [*values], columns, {"version": 0})
+
+
 def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
     if isinstance(keys, (str, bytes)):
         raise TypeError(f"{method}_many needs several keys: use {method} for one key")

@@ -41,6 +41,7 @@ OpenSession         ok                  ok                  ok
 GetMany             ok                  ok                  ok
 ObserveKeys         ok                  ok                  ok
 PutMany             ok                  ok                  ok
+AddMany             ok                  ok                  ok
 DeleteMany          ok                  ok                  ok
 Scan                ok                  ok                  ok
 ScanReverse         ok                  ok                  ok

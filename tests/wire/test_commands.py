@@ -43,6 +43,7 @@ ON_DATA = {
     commands.OpenSession,
     commands.GetMany,
     commands.PutMany,
+    commands.AddMany,
     commands.DeleteMany,
 }
 
@@ -211,6 +212,7 @@ class CommandTests(SynchronousTestCase):
                     "release", "timeout_ms", "forwarded",
                 ],
                 "PutMany": ["keys", "values", "request_ids", "ttl_ms"],
+                "AddMany": ["keys", "values", "request_ids", "ttl_ms"],
                 "DeleteMany": ["keys", "request_ids"],
                 "Scan": [
                     "partition", "start", "end", "limit", "bytes_max", "keys_only", "timeout_ms",
@@ -314,6 +316,7 @@ class CommandTests(SynchronousTestCase):
                     "errors?",
                 ],
                 "PutMany": ["versions", "errors?", "answered_by?"],
+                "AddMany": ["versions", "errors?", "answered_by?"],
                 "DeleteMany": ["versions", "errors?", "answered_by?"],
                 "Scan": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
                 "ScanReverse": ["keys", "values?", "versions", "ttls?", "next_key?", "revision"],
@@ -466,6 +469,7 @@ class CommandTests(SynchronousTestCase):
                 commands.Batch,
                 commands.Transaction,
                 commands.PutMany,
+                commands.AddMany,
                 commands.DeleteMany,
             },
         )

@@ -22,7 +22,14 @@ from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scatter import Part, Scatter
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.client.sending.window import weight_of
-from kvtwist.errors import KeyLocked, KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
+from kvtwist.errors import (
+    KeyLocked,
+    KvtwistError,
+    ManyFailed,
+    OutcomeUnknown,
+    Overloaded,
+    VersionMismatch,
+)
 from kvtwist.semaphore import Semaphore
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
@@ -38,6 +45,7 @@ LARGE_READS_MAX: Final = 16
 _KINDS: Final[dict[Any, tuple[type[amp.Command], Callable[[Values], Sequence[Any]]]]] = {
     commands.GetMany: (commands.Get, results.records),
     commands.PutMany: (commands.Put, results.versions),
+    commands.AddMany: (commands.CompareAndSet, results.versions),
     commands.DeleteMany: (commands.Delete, results.deletions),
 }
 """The command for one key, and what reads the results in an answer, or raises `ValueError`."""
@@ -240,6 +248,8 @@ class BulkRequest(Scatter, Generic[_Key]):
         request.attempts, request.last_error = 1, locked
         try:
             self._results[index] = await runner.run(request)
+        except VersionMismatch:  # the key of an `AddMany` exists
+            self._results[index] = 0
         except KvtwistError as error:
             self._final_errors[index] = error
 

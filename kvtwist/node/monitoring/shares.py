@@ -20,7 +20,13 @@ _ATOMIC: Final = (commands.Batch, commands.Transaction)
 _ONE_KEY: Final = frozenset(
     {*commands.DATA_COMMANDS, commands.Wait} - {*_ATOMIC, commands.OpenSession}
 )
-_MANY_KEYS: Final = (commands.GetMany, commands.ObserveKeys, commands.PutMany, commands.DeleteMany)
+_MANY_KEYS: Final = (
+    commands.GetMany,
+    commands.ObserveKeys,
+    commands.PutMany,
+    commands.AddMany,
+    commands.DeleteMany,
+)
 _RANGES: Final = (
     commands.Scan,
     commands.ScanReverse,

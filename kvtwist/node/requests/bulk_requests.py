@@ -41,6 +41,8 @@ from kvtwist.wire.codecs.error_codec import ANSWER_IS_FULL, pack_error, unpack_e
 from kvtwist.wire.commands import (
     ANSWER_BYTES_MAX,
     STALE,
+    AddMany,
+    CompareAndSet,
     DataCommand,
     Delete,
     DeleteMany,
@@ -56,6 +58,7 @@ from kvtwist.wire.retry_policy import is_retryable
 _SINGLE: Final[Mapping[type[amp.Command], type[DataCommand]]] = {
     GetMany: Get,
     PutMany: Put,
+    AddMany: CompareAndSet,
     DeleteMany: Delete,
 }
 """The command that does the same with one key."""
@@ -204,10 +207,11 @@ class KeyRequest:
 
     def applied(self, answer: Answer) -> None:
         try:
-            version = self._command.outcome.values_of(answer)["version"]
+            values = self._command.outcome.values_of(answer)
         except KvtwistError as error:
             self.lost(error)
         else:
+            version = values["version"] if values.get("done", True) else 0
             self._results.succeed(self._position, version, None)
 
     def found(self, record: FoundRecord | None) -> None:
@@ -224,7 +228,7 @@ class KeyRequest:
 
 
 class BulkRequests:
-    """The responder of `GetMany`, `PutMany` and `DeleteMany`.
+    """The responder of `GetMany`, `PutMany`, `AddMany` and `DeleteMany`.
 
     :param at_once: the short way of a node in memory, for requests whose keys it all owns.
     """
@@ -271,7 +275,7 @@ class BulkRequests:
         values = _values(command, arguments)
         results = KeyResults(len(keys))
         at_once, is_owned = self._at_once, self._router.ownership()
-        is_simple = command is not DeleteMany and arguments.get("request_ids") is None
+        is_simple = command in (GetMany, PutMany) and arguments.get("request_ids") is None
         if at_once is not None and is_simple and rights.has_all and not self._router.holds.by_id:
             partitions = self._owned_partitions(is_owned, keys, values)
             if partitions is not None:
@@ -367,6 +371,7 @@ class BulkRequests:
         )
         is_stale = arguments.get("consistency") == STALE
         router, partitions = self._router, self._partitions
+        version = 0 if command is CompareAndSet else None
         results.begin(positions)
         for position in positions:
             results.errors.pop(position, None)
@@ -377,7 +382,7 @@ class BulkRequests:
                 else request_ids[REQUEST_ID_BYTES * position : REQUEST_ID_BYTES * (position + 1)]
             )
             single = {"key": keys[position], "value": value, "request_id": request_id}
-            single |= {"version": None, "ttl_ms": arguments.get("ttl_ms")}
+            single |= {"version": version, "ttl_ms": arguments.get("ttl_ms")}
             request = KeyRequest(results, position, command, single, is_stale)
             try:
                 number = router.partition_for(rights, keys[position], value)

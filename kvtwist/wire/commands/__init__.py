@@ -82,6 +82,7 @@ from kvtwist.wire.commands.backup import (
 from kvtwist.wire.commands.client_keys import (
     ANSWER_BYTES_MAX,
     STALE,
+    AddMany,
     Batch,
     CompareAndSet,
     DataCommand,
@@ -146,6 +147,7 @@ __all__ = [
     "REQUEST_TIMEOUT_MS_MAX",
     "STALE",
     "WRITES",
+    "AddMany",
     "BackupDone",
     "Batch",
     "ChangeMap",
@@ -236,6 +238,7 @@ NEEDS: Mapping[type[amp.Command], Kind] = {
     GetMany: Kind.CLIENT,
     ObserveKeys: Kind.CLIENT,
     PutMany: Kind.CLIENT,
+    AddMany: Kind.CLIENT,
     DeleteMany: Kind.CLIENT,
     Scan: Kind.CLIENT,
     ScanReverse: Kind.CLIENT,

@@ -357,6 +357,24 @@ class PutMany(amp.Command):
     errors: ClassVar[Errors] = _WRITE_ERRORS
 
 
+class AddMany(amp.Command):
+    """Write those of many keys that do not exist. This is not atomic.
+
+    Arguments and answer are as for `PutMany`. A key that exists has version 0, and no error. It is
+    a command of its own because a node of release 0.4.0 would ignore a new argument, and overwrite.
+    """
+
+    arguments: ClassVar[Pairs] = [
+        (b"keys", Blobs()),
+        (b"values", Blobs()),
+        (b"request_ids", Blob(optional=True)),
+        *DATA,
+        _TTL,
+    ]
+    response: ClassVar[Pairs] = PutMany.response
+    errors: ClassVar[Errors] = _WRITE_ERRORS
+
+
 class DeleteMany(amp.Command):
     """Remove many keys. Each key is removed on its own, so this is not atomic.
 

@@ -22,7 +22,6 @@ from kvtwist.cli.data.importing import transfer
 from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.source import Source
-from kvtwist.client import Client
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.snapshot import Snapshot
@@ -224,13 +223,12 @@ class MissingTests(ClusterCommandTestCase):
 
     def test_a_writer_comes_first(self):
         """Just before the import's write, whatever the import has read."""
-        write = Client.compare_and_set
+        write = transfer.add_many
 
-        def overtaken(client, key, *arguments, **options):
-            first = client.put(key, "theirs")
-            return first.addCallback(lambda _: write(client, key, *arguments, **options))
+        def overtaken(client, values):
+            return client.put("c", "theirs").addCallback(lambda _: write(client, values))
 
-        self.patch(Client, "compare_and_set", overtaken)
+        self.patch(transfer, "add_many", overtaken)
         self.assertIn("1 skipped", self.command("import", "--missing", text=GOOD)[1])
         self.assertEqual(self.command("get", "c")[1], "theirs\n")
 

@@ -62,6 +62,7 @@ OpenSession       yes    -     -        -      -        no     yes     no     ye
 GetMany           yes    -     -        -      -        yes    yes     no     yes    yes
 ObserveKeys       yes    -     -        -      -        yes    yes     no     yes    yes
 PutMany           yes    -     -        -      -        no     yes     no     yes    yes
+AddMany           yes    -     -        -      -        no     yes     no     yes    yes
 DeleteMany        yes    -     -        -      -        no     yes     no     yes    yes
 Scan              yes    -     -        -      -        yes    yes     no     yes    yes
 ScanReverse       yes    -     -        -      -        yes    yes     no     yes    yes
@@ -127,6 +128,7 @@ ARGUMENTS: Mapping[type[amp.Command], dict[str, Any]] = {
     commands.GetMany: {"keys": [KEY]},
     commands.ObserveKeys: {"keys": [KEY], "wanted": 1},
     commands.PutMany: {"keys": [KEY], "values": [b"1"]},
+    commands.AddMany: {"keys": [KEY], "values": [b"1"]},
     commands.DeleteMany: {"keys": [KEY]},
     commands.Scan: {"partition": 0, "start": b"a:", "end": b"a;"},
     commands.ScanReverse: {"partition": 0, "start": b"a:", "end": b"a;"},

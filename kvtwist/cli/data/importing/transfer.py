@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from twisted.internet import threads
@@ -21,6 +22,7 @@ from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client, Condition, Put
+from kvtwist.client.client import add_many
 from kvtwist.core.text import excerpt
 from kvtwist.errors import (
     ConditionsFailed,
@@ -30,6 +32,7 @@ from kvtwist.errors import (
     ManyFailed,
     OutcomeUnknown,
     TooLarge,
+    UnknownCommand,
 )
 from kvtwist.gather import all_of
 from kvtwist.http.consul.layout import pack
@@ -178,26 +181,33 @@ class Transfer:
         return chunk
 
     async def _write(self, client: Client, chunk: _Chunk) -> None:
-        """A bulk write has one TTL and no condition, so other records go one by one."""
+        """A bulk write has one TTL and no flags, so other records go one by one."""
         first, last = (
             next(each).place for each in (iter(chunk.values()), reversed(chunk.values()))
         )
         self.extent.sent = f"the lines {first} to {last}"
-        errors: dict[bytes, KvtwistError] = {}
+        existing = await _existing(client, chunk) if self._only_missing else set()
+        self._skip(len(existing))
         together = {
             key: each.value
             for key, each in chunk.items()
-            if each.ttl_seconds is None and not (each.flags or self._only_missing)
+            if each.ttl_seconds is None and not each.flags and key not in existing
         }
+        errors: dict[bytes, KvtwistError] = {}
+        write = partial(add_many, client) if self._only_missing else client.put_many
         try:
-            await client.put_many(together)
+            versions = await write(together)
         except ManyFailed as error:
-            errors = error.errors
-        self.extent.written += len(together) - len(errors)
-
-        existing = await _existing(client, chunk) if self._only_missing else set()
-        self._skip(len(existing))
-        done = existing.union(together)
+            versions = error.results
+            errors = {  # the keys of an older node go one by one
+                key: each
+                for key, each in error.errors.items()
+                if not isinstance(each, UnknownCommand)
+            }
+        written = sum(map(bool, versions.values()))
+        self.extent.written += written
+        self._skip(len(versions) - written)
+        done = existing.union(versions)
         singles = (each for key, each in chunk.items() if key not in done)
 
         async def put_some() -> None:
@@ -255,8 +265,10 @@ class Transfer:
 
 
 async def _existing(client: Client, chunk: _Chunk) -> set[bytes]:
-    """One bulk read is far cheaper than a refused write of each key. It only saves work: the write
-    has its own condition, and reports the error of a key that could not be read."""
+    """Return keys of *chunk* that exist. It stops reading once most keys turn out to be missing.
+
+    This only saves refused writes. A write has its own condition, and reports its own error.
+    """
     keys, existing = [*chunk], set[bytes]()
     for at in range(0, len(keys), GETS_AT_ONCE):
         try:
@@ -264,6 +276,8 @@ async def _existing(client: Client, chunk: _Chunk) -> set[bytes]:
         except ManyFailed as error:
             return existing | {key for key, record in error.results.items() if record}
         existing |= {key for key, record in found.items() if record}
+        if 2 * len(existing) < at + len(found):
+            break
     return existing
 
 

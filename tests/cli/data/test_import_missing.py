@@ -1,0 +1,58 @@
+"""``import --missing`` writes in bulk, and overwrites nothing on any kind of node."""
+
+import io
+
+from twisted.internet import threads
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.cli.data.importing.transfer import Transfer
+from kvtwist.cli.show import Printer
+from kvtwist.cli.source import Source
+from kvtwist.client import Client
+from kvtwist.wire import commands
+from tests.cli.test_show import Console
+from tests.client.test_scan import without_commands
+from tests.cluster import MemoryCluster
+from tests.durable import DurableCluster
+from tests.engines.gateways import Gateways
+
+VALUES = {f"k{number}": "old" for number in range(100)} | {"large": "x" * (2 << 20)}
+EXISTING = dict.fromkeys(["k0", "k90", "k91", "large"], "new")
+
+
+class MissingTests(SynchronousTestCase):
+    def single_writes(self, client, network):
+        """Import, check the result, and return the number of keys that went one by one."""
+        self.patch(threads, "deferToThread", maybeDeferred)
+        add, singles, console = Client.add, [], Console(self)
+        self.patch(Client, "add", lambda *given, **named: singles.append(1) or add(*given, **named))
+        text = "".join(f"{key}={value}\n" for key, value in VALUES.items())
+        importing = Transfer(Source(io.BytesIO(text.encode())), "env", only_missing=True)
+
+        async def work():
+            await client.put_many(EXISTING)
+            await importing.write(client, Printer(False))
+            return {item.key.decode(): item.value.decode() async for item in client.scan()}
+
+        self.assertEqual(network.result_of(Deferred.fromCoroutine(work())), VALUES | EXISTING)
+        self.assertEqual(console.out, "97 keys written, 4 skipped as existing\n")
+        return len(singles)
+
+    def through(self, cluster):
+        cluster.found()
+        return self.single_writes(cluster.client(), cluster.network)
+
+    def test_disks(self):
+        self.assertEqual(self.through(DurableCluster(3, partitions=4)), 0)
+
+    def test_memory(self):
+        self.assertEqual(self.through(MemoryCluster(1)), 0)
+
+    def test_gateway(self):
+        gateways = Gateways(1)
+        self.assertEqual(self.single_writes(gateways.client(1), gateways.network), 0)
+
+    def test_old_nodes(self):
+        without_commands(self, commands.AddMany)
+        self.assertEqual(self.through(DurableCluster(3, partitions=4)), 99)
