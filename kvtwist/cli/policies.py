@@ -8,11 +8,11 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from kvtwist.client import Client
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.cluster.meta import decode
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import KvtwistError, Refused, Unavailable, UnknownCommand
-from kvtwist.gather import all_of
 from kvtwist.wire.commands import ReadPolicy, ReadTopology, Status
 from kvtwist.wire.survey import ASK_SECONDS, brief
 

@@ -33,11 +33,11 @@ from kvtwist.api.records import Item
 from kvtwist.client.cursor import Position
 from kvtwist.client.sending.links import abandon
 from kvtwist.client.sending.scan_pages import Bounds, Pages
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.ring import partition_of, tag
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, ScanRange, after_prefix
 from kvtwist.recipes.arguments import HELPER_KEY
-from kvtwist.semaphore import Semaphore
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.pages import Page
 

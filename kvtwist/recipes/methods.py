@@ -9,8 +9,9 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import Condition, Duration, Operation, checked_bytes
+from kvtwist.concurrency.gather import all_of
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.text import quoted
-from kvtwist.gather import all_of
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.context import Context
@@ -27,7 +28,6 @@ from kvtwist.recipes.queues.source import KnownQueues, Source
 from kvtwist.recipes.queues.stats import CappedStats, capped_stats
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
-from kvtwist.semaphore import Semaphore
 
 QUEUES_AT_ONCE: Final = 16
 

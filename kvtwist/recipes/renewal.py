@@ -23,6 +23,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Condition, Fence
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.text import quoted
 from kvtwist.errors import (
     ConditionsFailed,
@@ -34,7 +35,6 @@ from kvtwist.errors import (
 )
 from kvtwist.recipes.acquisition import shielded
 from kvtwist.recipes.context import Context
-from kvtwist.semaphore import Semaphore
 
 SAFE_PART: Final = 0.9
 """The client counts on the key for this part of the lease."""

@@ -16,12 +16,12 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client, DeleteRecord, Scan
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import KvtwistError, ManyFailed, OutcomeUnknown, Overloaded
 from kvtwist.redis.commands.arguments import SYNTAX, integer
 from kvtwist.redis.patterns import Pattern
 from kvtwist.redis.resp import ARGUMENT_BYTES, OK, Error, Reply
 from kvtwist.redis.view import check_used
-from kvtwist.semaphore import Semaphore
 
 WALKS_MAX: Final = 8
 """At the same time. Each holds pages of all partitions, and its reply."""

@@ -15,10 +15,10 @@ from kvtwist.cli.cluster.top_output import View, show
 from kvtwist.cli.exit_codes import EXIT_OK
 from kvtwist.cli.show import Printer
 from kvtwist.client import Client
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address, parse_addresses
 from kvtwist.core.status.load import Load, Name
 from kvtwist.errors import Forbidden, KvtwistError, Unavailable, UnknownCommand
-from kvtwist.gather import all_of
 from kvtwist.wire.codecs.load_codec import Caller, Sample, read_sample
 from kvtwist.wire.commands import SampleLoad
 from kvtwist.wire.survey import brief

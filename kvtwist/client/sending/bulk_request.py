@@ -22,6 +22,7 @@ from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.scatter import Part, Scatter
 from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.client.sending.window import weight_of
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import (
     KeyLocked,
     KvtwistError,
@@ -30,7 +31,6 @@ from kvtwist.errors import (
     Overloaded,
     VersionMismatch,
 )
-from kvtwist.semaphore import Semaphore
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.codecs.error_codec import unpack_error

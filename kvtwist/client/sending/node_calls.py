@@ -22,6 +22,7 @@ from kvtwist.client.sending.retries import (
 from kvtwist.client.sending.route import Route
 from kvtwist.client.sending.runner import RequestRunner
 from kvtwist.client.sending.watch_starts import WatchStarts
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import (
@@ -35,7 +36,6 @@ from kvtwist.errors import (
     Unavailable,
     UnknownCommand,
 )
-from kvtwist.gather import all_of
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values, codec_of
 from kvtwist.wire.values import read_topology

@@ -18,9 +18,9 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.client.sending.node_calls import NodeCalls
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
-from kvtwist.gather import all_of
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
 from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of

@@ -28,10 +28,10 @@ from kvtwist.client.sending.retries import whole_ms
 from kvtwist.client.sending.scan_pages import ask_for_pages
 from kvtwist.client.snapshots.old_nodes import was_written
 from kvtwist.client.snapshots.rounds import UNKNOWN_COMMAND, Mark, Rounds
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.state.scan import ITEM_BYTES
 from kvtwist.errors import TooLarge, Unavailable, UnknownCommand
-from kvtwist.gather import all_of
 from kvtwist.wire.commands import ReadSnapshot
 from kvtwist.wire.pages import ATOMIC, FORGOTTEN, MORE, WRITTEN, Page, Paged, range_arguments
 

@@ -21,10 +21,10 @@ from kvtwist.client.watching.watch_polls import (
     WatchedCluster,
     compacted,
 )
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
 from kvtwist.core.state import changes
 from kvtwist.errors import Compacted, KvtwistError, NotLeader, Unavailable
-from kvtwist.gather import all_of
 from kvtwist.recipes.context import Turn
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.watch_answers import changes_of

@@ -13,11 +13,11 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, DeferredList, TimeoutError
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.single_flight import SingleFlight
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
 from kvtwist.node.external.record_bytes import is_expired
 from kvtwist.storage.external import Entry, Transaction
 from kvtwist.storage.external.grouping import GroupedEngine
-from kvtwist.storage.external.shared_work import SharedWork
 
 ATTEMPTS_MAX: Final = 100
 PATIENCE_SECONDS: Final = 0.5
@@ -32,7 +32,7 @@ class ExpiredEntries:
     def __init__(self, reactor: Any, engine: GroupedEngine) -> None:
         self._reactor = reactor
         self._engine = engine
-        self._deleting = SharedWork[Entry | None]()
+        self._deleting = SingleFlight[Entry | None]()
         self.takes_writes = True
 
     async def for_read(

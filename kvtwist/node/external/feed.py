@@ -22,6 +22,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.concurrency.single_flight import SingleFlight
 from kvtwist.core.state.changes import (
     CHANGE_BYTES,
     CHECKPOINT_STEPS,
@@ -32,10 +34,8 @@ from kvtwist.core.state.changes import (
 )
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.node.external.record_bytes import stored_record
-from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external import DATA, Entry, EntryChange, Forgotten
 from kvtwist.storage.external.grouping import GroupedEngine
-from kvtwist.storage.external.shared_work import SharedWork
 
 POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 0.25
@@ -74,7 +74,7 @@ class ChangeFeed:
         self._why_stalled = ""
         self._stall_timer: Any = None
         self._is_stopped = False
-        self._reading = SharedWork[list[Revision]]()
+        self._reading = SingleFlight[list[Revision]]()
         self._turns = Semaphore(READERS_MAX)
 
     def stop(self) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from kvtwist.concurrency.single_flight import SingleFlight
 from kvtwist.storage.external import NO_LEASE
 from kvtwist.storage.external.grouping import GroupedEngine
-from kvtwist.storage.external.shared_work import SharedWork
 
 LEASE_SECONDS_MAX: Final = 10**9
 """A record that lives longer has no lease: the engine never deletes it by itself."""
@@ -36,7 +36,7 @@ class RecordLeases:
     def __init__(self, engine: GroupedEngine) -> None:
         self._engine = engine
         self._by_end_ms: dict[int, _Slot] = {}
-        self._granting = SharedWork[int]()
+        self._granting = SingleFlight[int]()
 
     async def until(self, expires_at_ms: int, now_ms: int) -> int:
         """A lease for one key, which ends soon after this time."""

@@ -11,6 +11,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.raft import Role
@@ -30,7 +31,6 @@ from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
-from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.grouping import GroupedEngine, IsLate, never
 from kvtwist.wire.connection.connection import Arguments, Connection, Parked
 

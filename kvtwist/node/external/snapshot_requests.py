@@ -9,12 +9,12 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.state.scan import KeyRange
 from kvtwist.errors import MalformedRequest, TooLarge
 from kvtwist.node.external.records import ExternalRecords
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.requests.router import Router
-from kvtwist.semaphore import Semaphore
 from kvtwist.wire.amp.arguments import NUMBERS_MAX
 from kvtwist.wire.commands import ReadSnapshot
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.range_changes import Changed, changed_since, expiring, locked, settled_ms
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, KeyRange
 from kvtwist.errors import MalformedRequest
-from kvtwist.gather import all_of
 from kvtwist.node.partitions.interface import Watchable
 from kvtwist.node.requests.page_answers import PageAnswer
 from kvtwist.node.requests.range_holds import HOLD_SECONDS_MAX

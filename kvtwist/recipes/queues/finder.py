@@ -28,13 +28,13 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
 from kvtwist.api.records import Change
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.clock import ClusterClock
 from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds, is_timed
 from kvtwist.recipes.queues.survey import NEVER, PAGE_KEYS, RECHECK_SECONDS, Reminder, Survey
-from kvtwist.semaphore import Semaphore
 
 LANE_JOBS: Final = 24
 LANES_MAX: Final = 32

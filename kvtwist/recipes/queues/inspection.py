@@ -7,10 +7,10 @@ from contextlib import aclosing, suppress
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 from kvtwist.api.records import Item
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
-from kvtwist.gather import all_of
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.clock import is_delayed
 from kvtwist.recipes.queues.layout import (

@@ -23,6 +23,7 @@ from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client, Condition, Put
 from kvtwist.client.client import add_many
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.text import excerpt
 from kvtwist.errors import (
     ConditionsFailed,
@@ -34,7 +35,6 @@ from kvtwist.errors import (
     TooLarge,
     UnknownCommand,
 )
-from kvtwist.gather import all_of
 from kvtwist.http.consul.layout import pack
 from kvtwist.http.consul.verbs import Extras
 from kvtwist.node.limits import Limits

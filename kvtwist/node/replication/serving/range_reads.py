@@ -13,11 +13,11 @@ from typing import Any, NamedTuple, TypeAlias
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.range_changes import in_doubt, is_due
 from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, ScanRange
 from kvtwist.errors import KvtwistError, NotLeader
-from kvtwist.gather import all_of
 from kvtwist.node.partitions.deferreds import Barrier
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.serving.partition import Partition

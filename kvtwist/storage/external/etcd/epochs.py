@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
+from kvtwist.concurrency.single_flight import SingleFlight
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown, Refused
 from kvtwist.storage.external import CLUSTER
 from kvtwist.storage.external.etcd.errors import Denied, unknown_outcome
@@ -43,7 +44,6 @@ from kvtwist.storage.external.etcd.messages import (
     text,
     value_of,
 )
-from kvtwist.storage.external.shared_work import SharedWork
 
 FRESH_SECONDS: Final = 5
 SHARED_SECONDS: Final = 24 * 3600
@@ -95,7 +95,7 @@ class Epochs:
         self._timeline = Timeline()
         self._contact = -1  # in which this gateway has begun an epoch
         self._highest = 0  # of all revisions that this gateway has seen
-        self._entering = SharedWork[None]()
+        self._entering = SingleFlight[None]()
 
     async def read(
         self, ranges: Sequence[Body], bytes_max: float = inf

@@ -17,11 +17,11 @@ from typing import Any, Final, TypeVar
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
 from twisted.internet.protocol import Factory
 
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.address import Address
 from kvtwist.endpoint import Dialer, endpoint
 from kvtwist.errors import ConfigurationError, EngineUnavailable, OutcomeUnknown, Refused
 from kvtwist.names import SlowLookup
-from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.etcd.connection import (
     Broken,
     HttpConnection,

@@ -10,8 +10,8 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, gatherResults
 
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import KvtwistError
-from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.etcd.epochs import Epochs
 from kvtwist.storage.external.etcd.members import Members
 from kvtwist.storage.external.etcd.messages import put, text

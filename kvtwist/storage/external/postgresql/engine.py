@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
+from kvtwist.concurrency.single_flight import SingleFlight
 from kvtwist.core.state.changes import DELETED, EXPIRED
 from kvtwist.errors import (
     DiskFull,
@@ -42,7 +43,6 @@ from kvtwist.storage.external.postgresql.pool import (
     bigints,
     byteas,
 )
-from kvtwist.storage.external.shared_work import SharedWork
 
 ATTEMPTS_MAX: Final = 5
 """For statements that met another one."""
@@ -122,7 +122,7 @@ class Postgresql:
         self._write_count = 0  # with this id
         self._expired_keys = sweep.Batch(sweep.KEYS_PER_WRITE)
         self._old_changes = sweep.Batch(sweep.OLD_CHANGES_PER_ROUND)
-        self._changing_id = SharedWork[None]()
+        self._changing_id = SingleFlight[None]()
 
     async def prepare(self) -> None:
         """It looks first, because DDL needs the owner of the tables, and stops all writers."""

@@ -28,8 +28,8 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from zope.interface import implementer
 
+from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.errors import ConfigurationError, EngineUnavailable
-from kvtwist.semaphore import Semaphore
 from kvtwist.storage.external.postgresql.hosts import Server, Servers
 
 CONNECTIONS_MAX: Final = 8

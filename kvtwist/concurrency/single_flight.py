@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 _Result = TypeVar("_Result")
 
 
-class SharedWork(Generic[_Result]):
+class SingleFlight(Generic[_Result]):
     """The work that is under way, by name."""
 
     def __init__(self) -> None:

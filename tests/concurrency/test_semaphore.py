@@ -3,7 +3,7 @@
 from twisted.internet.defer import CancelledError, fail
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.semaphore import Semaphore
+from kvtwist.concurrency.semaphore import Semaphore
 
 
 class SemaphoreTests(SynchronousTestCase):

@@ -1,0 +1,1 @@
+"""Primitives for concurrent work on a reactor, which clients, proxies and nodes share."""
