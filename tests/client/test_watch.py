@@ -94,6 +94,16 @@ class MemoryTests(WatchCase):
     def make_cluster(self) -> MemoryCluster:
         return MemoryCluster(3)
 
+    def test_a_cursor_from_the_middle_of_a_page(self):
+        _, cursor = self.scanned("{a}")
+        keys = [b"{a}%d" % number for number in range(5)]
+        for key in keys:
+            self.put(key)
+        watch = self.client.watch("{a}", after=cursor)
+        self.assertEqual(self.result(self.next(watch)).key, keys[0])
+        rest = self.watch("{a}", after=watch.cursor)
+        self.assertEqual([each.key for each in rest.changes], keys[1:])
+
     def test_changes(self) -> None:
         """The program gets each change of the keys with the prefix, soon after it was made."""
         self.put("user:0")

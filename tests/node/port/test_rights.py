@@ -14,6 +14,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.raft import Configuration
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.core.state import operations
+from kvtwist.core.state.commands import VersionCondition
 from kvtwist.endpoint import endpoint
 from kvtwist.errors import HelloRefused
 from kvtwist.testing.network import Host
@@ -282,3 +283,29 @@ class TableTests(SynchronousTestCase):
                 for command in COMMANDS:
                     found[command.__name__][name] = self.outcome(caller, command, form)
             self.assertEqual(found, expected, form.__name__)
+
+    def test_only_the_last_key_or_range_is_forbidden(self):
+        """Gateways alone answer `ReadSnapshot`: `tests.engines.test_snapshot_requests`."""
+        caller = self.callers()["writes"]()
+        for last, is_forbidden in ((b"a:{t}2", False), (b"b:{t}2", True)):
+            keys = [b"a:{t}1", last]
+            several = {
+                "key": keys[0],
+                "keys": keys,
+                "values": [b"", b""],
+                "starts": keys,
+                "ends": [each + b"z" for each in keys],
+                "operations": [*map(operations.Get, keys)],
+            }
+            conditions = {"conditions": [VersionCondition(each, 0) for each in keys]}
+            cases = [
+                (command, arguments | several)
+                for command, arguments in ARGUMENTS.items()
+                if {"keys", "starts", "operations"} & {*arguments}
+                if command is not commands.ReadSnapshot
+            ]
+            for command in (commands.Batch, commands.Transaction):
+                cases.append((command, {"key": keys[0], "operations": [], **conditions}))
+            for command, arguments in cases:
+                answer = b"".join(caller.ask(command, arguments).values())
+                self.assertEqual(b"FORBIDDEN" in answer, is_forbidden, (command, answer))
