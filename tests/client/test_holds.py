@@ -47,7 +47,8 @@ class HoldCase(AtomicReadCase):
 class ReaderTests(HoldCase):
     def test_plain_writers(self):
         """The first hold is enough, and ends with the read."""
-        self.read_under(8, self.plain)
+        for _ in range(2):  # new writers, because a hold puts them in step and so leaves gaps
+            self.read_under(8, self.plain, reads=1)
         self.assertEqual(sum("hold" in each for each in self.sent), 2 * 3)
         self.assertEqual(self.held(), [])
 
