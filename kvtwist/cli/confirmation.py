@@ -1,12 +1,14 @@
 """Names the cluster and the amount before a command destroys data, and asks the person.
 
 A script that runs on a terminal has that terminal as its input, but must not stop at a question
-that earlier releases did not ask. It gets a notice instead. `_is_typed` tells the two apart.
+that earlier releases did not ask. It gets a notice instead. Behind ``ssh -t``, ``docker run -t`` or
+a script's ``exec``, nothing shows whether a person is there, so the question has a time limit.
 """
 
 from __future__ import annotations
 
 import os
+import select
 import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
@@ -23,7 +25,9 @@ if TYPE_CHECKING:
     from kvtwist.client import Client
 
 SHELL_VARIABLE: Final = "_KVCLI_SHELL_PID"
-"""``kvcli shell`` sets it for the commands that it runs as processes."""
+"""``kvcli shell`` sets it to its process id, if it reads from a terminal."""
+ANSWER_SECONDS: Final = 30.0
+"""How long a question waits if the terminal may be unattended."""
 
 Amount = Callable[["Client"], Awaitable[str | None]]
 """Counts what would be lost, such as ``3 keys``. Returns ``None`` if there is no need to ask."""
@@ -47,9 +51,12 @@ def is_wanted(asks_scripts: bool = False) -> bool:
 
 def confirm(action: str, asks_scripts: bool = False) -> None:
     """Exit with 1 unless the person agrees to *action*, such as ``delete 3 keys in ...``."""
-    if not (asks_scripts or _is_typed()):
+    question = harmless(f"{action[0].upper()}{action[1:]}?")
+    if not (asks_scripts or _leads_foreground()):
         Printer(False).error(f"about to {action}")
-    elif not click.confirm(harmless(f"{action[0].upper()}{action[1:]}?"), err=True):
+        return
+    has_time_limit = not (asks_scripts or _is_typed())
+    if not (_ask_briefly(question) if has_time_limit else click.confirm(question, err=True)):
         sys.exit(EXIT_NOT_FOUND)
 
 
@@ -82,9 +89,38 @@ def confirm_in_cluster(
         confirm(action, asks_scripts)
 
 
+def _ask_briefly(question: str) -> bool:
+    """Return whether the answer is yes, or there is none in `ANSWER_SECONDS`."""
+    if sys.platform != "win32":
+        import termios
+
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)  # earlier input, or its end, is no answer
+    limit = f"Without an answer, this GOES AHEAD in {ANSWER_SECONDS:g} s."
+    click.echo(f"{question} {limit} [y/N]: ", nl=False, err=True)
+    if select.select([sys.stdin], [], [], ANSWER_SECONDS)[0]:
+        return sys.stdin.buffer.readline().strip().lower() in (b"y", b"yes")
+    click.echo("no answer (--yes skips this wait)", err=True)
+    return True
+
+
 def _is_typed() -> bool:
-    """An interactive shell makes each command the leader of the foreground process group. The
-    commands of a script stay in the script's group."""
+    """Return whether an interactive shell has started this leader of the foreground itself.
+
+    bash and zsh put the program that they start into ``$_``. The command of ``ssh -t`` or of a
+    container leads its session, so there is no shell above it.
+    """
+    if os.environ.get(SHELL_VARIABLE) in (str(os.getpid()), str(os.getppid())):
+        return True
+    if sys.platform == "win32" or os.getsid(0) == os.getpid():
+        return False
+    return os.environ.get("_") in (sys.argv[0], sys.executable)
+
+
+def _leads_foreground() -> bool:
+    """Return whether this process, or its ``kvcli shell``, leads the foreground process group.
+
+    The commands of a script stay in the script's group.
+    """
     if sys.platform == "win32":
         return False
     try:

@@ -91,6 +91,7 @@ def shell(context: click.Context, line_bytes_max: int) -> None:
         if not stdin.isatty():
             source = Source(stdin.buffer, line_bytes_max)
             sys.exit(this_shell.carry_out_file(source, at_end=hold_signals))
+        os.environ[SHELL_VARIABLE] = str(os.getpid())
         this_shell.converse()
     except KvtwistError as error:
         sys.exit(report(error, invocation.printer))
@@ -223,8 +224,6 @@ class Shell:
     def _start_process(self, words: list[str]) -> int:
         command = [sys.executable, "-P", "-c", _KVCLI, *self._options, *words]
         has_input = sys.stdin.isatty()
-        if has_input:
-            os.environ[SHELL_VARIABLE] = str(os.getpid())
         try:
             process = subprocess.Popen(command, stdin=None if has_input else subprocess.DEVNULL)
         except (OSError, ValueError) as error:  # a word is too long, or has a zero byte

@@ -7,6 +7,7 @@ import pty
 import select
 import signal
 import subprocess
+import sys
 import termios
 import time
 from collections.abc import Iterable
@@ -26,6 +27,11 @@ def report(event, _):
     if event in ("socket.connect", "subprocess.Popen", "os.fork", "os.posix_spawn"):
         print(event, file=sys.stderr)
 sys.addaudithook(report)
+"""
+IMPATIENT_KVCLI: Final = f"""#!{sys.executable}
+from kvtwist.cli import confirmation
+confirmation.ANSWER_SECONDS = 0.1
+{KVCLI[-1]}
 """
 
 
@@ -139,7 +145,7 @@ class ShellTests(SynchronousTestCase):
         terminal = self.start()
         terminal.wait_for(PROMPT)
         for line in (bench, "import a.env"):
-            terminal.type(f"{line}\n", "[y/N]")
+            terminal.type(f"{line}\n", "? [y/N]")
             terminal.type("n\n")
         terminal.type(CTRL_D, "\n")
         self.assertEqual(terminal.close(), 0)
@@ -147,6 +153,25 @@ class ShellTests(SynchronousTestCase):
         terminal = self.start(script=script)
         said = terminal.wait_for("3 keys deleted")
         self.assertEqual((said.count("about to overwrite 2 existing"), terminal.close()), (1, 0))
+
+    def test_only_a_typed_command_waits_for_ever(self) -> None:
+        home = self.processes.directory
+        line = f"{home}/kvcli --peers={self.processes.peers} import {home}/a.env"
+        for name, text in (("kvcli", IMPATIENT_KVCLI), ("a.env", "a=1"), ("run", f"exec {line}")):
+            (home / name).write_text(text)
+            (home / name).chmod(0o700)
+        self.processes.kvcli("put", "a", "0")
+        terminal = Terminal(("bash", "-c", line), str(home))  # as sshd starts it
+        terminal.type(CTRL_D, "no answer")  # as `script` sends it at the end of its input
+        self.assertEqual(terminal.close(), 0)
+        self.assertEqual(self.processes.kvcli("get", "a").stdout, b"1\n")
+        terminal = Terminal(("bash", "--norc"), str(home))
+        for shell in ("sh", "bash"):
+            self.assertIn("no answer", terminal.type(f"{shell} ~/run; echo end$?\n", "end0"))
+        terminal.type(f"{line}; exit\n", "? [y/N]: ")
+        self.assertFalse(terminal.has_output())
+        terminal.type("n\n", "")
+        self.assertEqual(terminal.close(), 1)
 
     def test_question_of_fresh(self) -> None:
         self.processes.nodes[1].kill()
