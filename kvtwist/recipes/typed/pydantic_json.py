@@ -45,7 +45,22 @@ def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[
             raise ValueError(reason) from None
         if b"null" in text or _MASK in text:
             _refuse_losses(adapter.dump_python(value, round_trip=True, warnings=False), text)
+        if is_changed_by_aliases(value, text):
+            raise ValueError(
+                "its aliases would change it when it is read: set serialize_by_alias=True, and "
+                "give each field the same alias for reading and writing"
+            )
         return text
+
+    def is_changed_by_aliases(value: object, text: bytes) -> bool:
+        by_name = adapter.dump_json(value, round_trip=True, by_alias=False)
+        if by_name == adapter.dump_json(value, round_trip=True, by_alias=True):
+            return False
+        try:
+            without_aliases = adapter.validate_json(by_name, by_name=True, by_alias=False)
+            return bool(without_aliases == value and decode(text) != value)
+        except Exception:  # its validators need the aliases, or it cannot be compared
+            return False
 
     def decode(text: bytes) -> object:
         try:

@@ -37,6 +37,15 @@ class Account(BaseModel):
     password: SecretStr | None = None
 
 
+class Document(BaseModel):
+    id: int = Field(alias="_id")
+    public_id: int = Field(alias="id")
+
+
+class Counter(BaseModel, serialize_by_alias=True):
+    page_views: int = Field(0, serialization_alias="pageViews")
+
+
 @dataclass
 class Unfinished:
     part: "Missing"  # noqa: F821
@@ -69,6 +78,8 @@ class CodecTests(SynchronousTestCase):
             (Annotated[int, Field(gt=0)], 0, "greater than 0"),
             (list[float | None], [nan], "JSON has no nan"),
             (Account, Account(password="x"), "asterisks"),
+            (Document, Document(_id=1, id=2), "aliases"),
+            (list[Counter], [Counter(page_views=4)], "aliases"),
             ((pickle.dumps, pickle.loads), 1, "not JSON"),
             ((json.dumps, json.loads), nan, "not JSON"),
             ((dict, json.loads), {}, "JSON text, not dict"),
