@@ -33,6 +33,7 @@ from kvtwist.client.user_functions import Elsewhere
 from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.acquisition import checked_callback
 from kvtwist.recipes.log import StandardLog
+from kvtwist.recipes.typed.mirror import Validation
 
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
@@ -80,16 +81,16 @@ class _MirrorThread:
 
 
 worker = LoopThread()
-_mirrors = _MirrorThread()
+_mirrors, _validations = _MirrorThread(), _MirrorThread()
 _inherited: list[LoopThread] = []
 """Never freed: closing the parent's event loop would change the selector that they share."""
 
 
 def _forked() -> None:
-    global worker, _mirrors
+    global worker, _mirrors, _validations
     worker.forked()
     _inherited.append(worker)
-    worker, _mirrors = LoopThread(), _MirrorThread()
+    worker, _mirrors, _validations = LoopThread(), _MirrorThread(), _MirrorThread()
 
 
 after_fork(_forked)
@@ -196,11 +197,12 @@ def _on_change(function: _Function | None) -> _Function | None:
     if function is None:
         return None
     checked_function("on_change", function)
-    if threading.get_ident() == _mirrors.number:
+    thread = _validations if isinstance(function, Validation) else _mirrors
+    if threading.get_ident() == thread.number:
         raise RuntimeError(
             "on_change must not make a mirror with on_change: it would wait for ever"
         )
-    return partial(_mirrors.call, function)
+    return partial(thread.call, function)
 
 
 def _copied(mapping: Any) -> Any:

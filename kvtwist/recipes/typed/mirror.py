@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from functools import partial
 from typing import Any, Self
 
 from kvtwist.api.records import Change
 from kvtwist.errors import InvalidValue, KvtwistError
 from kvtwist.recipes.typed.codecs import Codec, T, TypedChange, checked_text, text_key
+
+
+class Validation(partial[None]):
+    """An ``on_change`` that only checks values. In the blocking client these have their own thread,
+    so that a slow callback of the program does not make typed mirrors stale."""
 
 
 class TypedMirror(Mapping[str, T]):

@@ -14,7 +14,7 @@ from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.typed.codecs import Codec, T, TypedChange, TypedItem, ValueType, checked_text
 from kvtwist.recipes.typed.forms import F, HasForm, returns_result, returns_stream
-from kvtwist.recipes.typed.mirror import TypedMirror
+from kvtwist.recipes.typed.mirror import TypedMirror, Validation
 from kvtwist.recipes.typed.streams import AsyncStream, OnInvalid, Stream
 
 _key = partial(checked_text, "key")
@@ -265,10 +265,9 @@ class TypedView(Generic[F, T]):
         if on_change is not None:
             checked_function("on_change", on_change)
         mirror = TypedMirror(self._codec, on_change, snapshot)
+        validate = Validation(mirror._validate) if on_change is None else mirror._validate
         call = partial(self._client.mirror, checked_text("prefix", prefix), helper_keys=False)
-        return self._form.then(
-            partial(call, on_change=mirror._validate, snapshot=snapshot), mirror._attach
-        )
+        return self._form.then(partial(call, on_change=validate, snapshot=snapshot), mirror._attach)
 
     def key(self, key: str) -> str:
         """Return *key* with the view's prefix, for the client's own methods and operations."""

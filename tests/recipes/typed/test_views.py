@@ -141,6 +141,13 @@ class BlockingTests(Suite, NodeCase):
             asyncio.run(test(kv.with_prefix("{t}")))
             self.assertRaisesRegex(TypeError, "async", kv.queue("q").typed(int).work, test)
 
+    def test_a_mirror_does_not_wait_for_the_callback_of_another(self):
+        with blocking.Client(self.node.peers) as kv:
+            numbers, copies = kv.typed("n/", int), []
+            numbers.put("a", 1)
+            kv.mirror("n/", on_change=lambda _: copies.append(numbers.mirror().copy()))
+        self.assertEqual(copies, [{"a": 1}])
+
 
 class AsyncioTests(Suite, NodeCase):
     def result(self, call):
