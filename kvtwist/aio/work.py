@@ -20,9 +20,9 @@ def start(call: Callable[[], object], variables: Context) -> Running:
 
     async def run() -> object:
         try:
-            async with django_jobs.recycling():
-                returned = call()
-                return check_result(await returned if isawaitable(returned) else returned)
+            await django_jobs.queue_check()
+            returned = call()
+            return check_result(await returned if isawaitable(returned) else returned)
         except (Exception, SystemExit):
             return Failure()
 

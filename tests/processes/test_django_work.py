@@ -89,9 +89,6 @@ mirror = kv.mirror("key", on_change=query)
 kv.put("key", "")
 until_closed()
 jobs.put("")
-asyncio.run(async_jobs.work(sync_to_async(query), until_empty=True))
-until_closed()
-jobs.put("")
 in_background(jobs.work, query)
 until_closed()
 print("closed")
@@ -103,6 +100,14 @@ with transaction.atomic():  # as in an async test of Django's TestCase
     async_to_sync(async_jobs.work)(sync_to_async(query), until_empty=True)
     query()
 print(backends.qsize(), len({*backends.queue}))
+"""
+OPEN_CURSOR = """
+async def main():
+    async for _ in Type.objects.all()[:3].aiterator(chunk_size=1):
+        await async_jobs.put("")
+        await async_jobs.work(lambda job: print("handled"), until_empty=True)
+
+asyncio.run(main())
 """
 BUSY_THREAD = """
 async def main():
@@ -134,11 +139,11 @@ class DjangoWorkTests(SynchronousTestCase):
         self.assertEqual((program.wait(), program.output), (0, expected))
 
     def test_restart(self):
-        """No query fails. Three queries use as many connections as ``CONN_MAX_AGE`` asks for."""
+        """No query fails. Only blocking jobs with ``CONN_MAX_AGE=0`` connect anew each time."""
         connections = {
             self.start(BLOCKING, "a"): 3,
             self.start(BLOCKING, "b", age=600): 1,
-            self.start(ASYNCIO, "c"): 3,
+            self.start(ASYNCIO, "c"): 1,
             self.start(BESIDE_A_LONG_JOB, "d"): 1,
             self.start(ON_CHANGE, "e", age=600): 1,
         }
@@ -156,6 +161,9 @@ class DjangoWorkTests(SynchronousTestCase):
 
     def test_atomic_block_of_the_caller(self):
         self.assert_prints(self.start(ATOMIC), "3 1\n")
+
+    def test_open_cursor_outside_the_jobs(self):
+        self.assert_prints(self.start(OPEN_CURSOR), "handled\n" * 3)
 
     def test_job_without_queries_does_not_wait_for_their_thread(self):
         self.assert_prints(self.start(BUSY_THREAD), "handled\n")
