@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from copy import copy
 from math import inf
 from os import PathLike
+from random import Random
 from typing import Any, Final, Generic, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred
@@ -163,6 +164,7 @@ class LoopClient:
                 cert=None if redirect else self._cert,
                 insecure=bool(redirect) or self._insecure,
                 cluster_id="" if redirect else self._cluster_id,
+                random=Random().random,  # a fork in C does not reseed the global generator
             )
             core._links.log = self._log
             self._loop, self._made = loop, core

@@ -207,6 +207,24 @@ print(kv.increment("count").number)
 """
         self.assert_prints(program, "False\n11\n")
 
+    def test_random_numbers(self):
+        """Children differ in their jitter, and in the ids of their snapshots' holds."""
+        program = """
+import ctypes
+kv, (reading, writing) = aio.Client(peers), os.pipe()
+
+async def draw():
+    os.write(writing, b"%r " % kv._core()._random())
+    os._exit(0)
+
+for _ in range(2):
+    if not ctypes.PyDLL(None).fork():
+        asyncio.run(draw())
+    os.wait()
+print(len({*os.read(reading, 100).split()}))
+"""
+        self.assert_prints(program, "2\n")
+
 
 class ExitTests(ProgramCase):
     def test_finalization(self):
