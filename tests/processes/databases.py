@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import time
@@ -9,7 +10,18 @@ from collections.abc import Callable, Sequence
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, Program, free_ports
+from twisted.trial.unittest import FailTest, SkipTest
+
+from tests.processes.nodes import CHECKOUT, SECONDS_MAX, TWISTD, Processes, Program, free_ports
+
+
+def current_etcd() -> str:
+    """The path of the etcd that ``.ci/current-etcd`` unpacks. Without it, only CI fails."""
+    if (path := CHECKOUT / ".venv/current-etcd/etcd").exists():
+        return str(path)
+    raise (FailTest if os.environ.get("CURRENT_ETCD_REQUIRED") else SkipTest)(
+        "run .ci/current-etcd"
+    )
 
 
 class EtcdMembers:
@@ -21,8 +33,14 @@ class EtcdMembers:
     :ivar url: for ``--engine``.
     """
 
-    def __init__(self, processes: Processes, count: int = 3, options: Sequence[str] = ()) -> None:
-        self._processes, self._options = processes, options
+    def __init__(
+        self,
+        processes: Processes,
+        count: int = 3,
+        options: Sequence[str] = (),
+        program: str = "etcd",
+    ) -> None:
+        self._processes, self._options, self._program = processes, options, program
         ports = free_ports(2 * count)
         self.ports, self._peers = ports[:count], ports[count:]
         self._s = "s" if any(each.startswith("--cert-file") for each in options) else ""
@@ -34,6 +52,11 @@ class EtcdMembers:
         """Why the tests are skipped; empty if they are not."""
         return "" if shutil.which("etcd") else "etcd is not installed"
 
+    def url_of(self, user: str, password: str) -> str:
+        """`url` with a login."""
+        (path := self._processes.directory / f"{user}.password").write_text(password, "utf-8")
+        return self.url.replace("://", f"://{user}@") + f"?password-file={path}"
+
     def start_all(self) -> None:
         self.members = [self.start(number) for number in range(len(self.ports))]
         for member in self.members:
@@ -42,7 +65,7 @@ class EtcdMembers:
     def start(self, number: int) -> Program:
         client = f"http{self._s}://127.0.0.1:{self.ports[number]}"
         command = (
-            "etcd",
+            self._program,
             *self._identity(number),
             f"--listen-client-urls={client}",
             f"--advertise-client-urls={client}",

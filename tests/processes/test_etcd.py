@@ -89,6 +89,18 @@ class EtcdCase(SynchronousTestCase):
     def sleep(self, seconds):
         return deferLater(self.reactor, seconds, lambda: None)
 
+    def enable_auth(self, *options):
+        for command in (
+            ("user", "add", "root:root"),
+            ("user", "grant-role", "root", "root"),
+            ("user", "add", f"kv:{SECRET}"),
+            ("role", "add", "kv"),
+            ("role", "grant-permission", "--prefix", "kv", "readwrite", "kvtwist/"),
+            ("user", "grant-role", "kv", "kv"),
+            ("auth", "enable"),
+        ):
+            self.etcd.etcdctl(*options, *command)
+
     def epochs(self):
         return len(self.etcd.etcdctl("get", "--prefix", "kvtwist/etcd/epoch/").split())
 
@@ -475,18 +487,6 @@ class SecurityTests(EtcdCase):
         self.certificate("etcd", "/CN=etcd")
         files = "--cert-file=etcd.pem", "--key-file=etcd.key", "--trusted-ca-file=ca.pem"
         self.start(*files, "--client-cert-auth")
-
-    def enable_auth(self, *options):
-        for command in (
-            ("user", "add", "root:root"),
-            ("user", "grant-role", "root", "root"),
-            ("user", "add", f"kv:{SECRET}"),
-            ("role", "add", "kv"),
-            ("role", "grant-permission", "--prefix", "kv", "readwrite", "kvtwist/"),
-            ("user", "grant-role", "kv", "kv"),
-            ("auth", "enable"),
-        ):
-            self.etcd.etcdctl(*options, *command)
 
     async def use(self, engine):
         """Each kind of request."""

@@ -1,11 +1,17 @@
-"""The leases after which an engine deletes expired records."""
+"""The leases after which an engine deletes expired records.
+
+A key that is written again leaves its old lease, and a gateway does not know which one that was. So
+it counts writes, and bounds the number of leases. Where a write costs as much as its lease has keys
+(etcd with a restricted user), it bounds the keys instead, and asks which leases have room again.
+"""
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvtwist.storage.external import NO_LEASE
+from kvtwist.storage.external import NO_LEASE, CountLeased
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.storage.external.shared_work import SharedWork
 
@@ -16,6 +22,9 @@ KEYS_PER_LEASE: Final = 1000
 LEASES_PER_SLOT: Final = 64
 """When so many are full, they take more keys in turn. A key that is written again counts again, so
 without this limit one busy key would make ever more leases."""
+RESTRICTED_KEYS_PER_LEASE: Final = 256
+IN_FLIGHT_MS: Final = 2000
+"""For so long after its last use, a lease is not counted: writes may still be on their way."""
 
 
 @dataclass(slots=True)
@@ -23,20 +32,32 @@ class _Slot:
     """The records that expire at about the same time.
 
     :ivar leases: by their number in the slot.
+    :ivar current: where keys are bounded, the lease that takes *room* more of them.
+    :ivar used: the other leases there, each with the time of its last use.
     """
 
+    end_ms: int
+    width_ms: int
     key_count: int = 0
     leases: dict[int, int] = field(default_factory=dict)
+    current: int = NO_LEASE
+    room: int = 0
+    used: deque[tuple[int, int]] = field(default_factory=deque)
 
 
 class RecordLeases:
     """Records that expire within the same second, or the same 1 % of their lives, share leases.
-    These end one after another within as much time again, so that watches keep up."""
+    These end one after another within as much time again, so that watches keep up.
 
-    def __init__(self, engine: GroupedEngine) -> None:
+    :param count_leased: with it, a lease gets at most `RESTRICTED_KEYS_PER_LEASE` keys.
+    """
+
+    def __init__(self, engine: GroupedEngine, count_leased: CountLeased | None = None) -> None:
+        self._count_leased = count_leased
         self._engine = engine
         self._by_end_ms: dict[int, _Slot] = {}
         self._granting = SharedWork[int]()
+        self._replacing = SharedWork[None]()
 
     async def until(self, expires_at_ms: int, now_ms: int) -> int:
         """A lease for one key, which ends soon after this time."""
@@ -45,13 +66,14 @@ class RecordLeases:
             return NO_LEASE
         width_ms = 1 << max(10, left_ms.bit_length() - 8)
         end_ms = ((now_ms + left_ms) // width_ms + 1) * width_ms
-        slot = self._slot(end_ms, now_ms)
+        slot = self._slot(end_ms, width_ms, now_ms)
+        if self._count_leased:
+            return await self._with_room(slot, now_ms, self._count_leased)
         number = slot.key_count // KEYS_PER_LEASE % LEASES_PER_SLOT
         slot.key_count += 1
         if number not in slot.leases:
-            seconds = (end_ms + number * width_ms // LEASES_PER_SLOT - now_ms) // 1000 + 1
             return await self._granting.run(
-                (end_ms, number), lambda: self._grant(slot, number, seconds)
+                (end_ms, number), lambda: self._grant(slot, number, now_ms)
             )
         return slot.leases[number]
 
@@ -59,12 +81,39 @@ class RecordLeases:
         """One has ended early: a clock was wrong, or the database went back in time."""
         self._by_end_ms.clear()
 
-    def _slot(self, end_ms: int, now_ms: int) -> _Slot:
+    def _slot(self, end_ms: int, width_ms: int, now_ms: int) -> _Slot:
         if end_ms not in self._by_end_ms:
             self._by_end_ms = {end: each for end, each in self._by_end_ms.items() if end > now_ms}
-            self._by_end_ms[end_ms] = _Slot()
+            self._by_end_ms[end_ms] = _Slot(end_ms, width_ms)
         return self._by_end_ms[end_ms]
 
-    async def _grant(self, slot: _Slot, number: int, seconds: int) -> int:
+    async def _with_room(self, slot: _Slot, now_ms: int, count: CountLeased) -> int:
+        while not slot.room:
+            await self._replacing.run(slot.end_ms, lambda: self._replace(slot, now_ms, count))
+        slot.room -= 1
+        if not slot.room:
+            slot.used.append((slot.current, now_ms))
+        return slot.current
+
+    async def _replace(self, slot: _Slot, now_ms: int, count: CountLeased) -> None:
+        """Make a half-empty lease the current one, or else a new lease.
+
+        It counts two leases, but passes only one. So a new lease comes between two full ones in the
+        queue, and busy keys can at most double the number of leases.
+        """
+        for is_first in (True, False):
+            if not slot.used or now_ms - slot.used[0][1] < IN_FLIGHT_MS:
+                break
+            room = RESTRICTED_KEYS_PER_LEASE - await count(slot.used[0][0])
+            if room >= RESTRICTED_KEYS_PER_LEASE // 2:
+                slot.current, slot.room = slot.used.popleft()[0], room
+                return
+            if is_first:
+                slot.used.rotate(-1)
+        slot.current = await self._grant(slot, len(slot.used) % LEASES_PER_SLOT, now_ms)
+        slot.room = RESTRICTED_KEYS_PER_LEASE
+
+    async def _grant(self, slot: _Slot, number: int, now_ms: int) -> int:
+        seconds = (slot.end_ms + number * slot.width_ms // LEASES_PER_SLOT - now_ms) // 1000 + 1
         slot.leases[number] = await self._engine.lease(seconds, False)
         return slot.leases[number]

@@ -26,6 +26,8 @@ from kvtwist.storage.external.grouping import GroupedEngine
 
 FORGET_EVERY: Final = 512
 """After so many writes of a session, the answers that its client has are deleted."""
+RESTRICTED_FORGET_EVERY: Final = 64
+"""The same where a write costs as much as its lease has keys. Each answer is one of them."""
 RENEW_SECONDS: Final = 10
 """The first write after so long does that too. Both renew the session."""
 
@@ -38,6 +40,7 @@ class ExternalSessions:
     def __init__(self, reactor: Any, engine: GroupedEngine) -> None:
         self._reactor = reactor
         self._engine = engine
+        self._forget_every = RESTRICTED_FORGET_EVERY if engine.count_leased else FORGET_EVERY
         self._forgetting: set[int] = set()
         self._renewed_seconds: dict[int, float] = {}  # by session, the oldest first
         self._latest_seqs: dict[int, int] = {}  # by session
@@ -69,7 +72,7 @@ class ExternalSessions:
             return False
         renewed = self._renewed_seconds.get(command.session)
         is_old = renewed is None or self._reactor.seconds() - renewed >= RENEW_SECONDS
-        return is_old or command.seq % FORGET_EVERY == FORGET_EVERY - 1
+        return is_old or (command.seq + 1) % self._forget_every == 0
 
     def _note_renewal(self, session: int) -> None:
         self._renewed_seconds.pop(session, None)

@@ -88,7 +88,7 @@ class ExternalWrites:
         self._expired = expired
         self._now_ms = now_ms
         self._random = random
-        self._leases = RecordLeases(engine)
+        self._leases = RecordLeases(engine, engine.count_leased)
         self._claims = Claims(reactor, engine, now_ms, random())
         self._lines = Lines()
         self._by_seq: dict[tuple[int, int], QueuedWrite] = {}

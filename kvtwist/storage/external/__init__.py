@@ -18,7 +18,7 @@ Rules for an engine:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from urllib.parse import unquote
@@ -137,9 +137,16 @@ class ChangePage(NamedTuple):
     is_complete: bool
 
 
+CountLeased: TypeAlias = Callable[[int], Awaitable[int]]
+"""Returns the number of keys that a lease has now."""
+
+
 class ExternalEngine(Protocol):
     """One external engine. All methods raise `kvtwist.errors.EngineUnavailable` if the engine did
     nothing, because it cannot be reached or has no majority.
+
+    An engine in which a write costs as much as its lease has keys also has the attribute
+    ``count_leased``, a `CountLeased`. A gateway then keeps its leases small.
 
     :ivar name: for people, with the addresses.
     """

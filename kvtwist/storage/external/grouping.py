@@ -23,7 +23,14 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.errors import EngineUnavailable, Refused
-from kvtwist.storage.external import CLAIM, Entry, ExternalEngine, LeaseEnded, Transaction
+from kvtwist.storage.external import (
+    CLAIM,
+    CountLeased,
+    Entry,
+    ExternalEngine,
+    LeaseEnded,
+    Transaction,
+)
 
 PARTS_MAX: Final = 120
 """etcd allows 128 conditions, and as many changes or reads, in one transaction. The engine needs a
@@ -78,6 +85,7 @@ class GroupedEngine:
         self.heartbeat = engine.heartbeat
         self.sweep = engine.sweep
         self.lease = engine.lease
+        self.count_leased: CountLeased | None = getattr(engine, "count_leased", None)
         self.renew = engine.renew
         self.close = engine.close
 

@@ -63,6 +63,8 @@ class Etcd:
         self._changes = Changes(self._members, self._epochs)
         self._spacers = Spacers(self._members, self._epochs)
         self._no_space = ""  # etcd's words, until a heartbeat works again
+        # At each put, etcd checks the rights of any other user to all keys of the lease.
+        self.count_leased = None if settings.user in ("", "root") else self._count_leased
 
     async def prepare(self) -> None:
         try:
@@ -136,6 +138,10 @@ class Etcd:
         except Refused as error:
             if "already exists" not in str(error):  # the answer of another member was lost
                 raise
+
+    async def _count_leased(self, lease: int) -> int:
+        answer = await self._members.ask("kv/lease/timetolive", {"ID": str(lease), "keys": True})
+        return len(answer.get("keys", ()))
 
     async def sweep(self) -> bool:
         """A lease is due when both clocks say so: a wrong one must not delete keys."""
