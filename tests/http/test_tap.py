@@ -36,7 +36,7 @@ class OptionTests(SynchronousTestCase):
             settings, stop = options.settings, options.config.timeout_seconds
             return settings.timeout_seconds, settings.read_timeout_seconds, stop
 
-        self.assertEqual(seconds(), (3, 7, 7))
+        self.assertEqual(seconds(), (3, 14, 14))
         self.assertEqual(seconds("--timeout=3"), (3, 3, 3))
         with mock.patch.dict(os.environ, KVHTTP_TIMEOUT="3"):
             self.assertEqual(seconds(), (3, 3, 3))

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 class Settings:
     """:ivar address: at which clients reach the proxy.
     :ivar timeout_seconds: that of the client, and of writes. Patroni gives a request 3.3 s.
-    :ivar read_timeout_seconds: Consul waits so long for a leader, and Vault seals itself if one
-        read of a lease fails.
+    :ivar read_timeout_seconds: Vault seals itself if one read of a lease fails. Consul waits 7 s
+        for a leader, and the client may shed a queued request after half of its time.
     """
 
     address: str = "127.0.0.1:8500"
@@ -24,4 +24,4 @@ class Settings:
     datacenter: str = "dc1"
     clean_paths: bool = False
     always_write: bool = False
-    read_timeout_seconds: float = 7.0
+    read_timeout_seconds: float = 14.0

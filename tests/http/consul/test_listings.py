@@ -78,7 +78,7 @@ class NameTests(ListingCase):
         await self.b.send("PUT", f"session/destroy/{session}")
 
         async def delay_the_next():
-            self.before_next(RangeCopy, "refresh", lambda: self.sleep(7.1))
+            self.before_next(RangeCopy, "refresh", lambda: self.sleep(14.1))
 
         self.before_next(Store, "settle", delay_the_next)
         self.assertEqual((await self.a.get("p/?recurse")).status, 200)

@@ -8,6 +8,8 @@ from twisted.logger import capturedLogs, formatEvent
 from kvtwist.client import Client
 from kvtwist.errors import DiskFull, Forbidden
 from kvtwist.http.consul import alarms, writes
+from kvtwist.testing.network import NetworkQuality
+from tests.cluster import ip_of
 from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.recipes.case import simulated
 
@@ -103,7 +105,7 @@ class QueryTests(ProxyCase):
     async def test_an_outage_delays_the_end_by_one_timeout(self):
         with self.cut_off(self.kv):
             waiting = self.a.get("k?index=1&wait=1s")
-            await self.sleep(8.1)
+            await self.sleep(15.1)
         self.assertEqual(self.successResultOf(waiting).status, 500)
 
     @simulated
@@ -155,15 +157,35 @@ class TimeoutTests(ProxyCase):
         self.assertEqual([(await each).status for each in reads], [200] * len(reads))
 
     @simulated
-    async def test_reads_end_after_seven_seconds(self):
+    async def test_reads_end_by_their_timeout(self):
         await self.a.put("p/known")
         with self.cut_off(self.kv):
             reads = self.reads()
-            await self.sleep(6.8)
+            await self.sleep(7)
             for each in reads:
                 self.assertNoResult(each)
-            await self.sleep(0.3)
+            await self.sleep(7.2)
         self.assertEqual({self.successResultOf(each).outcome for each in reads}, {b"not-done"})
+
+
+class StallTests(ProxyCase):
+    size = 3
+
+    @simulated
+    async def test_many_readers_outlast_a_frozen_majority(self):
+        """As when Vault loads its leases. Most reads wait in the client, which may shed them."""
+        await self.a.get("k")
+        self.slow_network(NetworkQuality(0.02))
+        hosts = [self.cluster.network.host(ip_of(number)) for number in (1, 2)]
+        for seconds in (5, 7):
+            for each in hosts:
+                each.freeze()
+            reads = [self.a.get(f"lease/{number}") for number in range(128)]
+            await self.sleep(seconds)
+            for each in hosts:
+                each.thaw()
+            self.assertEqual({(await each).status for each in reads}, {404}, seconds)
+            await self.sleep(3)
 
 
 class EmptyListingTests(ProxyCase):
