@@ -81,6 +81,8 @@ class Inspector:
         if member.raft.commit_index > self.ledger.commit_index:
             self._commits(view, member.raft)
         self._check_messages(view, sent)
+        if old := [each for each in sent if each.term != member.raft.term]:
+            raise Violation("read_is_fresh", f"{old} left in term {member.raft.term}")
         only_reads = SimpleNamespace(reads=reads, reads_lost=())
         if wrong := readys.read_is_fresh(self.ledger, view, only_reads):
             raise Violation("read_is_fresh", wrong)

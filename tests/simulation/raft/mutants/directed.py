@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvtwist.core.raft import Configuration, Entry, HardState, Raft, RaftSettings, Restored
-from kvtwist.core.raft.messages import AppendRequest, AppendResponse
+from kvtwist.core.raft.messages import AppendRequest, AppendResponse, Heartbeat
+from tests.core.raft.test_quiescence import quiescent_group
 from tests.simulation.raft.invariants import Violation
 
 _GROUP = Configuration((1, 2, 3))
@@ -60,9 +61,30 @@ def stale_tail_behind_a_match() -> None:
             raise Violation("acknowledged_is_durable", f"{message}: only 2 are the leader's")
 
 
+def two_heartbeats_of_a_new_term() -> None:
+    """The second one arrives while the term is being written."""
+    raft = _follower(1)
+    raft.step(Heartbeat(1, 2, 2, 0))
+    raft.ready()
+    if answer := raft.answer_heartbeat(Heartbeat(1, 2, 2, 0)):
+        raise Violation("term_is_durable", f"{answer}, but its term is not on the disk yet")
+
+
+def read_at_a_quiescent_leader_that_is_cut_off() -> None:
+    """The others may have elected a leader meanwhile."""
+    group = quiescent_group()
+    group.isolate(1)
+    group[1].read_index(b"r")
+    group.deliver()
+    if reads := group.members[1].reads:
+        raise Violation("read_is_fresh", f"{reads}, which nobody has confirmed")
+
+
 DIRECTED: dict[str, Callable[[], None]] = {
     "ack_covers_a_replaced_tail": replaced_before_it_is_durable,
     "acknowledged_the_whole_log": stale_tail_behind_a_match,
     "commit_past_the_matched_prefix": stale_tail_behind_a_match,
+    "heartbeat_answered_before_the_term_is_durable": two_heartbeats_of_a_new_term,
+    "quiescent_leader_reads_alone": read_at_a_quiescent_leader_that_is_cut_off,
 }
 """The situation for each bug."""
