@@ -82,7 +82,8 @@ async def exact_index(
                     return 2 * first + 1
                 if revision <= first:  # a later listing is there, or one with other expiries
                     return 2 * revision + 1 if 0 < revision < first else None
-            elif revision and not needs_record:  # a partition's first key would not be above it
+            elif revision and not needs_record:
+                # At revision 0, the partition's first key would get an index that is not higher.
                 return EMPTY_INDEX
             with suppress(VersionMismatch):
                 await _replace(store, key, value, record, deadline)

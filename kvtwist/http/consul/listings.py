@@ -53,7 +53,7 @@ _NOT_READ: Final = Listed(Response(500, b""), 0, [])
 class Listing:
     """Use one `read` at a time, and none after an error.
 
-    :param stores_index: also while the listing is empty.
+    :param stores_index: whether it stores a record of its index even if it has no keys.
     :ivar size_bytes: what counts for the limit.
     """
 

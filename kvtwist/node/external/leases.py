@@ -98,8 +98,8 @@ class RecordLeases:
     async def _replace(self, slot: _Slot, now_ms: int, count: CountLeased) -> None:
         """Make a half-empty lease the current one, or else a new lease.
 
-        It counts two leases, but passes only one. So a new lease comes between two full ones in the
-        queue, and busy keys can at most double the number of leases.
+        It counts the keys of the two oldest leases, and moves only the first to the end of the
+        queue. New and full leases thus alternate, and busy keys at most double their number.
         """
         for is_first in (True, False):
             if not slot.used or now_ms - slot.used[0][1] < IN_FLIGHT_MS:
