@@ -10,7 +10,10 @@ from __future__ import annotations
 import os
 import select
 import sys
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -28,6 +31,8 @@ SHELL_VARIABLE: Final = "_KVCLI_SHELL_PID"
 """``kvcli shell`` sets it to its process id, if it reads from a terminal."""
 ANSWER_SECONDS: Final = 30.0
 """How long a question waits if the terminal may be unattended."""
+POLL_SECONDS: Final = 0.1
+"""Python handles a signal that arrives just before a system call only when that call returns."""
 
 Amount = Callable[["Client"], Awaitable[str | None]]
 """Counts what would be lost, such as ``3 keys``. Returns ``None`` if there is no need to ask."""
@@ -46,7 +51,7 @@ def is_wanted(asks_scripts: bool = False) -> bool:
     context = click.get_current_context(silent=True)
     if context is None or context.meta.get(__name__) or not (sys.stdin and sys.stdin.isatty()):
         return False
-    return asks_scripts or sys.stderr.isatty()
+    return asks_scripts or _leads_foreground() or sys.stderr.isatty()
 
 
 def confirm(action: str, asks_scripts: bool = False) -> None:
@@ -56,7 +61,7 @@ def confirm(action: str, asks_scripts: bool = False) -> None:
         Printer(False).error(f"about to {action}")
         return
     has_time_limit = not (asks_scripts or _is_typed())
-    if not (_ask_briefly(question) if has_time_limit else click.confirm(question, err=True)):
+    if not _ask(question, has_time_limit):
         sys.exit(EXIT_NOT_FOUND)
 
 
@@ -89,18 +94,48 @@ def confirm_in_cluster(
         confirm(action, asks_scripts)
 
 
-def _ask_briefly(question: str) -> bool:
-    """Return whether the answer is yes, or there is none in `ANSWER_SECONDS`."""
-    if sys.platform != "win32":
-        import termios
+def _ask(question: str, has_time_limit: bool) -> bool:
+    """Return whether the answer is yes, or the time limit passes without an answer."""
+    if sys.platform == "win32":
+        return click.confirm(question, err=True)
+    import termios
 
+    if has_time_limit:
         termios.tcflush(sys.stdin, termios.TCIFLUSH)  # earlier input, or its end, is no answer
-    limit = f"Without an answer, this GOES AHEAD in {ANSWER_SECONDS:g} s."
-    click.echo(f"{question} {limit} [y/N]: ", nl=False, err=True)
-    if select.select([sys.stdin], [], [], ANSWER_SECONDS)[0]:
-        return sys.stdin.buffer.readline().strip().lower() in (b"y", b"yes")
-    click.echo("no answer (--yes skips this wait)", err=True)
-    return True
+        question += f" Without an answer, this GOES AHEAD in {ANSWER_SECONDS:g} s."
+    while True:
+        _show(f"{question} [y/N]: ")
+        line = _read_line(ANSWER_SECONDS if has_time_limit else inf)
+        if line is None:
+            _show("no answer (--yes skips this wait)\n")
+            return True
+        if not line.endswith(b"\n"):  # Ctrl-D
+            _show("\n")
+        answer = line.strip().lower()
+        if has_time_limit or answer in (b"y", b"yes", b"n", b"no", b""):
+            return answer in (b"y", b"yes")
+
+
+def _show(text: str) -> None:
+    """Write to the terminal from which the answer comes, even if standard error is redirected."""
+    if _foreground_group() is not None:
+        with suppress(OSError), open("/dev/tty", "w", errors="backslashreplace") as terminal:
+            terminal.write(text)
+            return
+    click.echo(text, nl=False, err=True)
+
+
+def _read_line(seconds: float) -> bytes | None:
+    """Return the next line of the input, or ``None`` if there is none in this time."""
+    deadline = time.monotonic() + seconds
+    try:
+        os.read(sys.stdin.fileno(), 0)  # stops a background job, so that its shell reports it
+        while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
+            if time.monotonic() >= deadline:
+                return None
+        return sys.stdin.buffer.readline()
+    except OSError:  # the terminal is gone
+        return b""
 
 
 def _is_typed() -> bool:
@@ -121,11 +156,14 @@ def _leads_foreground() -> bool:
 
     The commands of a script stay in the script's group.
     """
-    if sys.platform == "win32":
-        return False
-    try:
-        leader = os.tcgetpgrp(sys.stdin.fileno())
-    except OSError:  # not the controlling terminal
-        return False
+    leader = _foreground_group()
     is_of_shell = leader == os.getppid() and os.environ.get(SHELL_VARIABLE) == str(leader)
     return leader == os.getpid() or is_of_shell
+
+
+def _foreground_group() -> int | None:
+    """Return the foreground process group, if the input is the controlling terminal."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            return os.tcgetpgrp(sys.stdin.fileno())
+    return None

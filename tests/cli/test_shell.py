@@ -11,10 +11,9 @@ from collections.abc import Coroutine
 from typing import Any
 from unittest import mock
 
-import click
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvtwist.cli import shell
+from kvtwist.cli import confirmation, shell
 from kvtwist.cli.program import Invocation
 from kvtwist.cli.shell import Shell, completions
 from kvtwist.cli.show import Printer
@@ -182,8 +181,8 @@ class ConversationTests(ShellCase):
     def test_question(self) -> None:
         """Before it deletes many keys, it asks. Ctrl-C means no."""
         self.patch(sys, "stdin", mock.Mock(isatty=lambda: True))
-        confirm = mock.Mock(side_effect=[click.Abort, False, True])
-        self.patch(click, "confirm", confirm)
+        confirm = mock.Mock(side_effect=[KeyboardInterrupt, False, True])
+        self.patch(confirmation, "_ask", confirm)
         delete = "delete --prefix a:"
         console = self.type("put a:1 1", delete, delete, "get a:1", delete, "get a:1")
         self.assertTrue(console.out.endswith("\n1\n1 key deleted\n\n"), console.out)

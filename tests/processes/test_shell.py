@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pty
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -172,6 +173,36 @@ class ShellTests(SynchronousTestCase):
         self.assertFalse(terminal.has_output())
         terminal.type("n\n", "")
         self.assertEqual(terminal.close(), 1)
+
+    def test_questions_with_redirected_errors(self) -> None:
+        home = self.processes.directory
+        (home / "a.env").write_text("a=1")
+        self.processes.kvcli("put", "a", "0")
+        kvcli = shlex.join((*KVCLI, f"--peers={self.processes.peers}"))
+        terminal = Terminal(("bash", "--norc"), str(home))
+        for words in ("import ~/a.env 2>&1 | cat >~/log", "delete --prefix=a 2>/dev/null"):
+            terminal.type(f"{kvcli} {words}; echo end$PIPESTATUS\n", "? [y/N]: ")
+            terminal.type("what\n", "? [y/N]: ")
+            self.assertIn("\nend1", terminal.type(CTRL_D, "end1"))
+        self.assertEqual(self.processes.kvcli("get", "a").stdout, b"0\n")
+        line = f"{kvcli} import ~/a.env 2>>~/log"
+        said = terminal.type(f"({line}; :); {line} & wait $!; echo end$?; exit\n", "end0")
+        self.assertEqual((said.count("1 key written"), terminal.close()), (2, 0))
+        self.assertEqual((home / "log").read_text(), "")
+
+    def test_ctrl_c_that_interrupts_no_system_call(self) -> None:
+        """Another thread takes the signal, which has the effect of one just before the read."""
+        program = (
+            "import signal, threading, time; from kvtwist.cli import confirmation, signals;"
+            "signals.end_at_signals();"
+            "threading.Thread(target=time.sleep, args=[60], daemon=True).start();"
+            "signals.hold_signals(); confirmation.confirm('delete', True)"
+        )
+        terminal = Terminal((sys.executable, "-c", program), str(self.processes.directory))
+        terminal.wait_for("[y/N]: ")
+        self.assertFalse(terminal.has_output())
+        terminal.type(CTRL_C, "")
+        self.assertEqual(terminal.close(), 130)
 
     def test_question_of_fresh(self) -> None:
         self.processes.nodes[1].kill()
