@@ -1,6 +1,7 @@
 """An invoice service with live settings, a rate limit, jobs with results, and a periodic report.
 
-pip install 'kvtwist[typed]' croniter fastapi uvicorn
+pip install 'PATH/TO/kvtwist[typed]' croniter fastapi uvicorn pytest httpx2
+pytest                      # starts its own nodes
 export KVTWIST_PEERS=:8001,:8002,:8003
 uvicorn service:app
 python service.py           # the worker: start as many as you like
@@ -18,18 +19,21 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from typing import Annotated
 
-from fastapi import FastAPI, HTTPException, Request, Response
+from fastapi import FastAPI, HTTPException, Query, Request, Response
 from plumbing import cron
-from pydantic import BaseModel
+from pydantic import BaseModel, NonNegativeInt
 
 from kvtwist.aio import Client, Condition, TypedJob
 from kvtwist.errors import ConditionsFailed, JobExists, JobFailed, OutcomeUnknown, Unavailable
 
+VAT = Decimal("0.2")
+Amount = Annotated[Decimal, Query(gt=-1_000_000, lt=1_000_000)]
+
 
 class Settings(BaseModel):
     per_minute: int = 5
-    vat: Decimal = Decimal("0.2")
 
 
 @dataclass
@@ -66,9 +70,9 @@ async def outage(request: Request, error: Exception) -> Response:
 
 
 @app.post("/invoices/{number}", status_code=202)
-async def create(number: int, customer: str, net: Decimal) -> str:
+async def create(number: int, customer: str, net: Amount) -> str:
     """Store an invoice together with its job. A browser may repeat this after a 503."""
-    settings: Settings = app.state.config.get("web", Settings())
+    settings: Settings = app.state.config.copy().get("web", Settings())  # only valid values
     counted = await kv.increment(f"rate/{customer}", ttl_seconds=60)
     if counted.number > settings.per_minute:
         window = await kv.get(f"rate/{customer}")
@@ -83,7 +87,7 @@ async def create(number: int, customer: str, net: Decimal) -> str:
 
 
 @app.get("/jobs/{number}")
-async def status(number: int, wait: int = 0) -> tuple[str, Total | str | None]:
+async def status(number: int, wait: NonNegativeInt = 0) -> tuple[str, Total | str | None]:
     try:
         total = await prices.wait(str(number), timeout_seconds=min(wait, 60))
     except TimeoutError:
@@ -96,8 +100,7 @@ async def status(number: int, wait: int = 0) -> tuple[str, Total | str | None]:
 async def price(job: TypedJob[Invoice, Total]) -> None:
     if job.value.net < 0:
         raise ValueError("the amount is negative")
-    settings = await config.get("web") or Settings()
-    await job.done(result=Total(job.value.net * (1 + settings.vat)))
+    await job.done(result=Total(job.value.net * (1 + VAT)))
 
 
 async def report() -> None:
@@ -106,7 +109,8 @@ async def report() -> None:
 
 async def main() -> None:
     stop, ticks = asyncio.Event(), kv.queue("reports", attempts_max=None, backoff=60)
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     await asyncio.gather(
         prices.work(price, concurrency=4, stop=stop),
         cron(ticks, "* * * * * */2", report, stop),  # every two seconds

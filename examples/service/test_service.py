@@ -1,5 +1,6 @@
 """Run ``pytest`` in this folder. ``pytest.ini`` sends the service's client to three test nodes."""
 
+import signal
 import subprocess
 import sys
 import time
@@ -31,7 +32,15 @@ def test_the_limit_follows_valid_settings(kvtwist_client):
         assert web.get("/jobs/8").json() == ["pending", None]
 
 
+def test_bad_requests_are_refused():
+    with TestClient(service.app) as web:
+        for net in ("1e1000000", "-1e1000000", "nan"):
+            assert post(web, 1, net).status_code == 422
+        assert web.get("/jobs/1?wait=-1").status_code == 422
+
+
 def test_jobs_and_reports_survive_the_loss_of_each_node(kvtwist_cluster, kvtwist_client):
+    kvtwist_client.put_json("shop/config/web", {"per_minute": "lots"})  # stops nothing
     workers = [subprocess.Popen([sys.executable, service.__file__]) for _ in range(2)]
     try:
         with TestClient(service.app) as web:
@@ -45,6 +54,6 @@ def test_jobs_and_reports_survive_the_loss_of_each_node(kvtwist_cluster, kvtwist
                 kvtwist_cluster.start(f"node-{number}")
         wait_until(lambda: kvtwist_client.get_json("shop/report") == 29)
     finally:
-        for worker in workers:
-            worker.terminate()
+        workers[0].terminate()
+        workers[1].send_signal(signal.SIGINT)
     assert [worker.wait(20) for worker in workers] == [0, 0]
