@@ -50,7 +50,8 @@ class FlagTests(ClusterCommandTestCase):
             proxy = Proxy(self.kv, prefix=prefix.encode(), meta_prefix=meta.encode())
             options = [f"--meta-prefix={meta}"] * (meta != "kvhttp:")
             said = self.import_(consul_export(key), f"--prefix={prefix}", *options)
-            self.assertEqual(said, (0, "1 key written\n", ""))
+            self.assertEqual(said[:2], (0, "1 key written\n"))
+            self.assertRegex(said[2], "warning: .*same hash tag" if "{" in prefix else r"\A\Z")
             self.assertEqual(self.result(proxy.entry(key, "Value", "Flags")), ("eA==", FLAGS))
             lines = self.kvcli("export", "--from=-", prefix + key, *options, stdin=self.backup())[1]
             self.command("delete", prefix + key)

@@ -43,6 +43,10 @@ COUNTED_KEYS_MAX: Final = 100_000
 """At most so many keys are looked up for the question before an import."""
 
 _NO_KEYS: Final = "the input has no keys: if it is an export, that has failed or found none"
+_TAGGED_FLAGS: Final = (
+    "only an HTTP proxy with the same hash tag in its --prefix sees Consul's flags. For another "
+    "proxy, put the prefix into the keys of the file, and import it without --prefix"
+)
 
 _Chunk = dict[bytes, Record]
 
@@ -238,6 +242,8 @@ class Transfer:
             except (Forbidden, TooLarge) as error:
                 why = str(error)
             else:
+                if self._is_tagged:
+                    self._notes.add(place, _TAGGED_FLAGS)
                 return True
         if is_written := await self._put(client, record):
             self._notes.ignore_flags(place, key, why)
