@@ -184,11 +184,17 @@ def _of_threads(pid: int, name: str) -> Iterator[str]:
 
 
 class Processes:
-    """A directory, and nodes that are started in it as in the documents."""
+    """A directory, and nodes that are started in it as in the documents.
 
-    def __init__(self, nodes: int = 3) -> None:
-        self._temporary = tempfile.TemporaryDirectory(prefix="kvtwist-test-")
-        self.directory = Path(self._temporary.name)
+    :param directory: one that the caller removes. The default is a temporary one.
+    """
+
+    def __init__(self, nodes: int = 3, directory: str | None = None) -> None:
+        self._temporary = contextlib.ExitStack()
+        self.directory = Path(
+            directory
+            or self._temporary.enter_context(tempfile.TemporaryDirectory(prefix="kvtwist-test-"))
+        )
         self.ports = free_ports(nodes)
         self.peers = ",".join(f":{port}" for port in self.ports)
         self.nodes: dict[int, Program] = {}
@@ -233,9 +239,9 @@ class Processes:
         )
 
     def close(self) -> None:
-        """End all processes, and remove the directory."""
+        """End all processes, and remove the temporary directory."""
         with contextlib.ExitStack() as ends:  # all of them, even if one fails
-            ends.callback(self._temporary.cleanup)
+            ends.callback(self._temporary.close)
             for program in reversed(self._programs):
                 ends.callback(program.kill)
                 ends.callback(program.kill_all)

@@ -9,8 +9,12 @@ pytest does not load it by itself, because all test runs on the machine would be
 
 from __future__ import annotations
 
+import atexit
+import logging
 import os
+import shutil
 import sys
+import tempfile
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
@@ -85,6 +89,31 @@ def _start_nodes(processes: Processes, numbers: Iterable[int], line: str, second
             ) from None
 
 
+class _AfterExitHandlers:
+    """Stops the nodes of finished runs after the application's `atexit` handlers have used them.
+
+    A handler of our own would run before those that a ``conftest.py`` has registered earlier. But
+    `atexit` releases the arguments of its handlers only after the last one has run.
+    """
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+
+    def __del__(self) -> None:
+        if os.getpid() == self._pid:
+            logging.disable(logging.WARNING)  # open clients would report each lost connection
+            _finished_runs.close()
+
+
+_finished_runs = ExitStack()
+
+
+def _stop_at_exit(processes: Processes) -> None:
+    _finished_runs.callback(shutil.rmtree, processes.directory, ignore_errors=True)
+    _finished_runs.callback(processes.close)
+    atexit.register(lambda _: None, _AfterExitHandlers())
+
+
 class _Session:
     """The options and the nodes of one run of pytest."""
 
@@ -112,8 +141,10 @@ class _Session:
 
     @cached_property
     def processes(self) -> Processes:
-        processes = Processes()
-        self._cleanups.callback(processes.close)
+        _finished_runs.close()  # a program can call `pytest.main` many times
+        # A `TemporaryDirectory` would remove itself in an exit handler, which is too early.
+        processes = Processes(directory=tempfile.mkdtemp(prefix="kvtwist-test-"))
+        self._cleanups.callback(_stop_at_exit, processes)
         line = f"the cluster version is {CLUSTER_VERSION} now"  # it could not rise after a `kill`
         _start_nodes(processes, (1, 2, 3), line, self.start_seconds)
         return processes

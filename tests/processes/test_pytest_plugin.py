@@ -12,6 +12,11 @@ from tests.processes.nodes import Processes, environment
 
 CONFTEST = 'pytest_plugins = ["kvtwist.testing.pytest_plugin"]\n'
 
+EXIT_HANDLER = """
+import atexit, sys
+atexit.register(lambda: print("at exit:", sys.modules["app"].kv.increment("exits").number))
+"""
+
 TESTS = '''
 import pytest
 from kvtwist.blocking import Client
@@ -206,7 +211,10 @@ class FixtureTests(SynchronousTestCase):
         real = self.export_a_cluster()
         simulated = ":8001"
         named = f"kvtwist_redirect={self.exported['NAMED']},{simulated}"
-        output = self.run_pytest(APP_TESTS, "-o", named)
+        self.exported["TMPDIR"] = str(self.processes.directory)
+        output = self.run_pytest(APP_TESTS, "-o", named, conftest=EXIT_HANDLER + CONFTEST)
+        self.assertTrue(output.endswith("at exit: 1\n"), output)
+        self.assertEqual([*self.processes.directory.glob("kvtwist-test-*")], [])
         self.assertIn("\n10 passed", output)
         self.assertIn(f"a client used 127.0.0.1{real.peers}, which is not the test", output)
         self.assertEqual(real.kvcli("scan", "").stdout.split(), [b"order:1", b"real"])
