@@ -106,17 +106,22 @@ def _functions(value_type: object) -> Functions[Any]:
         from kvtwist.recipes.typed.pydantic_json import functions_for
     except ImportError as error:
         raise ImportError(
-            f"a view of a type needs pydantic 2.11 or later ({error}): run "
-            "pip install 'kvtwist[typed]', or pass (encode, decode) in the place of the type"
+            f"a view of a type needs pydantic 2.11 or later ({error}): install kvtwist with the "
+            "extra typed, as in pip install 'PATH/TO/kvtwist[typed]', or pass (encode, decode) in "
+            "the place of the type"
         ) from error
     return functions_for(value_type)
 
 
 def _check_json(text: bytes) -> None:
     try:
-        json.loads(text.decode(), parse_constant=int)  # which refuses NaN and Infinity
+        json.loads(text.decode(), parse_constant=_refuse_constant)
     except ValueError as error:
         raise ValueError(f"its encoding is not JSON ({error})") from None
+
+
+def _refuse_constant(name: str) -> None:
+    raise ValueError(f"JSON has no {name}")
 
 
 def _reason(error: Exception) -> str:

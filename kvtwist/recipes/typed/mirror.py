@@ -20,8 +20,9 @@ class TypedMirror(Mapping[str, T]):
     """A read-only mapping that follows a typed view. Each read decodes a new object.
 
     A key whose value becomes invalid keeps its last valid value. If it has none, a lookup raises
-    `InvalidValue`, and loops leave the key out. Both would be states that never existed, so in a
-    snapshot mirror each read that needs an invalid value raises.
+    `InvalidValue`, even `get` with a default, while ``in``, `copy` and loops leave the key out.
+    Both would be states that never existed, so in a snapshot mirror each read that needs an invalid
+    value raises.
     """
 
     def __init__(

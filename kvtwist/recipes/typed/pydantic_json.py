@@ -30,22 +30,22 @@ if [int(each) for each in pydantic.VERSION.split(".")[:2]] < [2, 11]:
 _MASK = b'"**********"'
 _UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[]*\[field_name=('\w+'))?")
 """Finds the type and the field in a long message that also quotes the value."""
+_GIVEN = re.compile(r"input_type=([\w.<>]+)\]|but got `(.*?)`")
 
 
 def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
     """Return ``(encode, decode)``. Both raise `ValueError` for a value that does not fit."""
     adapter = _adapter(value_type)
+    has_aliases = _has_aliases(adapter)
 
     def encode(value: object) -> bytes:
         try:
             text = adapter.dump_json(value, round_trip=True, warnings="error")
         except ValueError as error:
-            found = _UNEXPECTED.search(str(error))
-            reason = f"{found[1]} for {found[2] or 'it'}" if found else str(error)
-            raise ValueError(reason) from None
+            raise ValueError(_mismatch(str(error))) from None
         if b"null" in text or _MASK in text:
             _refuse_losses(adapter.dump_python(value, round_trip=True, warnings=False), text)
-        if is_changed_by_aliases(value, text):
+        if has_aliases and is_changed_by_aliases(value, text):
             raise ValueError(
                 "its aliases would change it when it is read: set serialize_by_alias=True, and "
                 "give each field the same alias for reading and writing"
@@ -54,8 +54,6 @@ def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[
 
     def is_changed_by_aliases(value: object, text: bytes) -> bool:
         by_name = adapter.dump_json(value, round_trip=True, by_alias=False)
-        if by_name == adapter.dump_json(value, round_trip=True, by_alias=True):
-            return False
         try:
             without_aliases = adapter.validate_json(by_name, by_name=True, by_alias=False)
             return bool(without_aliases == value and decode(text) != value)
@@ -74,6 +72,15 @@ def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[
             raise ValueError("; ".join(reasons)) from None
 
     return encode, decode
+
+
+def _mismatch(message: str) -> str:
+    """Shorten a serializer's message to the expected type, the field and the given type."""
+    if not (found := _UNEXPECTED.search(message)):
+        return message
+    expected = f"{found[1]} for {found[2]}" if found[2] else found[1]
+    given = _GIVEN.search(message, found.end())
+    return f"{expected}, not `{given[1] or given[2]}`" if given else expected
 
 
 def _adapter(value_type: object) -> pydantic.TypeAdapter[Any]:
@@ -99,6 +106,11 @@ def _new_adapter(value_type: Any) -> pydantic.TypeAdapter[Any]:
     adapter = pydantic.TypeAdapter[Any](value_type)
     adapter.rebuild()  # an undefined name must fail now, and not look like an invalid value
     return adapter
+
+
+@lru_cache(maxsize=256)
+def _has_aliases(adapter: pydantic.TypeAdapter[Any]) -> bool:
+    return bool(re.search("'(validation|serialization)_alias'", repr(adapter.core_schema)))
 
 
 def _with_backported_dicts(hint: Any, outer: tuple[object, ...]) -> Any:

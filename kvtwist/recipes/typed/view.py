@@ -234,10 +234,20 @@ class TypedView(Generic[F, T]):
         """Go through the keys that begin with *prefix*, in order.
 
         :param on_invalid: gets each `InvalidValue` instead of the loop, which skips that key.
+            A skipped key does not count for *limit*.
         """
         scan = partial(self._client.scan, checked_text("prefix", prefix), helper_keys=False)
-        items = scan(start=start, end=end, limit=limit, reverse=reverse, snapshot=snapshot)
-        return self._form.stream(items, self._codec.decode_item, on_invalid)
+        scan = partial(scan, start=start, end=end, reverse=reverse, snapshot=snapshot)
+        items, decode = scan(limit=limit), self._codec.decode_item  # checks, and sends nothing yet
+        if on_invalid is None or not limit:
+            return self._form.stream(items, decode, on_invalid)
+        if snapshot:  # it reads the whole range anyway, and a second scan would see another moment
+            return self._form.stream(scan(), decode, on_invalid, limit)
+
+        def scan_after(key: bytes) -> object:
+            return scan(end=key) if reverse else scan(start=key + b"\0")
+
+        return self._form.stream(items, decode, on_invalid, limit, scan_after)
 
     @returns_stream
     def watch(

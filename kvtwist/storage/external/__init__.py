@@ -239,7 +239,8 @@ def open_engine(reactor: Any, url: str) -> ExternalEngine:
         from kvtwist.storage.external.postgresql.engine import open_postgresql
     except ImportError as error:
         raise ConfigurationError(
-            f"--engine=postgresql://... needs another package ({error}): pip install 'kvtwist[sql]'"
+            f"--engine=postgresql://... needs another package ({error}): "
+            "pip install 'PATH/TO/kvtwist[sql]'"
         ) from error
     return open_postgresql(reactor, url)
 

@@ -42,6 +42,11 @@ class Document(BaseModel):
     public_id: int = Field(alias="id")
 
 
+class Renamed(BaseModel):
+    id: int = Field(validation_alias="_id")
+    public_id: int = Field(validation_alias="id")
+
+
 class Counter(BaseModel, serialize_by_alias=True):
     page_views: int = Field(0, serialization_alias="pageViews")
 
@@ -72,16 +77,17 @@ class CodecTests(SynchronousTestCase):
 
     def test_values_that_cannot_be_stored(self):
         for value_type, value, reason in (
-            (Account, {"rate": 1}, "Expected `Account`"),
-            (list[int], ["1"], "Expected `int`"),
+            (Account, {"rate": 1}, "Expected `Account`, not `dict`"),
+            (list[int], ["1"], "Expected `int`, not `str`"),
             (Plan, {}, "limits: Field required"),
             (Annotated[int, Field(gt=0)], 0, "greater than 0"),
             (list[float | None], [nan], "JSON has no nan"),
             (Account, Account(password="x"), "asterisks"),
             (Document, Document(_id=1, id=2), "aliases"),
+            (Renamed, Renamed(_id=1, id=2), "aliases"),
             (list[Counter], [Counter(page_views=4)], "aliases"),
             ((pickle.dumps, pickle.loads), 1, "not JSON"),
-            ((json.dumps, json.loads), nan, "not JSON"),
+            ((json.dumps, json.loads), nan, "JSON has no NaN"),
             ((dict, json.loads), {}, "JSON text, not dict"),
         ):
             with self.assertRaisesRegex(ValueError, f"<k> cannot be stored: .*{reason}"):

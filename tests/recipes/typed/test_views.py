@@ -47,6 +47,9 @@ class Suite:
     def test_streams(self):
         self.run_with_client(self.streams)
 
+    def test_skipped_keys_do_not_count_for_a_limit(self):
+        self.run_with_client(self.limits)
+
     def test_jobs(self):
         with self.assertLogs("kvtwist"):
             self.run_with_client(self.jobs)
@@ -100,6 +103,24 @@ class Suite:
             await result(users.delete("2"))
             watch = await self.enter(stack, users.watch(after=scan.cursor))
             self.assertEqual((await self.following(watch))[:3], ("deleted", "2", None))
+
+    async def limits(self, kv):
+        stored = {"a": "1", "b" * 4091: "x", "c": "x", "d": "2", "e": "3", "f": "x"}
+        await self.result(kv.with_prefix("n:").put_many(stored))
+        for options, expected, skipped in (
+            ({"limit": 0}, "", 0),
+            ({"limit": 1}, "a", 0),
+            ({"limit": 2}, "ad", 2),
+            ({"limit": 2, "snapshot": True}, "ad", 2),
+            ({"limit": 2, "reverse": True}, "ed", 1),
+            ({"limit": 3, "end": "e"}, "ad", 2),
+            ({"limit": 6}, "ade", 3),
+        ):
+            keys, errors = "", []
+            scan = kv.typed("n:", int).scan(on_invalid=errors.append, **options)
+            while item := await self.following(scan):
+                keys += item.key
+            self.assertEqual((keys, len(errors)), (expected, skipped), options)
 
     async def jobs(self, kv):
         queue, result, handled = kv.queue("q", attempts_max=1), self.result, []
