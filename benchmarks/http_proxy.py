@@ -6,6 +6,7 @@ cas          a get and a put with its index, on a key for each connection
 list         100 keys with their values, under a prefix for each connection
 hot-list     all connections list one prefix
 txn          sets two keys
+stock        sets one shared key and a new key, with flags, so that the proxy must read them first
 vault        Vault's write: checks the session of one shared lock, and sets a key
 lock         an acquire and a release, on a key for each connection
 wake         from the start of a put to the reply of one blocking query on its key

@@ -1,9 +1,9 @@
 """Measures atomic reads, and writes that contend for keys, on three durable nodes or gateways.
 
 Each caller has its own client with the default timeout, and one request in flight. Only the
-callers of increment and update-1-client share a client, and the writers under a lock, which it
-holds. Those of increment-2 share two, which are given different peers. To measure the compiled
-build or another release, run this with its Python.
+callers of increment, update-1-client and update-many share a client, and the writers under a lock,
+which it holds. Those of increment-2 share two, which are given different peers. To measure the
+compiled build or another release, run this with its Python.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ ROWS = (
     "two-counters",
     "update",
     "update-1-client",
+    "update-many",
     "held",
     "multi",
     "multi-2-proxies",
@@ -187,6 +188,7 @@ class Bench:
             "two-counters": (partial(self._orders, 2), CLIENTS),
             "update": (partial(self._updates, False), CLIENTS),
             "update-1-client": (partial(self._updates, True), CLIENTS),
+            "update-many": (self._purchases, CLIENTS),
             "held": (self._held, CLIENTS),
             "multi": (partial(self._multi, proxies[:1]), CONNECTIONS),
             "multi-2-proxies": (partial(self._multi, proxies), CONNECTIONS),
@@ -303,6 +305,20 @@ class Bench:
             clients = [self._client] * number if is_shared else await self._clients(stack, number)
             await self._measure(name, [partial(update, each) for each in clients])
 
+    async def _purchases(self, name: str, number: int) -> None:
+        """Each call changes the common stock, and writes an order of its own."""
+        stock = self._key("stock")
+        await self._client.put(stock, "0")
+
+        def buy() -> Awaitable[object]:
+            def change(records: Any) -> dict[str, bytes]:
+                return {stock: b"%d" % (int(records[stock].value) - 1), order: VALUE}
+
+            order = self._key("order")
+            return self._client.update_many([stock, order], change)
+
+        await self._measure(name, [buy] * number)
+
     async def _held(self, name: str, number: int, is_once: bool = False) -> None:
         lock = self._client.lock(self._key("lock"))
         held = await lock.take()
@@ -332,6 +348,7 @@ def main() -> None:
     add("--clients", nargs="+", type=int, metavar="N", help="these and 1, instead of the sweep")
     add("--seconds", type=seconds, default=2.0, metavar="S", help="for each line (2)")
     add("--commit", default="", help="run the nodes of that commit")
+    add("--groups", choices=("each", "one"), default="each", help="the layout of the nodes (each)")
     add_engine_option(parser)
     options = parser.parse_args()
     about = facts(options.engine)
@@ -339,7 +356,14 @@ def main() -> None:
         parser.error("--clients must be positive")
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with script(), Nodes.running(commit=options.commit, engine=options.engine) as nodes:
+    flags = ["--groups=one"] * (options.groups == "one")
+    if flags and options.engine:
+        parser.error("gateways have no --groups")
+    with script(), Nodes.running(0, *flags, commit=options.commit, engine=options.engine) as nodes:
+        if flags:
+            load = nodes.load(keys=1)
+            load.ask("shared")  # it waits for the layout
+            load.answer(60)
         has_proxies = any(name.startswith("multi") for name in options.rows)
         proxies = [nodes.proxy()[1] for _ in range(2 * has_proxies)]
         react(lambda reactor: Bench(reactor, nodes, options).run(proxies))

@@ -19,11 +19,12 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, TypeAlias
 from weakref import WeakKeyDictionary
 
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import TimeoutError
 from twisted.internet.interfaces import IAddress, IHostResolution, IResolutionReceiver
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from kvtwist.concurrency.waiting import Waiters
 from kvtwist.errors import NotSent
 
 LOOKUPS_MAX: Final = 16
@@ -53,7 +54,7 @@ class _Name:
 
     text: str
     hosts: list[str] = field(default_factory=list)
-    waiting: list[Deferred[None]] = field(default_factory=list)
+    waiting: Waiters[None] = field(default_factory=Waiters)
     is_asked: bool = False
     is_slow: bool = False
     patience_seconds: float = 0.0
@@ -91,8 +92,7 @@ class Names:
         if name.is_slow and name.hosts:
             self._ask(reactor, name)
             return name.hosts
-        answered: Deferred[None] = Deferred(name.waiting.remove)
-        name.waiting.append(answered)
+        answered = name.waiting.wait()
         self._ask(reactor, name)
         try:
             await answered.addTimeout(seconds, reactor)
@@ -130,10 +130,7 @@ class Names:
             name.hosts, name.is_asked = [*dict.fromkeys(hosts)] or name.hosts, False
             name.is_slow = reactor.seconds() - began > name.patience_seconds
             self._look_up_next()
-            for waiter in [*name.waiting]:
-                if waiter in name.waiting:  # the callback of another one may have cancelled it
-                    name.waiting.remove(waiter)
-                    waiter.callback(None)
+            name.waiting.wake(None)
 
         try:
             resolver = reactor.nameResolver

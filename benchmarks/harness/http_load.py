@@ -147,6 +147,12 @@ class Connection:
         both = b",".join(form % (_any_key(), b64encode(value)) for _ in range(2))
         (yield request(b"PUT", b"txn", b"[%b]" % both)).expect(b'"ModifyIndex"', 2)
 
+    def stock(self) -> Task:
+        form = b'{"KV":{"Verb":"set","Key":"%b","Value":"%b","Flags":7}}'
+        keys = b"stock", b"order/%d" % next(_serials)
+        both = b",".join(form % (key, b64encode(self.new_value())) for key in keys)
+        (yield request(b"PUT", b"txn", b"[%b]" % both)).expect(b'"ModifyIndex"', 2)
+
     def open_session(self) -> Task:
         reply = yield request(b"PUT", b"session/create", b'{"TTL":"1h"}')
         self._session = json.loads(reply.body)["ID"].encode()
@@ -178,6 +184,7 @@ TASKS: dict[str, Callable[[Connection], Task]] = {
     "list": Connection.own_listing,
     "hot-list": Connection.listing,
     "txn": Connection.txn,
+    "stock": Connection.stock,
     "vault": Connection.vault,
     "lock": Connection.lock,
 }

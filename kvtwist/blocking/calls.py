@@ -28,8 +28,8 @@ from kvtwist.api.operations import checked_function, checked_list
 from kvtwist.client import django_connections
 from kvtwist.client.loop_client import described
 from kvtwist.client.loops.thread import LoopThread
-from kvtwist.client.pending_records import VersionNeeded, call_with_records
-from kvtwist.client.user_functions import Elsewhere
+from kvtwist.client.updating.pending_records import VersionNeeded, call_with_records
+from kvtwist.client.updating.user_functions import Elsewhere
 from kvtwist.forks import after_fork, notice_fork
 from kvtwist.recipes.acquisition import checked_callback
 from kvtwist.recipes.log import StandardLog

@@ -73,9 +73,9 @@ from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
 from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
 from kvtwist.client.transactions import Transactions, endless_lock
-from kvtwist.client.update_rounds import UpdateLines
-from kvtwist.client.updates import Update, UpdateMany, UpdateOne
-from kvtwist.client.user_functions import result_of_call
+from kvtwist.client.updating.batches import UpdateBatches
+from kvtwist.client.updating.updates import Update, UpdateMany, UpdateOne
+from kvtwist.client.updating.user_functions import result_of_call
 from kvtwist.client.watching.mirror import Follower, Mirror, SnapshotFollower
 from kvtwist.client.watching.peek import peek
 from kvtwist.client.watching.take_turn import take_turn
@@ -222,7 +222,7 @@ class Client(Recipes, HasTypedViews):
             self._locks,
             prefix=self._prefix,
         )
-        self._updates = UpdateLines(self._links.timeouts)
+        self._updates = UpdateBatches(self._links.timeouts)
         self._waits = KeyWaits(self._runner, self._calls)
         self._origin: Client | None = None  # of a view: it must not count as dropped
         self._followers: list[Follower] = []
@@ -936,7 +936,7 @@ class Client(Recipes, HasTypedViews):
     def _update(self, update: Update) -> Deferred[Any]:
         checked_ttl(update.ttl_seconds)
         check_held(update.held)
-        return self._updates.run(update).addBoth(self._ended)
+        return self._updates.update(update).addBoth(self._ended)
 
     def _get_many(
         self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None

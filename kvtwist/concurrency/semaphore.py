@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.defer import DeferredSemaphore
 
+from kvtwist.concurrency.drain import Drain
+
 
 class Semaphore(DeferredSemaphore):
     """Passes tokens on in a loop. Twisted recurses: if some hundred waiters fail at once, as after
@@ -11,15 +13,7 @@ class Semaphore(DeferredSemaphore):
 
     def __init__(self, tokens: int) -> None:
         super().__init__(tokens)
-        self._released = 0
+        self._released: Drain[DeferredSemaphore] = Drain(DeferredSemaphore.release)
 
     def release(self) -> None:
-        self._released += 1
-        if self._released > 1:
-            return
-        try:
-            while self._released:
-                super().release()
-                self._released -= 1
-        finally:
-            self._released = 0
+        self._released.extend((self,))

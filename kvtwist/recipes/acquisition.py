@@ -12,15 +12,14 @@ from typing import Any, Generic, TypeVar
 from uuid import uuid4
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.python.failure import Failure
 
 from kvtwist.api.operations import checked_function
-from kvtwist.errors import KvtwistError, LockLost, OutcomeUnknown
+from kvtwist.concurrency.waiting import shielded
+from kvtwist.errors import LockLost, OutcomeUnknown
 from kvtwist.recipes.context import Store
 from kvtwist.recipes.log import Log
 
 _Held = TypeVar("_Held")
-_Result = TypeVar("_Result")
 
 
 class Acquisition(ABC, Generic[_Held]):
@@ -96,22 +95,6 @@ class Acquisition(ABC, Generic[_Held]):
 
 def used_twice(acquisition: Acquisition[Any]) -> RuntimeError:
     return RuntimeError(f"call {acquisition._call} again: each result is for one block")
-
-
-def shielded(
-    work: Deferred[_Result], undo: Callable[[_Result], Deferred[Any] | None] = lambda _: None
-) -> Deferred[_Result]:
-    """The result of *work*. If this is cancelled, *work* goes on, and *undo* gets its result."""
-    waiting: Deferred[_Result] = Deferred()
-
-    def ended(result: _Result | Failure) -> Deferred[Any] | Failure | None:
-        if not waiting.called:
-            waiting.callback(result)
-            return None
-        return result if isinstance(result, Failure) else undo(result)
-
-    work.addBoth(ended).addErrback(lambda failure: failure.trap(KvtwistError))
-    return waiting
 
 
 async def add_key(store: Store, key: bytes, value: bytes, ttl_seconds: float) -> int | None:

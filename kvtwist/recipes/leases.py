@@ -10,9 +10,10 @@ from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Duration, checked_bytes
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.core.text import quoted
 from kvtwist.errors import LockLost, ManyFailed
-from kvtwist.recipes.acquisition import Acquisition, checked_callback, shielded
+from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_lease
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.renewal import GIVEN_BACK, LEASE_OVER, Renewal

@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Condition, Fence
 from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.core.text import quoted
 from kvtwist.errors import (
     ConditionsFailed,
@@ -33,7 +34,6 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.recipes.acquisition import shielded
 from kvtwist.recipes.context import Context
 
 SAFE_PART: Final = 0.9

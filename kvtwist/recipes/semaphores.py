@@ -23,6 +23,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.api.operations import Duration
 from kvtwist.api.records import Item
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, LockTaken, Refused, Unavailable
@@ -30,7 +31,6 @@ from kvtwist.recipes.acquisition import (
     Acquisition,
     add_key,
     checked_callback,
-    shielded,
     unique_name,
 )
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix

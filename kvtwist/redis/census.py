@@ -15,6 +15,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from kvtwist.client import Client
+from kvtwist.concurrency.waiting import Waiters
 from kvtwist.errors import KvtwistError
 from kvtwist.redis.commands.arguments import Databases
 
@@ -44,17 +45,16 @@ class Census:
         self._client = client
         self._databases = databases
         self._next_at = -math.inf
-        self._waiting: list[Deferred[None]] | None = None
+        self._waiting: Waiters[None] | None = None
         self.lines: dict[str, str] = {}
         self.extent = "none"
 
     async def refresh(self) -> None:
         if self._reactor.seconds() >= self._next_at:
-            self._next_at, self._waiting = math.inf, []
+            self._next_at, self._waiting = math.inf, Waiters()
             Deferred.fromCoroutine(self._count())
         if self._waiting is not None:
-            self._waiting.append(Deferred())
-            await self._waiting[-1]
+            await self._waiting.wait()
 
     async def _count(self) -> None:
         late = self._reactor.callLater(WAIT_SECONDS_MAX, self._release)
@@ -84,5 +84,5 @@ class Census:
 
     def _release(self) -> None:
         waiting, self._waiting = self._waiting, None
-        for each in waiting or ():
-            each.callback(None)
+        if waiting:
+            waiting.wake(None)

@@ -11,8 +11,8 @@ there `kvtwist.redis.counters` are increments.
 
 A job that only reads several keys runs once, on an atomic read.
 
-Jobs that write and share a key queue in `kvtwist.redis.lanes`. Those that wait there run on one
-view and share its write, so they do not conflict, and a hot key gets faster with load.
+Jobs that write and share a key queue in `kvtwist.concurrency.group_commit`. A batch runs on one
+view and shares its write, so its jobs do not conflict, and a hot key gets faster with load.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record
+from kvtwist.concurrency import group_commit
 from kvtwist.errors import (
     ConditionsFailed,
     DiskFull,
@@ -40,12 +41,12 @@ from kvtwist.errors import (
     UnknownCommand,
 )
 from kvtwist.proxy.reads import Reads
-from kvtwist.redis.batches import CONTENDED, Batches, Writer
 from kvtwist.redis.commands.table import Call
 from kvtwist.redis.counters import Counter, counters_of
 from kvtwist.redis.jobs import KEYS_MAX, Job, Replies, Watched
 from kvtwist.redis.resp import Reply
 from kvtwist.redis.view import KEEP, NEVER, Unread, View, check_used
+from kvtwist.wire.connection.timeouts import Timeouts
 
 READ_KEYS_MAX: Final = 16
 """In one request. Nothing tells the size of a value before it has arrived."""
@@ -54,9 +55,26 @@ RESERVE_PART: Final = 0.2
 TTL_MS_MAX: Final = 10**15
 REFUSALS: Final = Refused, DiskFull
 """One command can cause these. Those that were merged with it may succeed by themselves."""
+BATCH_JOBS_MAX: Final = 64
+BATCH_BYTES_MAX: Final = 2 << 20
+"""Of the arguments of jobs with several keys: half of what a transaction may write."""
+CONTENDED: Final = "other commands on the same keys have used up the time"
 _LATE_SECONDS: Final = 0.01
 
 _Records: TypeAlias = dict[bytes, Record | None]
+
+
+class _Write(group_commit.Call):
+    reserve_part, late_text, share = RESERVE_PART, CONTENDED, 1 / BATCH_JOBS_MAX
+
+    def __init__(self, job: Job, now: float, timeout_seconds: float) -> None:
+        super().__init__(job.keys, now, timeout_seconds)
+        self.job, self.keys = job, job.keys
+        if len(job.keys) > 1:
+            self.share = max(self.share, job.size_bytes() / BATCH_BYTES_MAX)
+
+
+_Batch: TypeAlias = group_commit.Batch[_Write]
 
 
 class Store:
@@ -83,21 +101,21 @@ class Store:
         self._unix_seconds = unix_seconds
         self._random = random
         self._reads = Reads(reactor, client)
-        reserve_seconds = RESERVE_PART * timeout_seconds
-        self._batches = Batches(reactor, reserve_seconds, self._carry_out, self._reach)
+        timer = Timeouts(reactor)
+        self._writes = group_commit.GroupCommit(timer, self._run_batch, self._probe, KEYS_MAX)
 
     def run(self, job: Job, attempts_max: int = 0) -> Deferred[Replies]:
         """Carry out *job* within the timeout.
 
         :param attempts_max: after so many conflicts, fail with `ConditionsFailed`.
         """
-        deadline = self._reactor.seconds() + self._timeout_seconds
+        now = self._reactor.seconds()
         if len(job.keys) > KEYS_MAX:
             return fail(_too_many(len(job.keys)))
         if attempts_max or not (job.writes and job.keys):
-            work = self._carry_out([job], deadline, None, attempts_max)
+            work = self._carry_out([job], now + self._timeout_seconds, None, attempts_max)
             return Deferred.fromCoroutine(work).addCallback(lambda replies: replies[0])
-        return self._batches.run(job, deadline)
+        return self._writes.run(_Write(job, now, self._timeout_seconds))
 
     def read(self, call: Call) -> Deferred[Replies]:
         """`run` for a command that reads one key. It saves the cost of coroutines."""
@@ -143,8 +161,12 @@ class Store:
 
     # -- read, run, commit ----------------------------------------------------------------------
 
+    async def _run_batch(self, batch: _Batch) -> None:
+        jobs, oldest = [each.job for each in batch.calls], min([c.deadline for c in batch.calls])
+        batch.end(await self._carry_out(jobs, oldest, batch if len(jobs) > 1 else None))
+
     async def _carry_out(
-        self, jobs: list[Job], deadline: float, writer: Writer | None, attempts_max: int = 0
+        self, jobs: list[Job], deadline: float, batch: _Batch | None, attempts_max: int = 0
     ) -> list[Replies]:
         """:param jobs: one, or several that write."""
         if len(jobs[0].keys) > 1 and not jobs[0].writes:
@@ -156,7 +178,7 @@ class Store:
                 raise Unavailable(CONTENDED)
             began = self._reactor.seconds()
             try:
-                return await self._attempt(jobs, records, deadline, writer)
+                return await self._attempt(jobs, records, deadline, batch)
             except ConditionsFailed as conflict:
                 if attempt == attempts_max:
                     raise
@@ -196,7 +218,7 @@ class Store:
             self._free_bytes += size_bytes
 
     async def _attempt(
-        self, jobs: list[Job], records: _Records, deadline: float, writer: Writer | None
+        self, jobs: list[Job], records: _Records, deadline: float, batch: _Batch | None
     ) -> list[Replies]:
         view, held_bytes = self._view(records), 0
         try:
@@ -206,7 +228,8 @@ class Store:
                 needed = {key for job in jobs for key in job.keys_to_read(view.now_ms)}
                 unread = sorted(needed - records.keys())
                 for at in range(0, len(unread), READ_KEYS_MAX):
-                    found = await self._get(unread[at : at + READ_KEYS_MAX], deadline)
+                    reading = self._get(unread[at : at + READ_KEYS_MAX], deadline)
+                    found = await (reading if batch is None else batch.read(reading))
                     records |= found
                     size_bytes = sum(len(each.value) for each in found.values() if each is not None)
                     held_bytes += size_bytes
@@ -221,7 +244,7 @@ class Store:
                 has_many = len(view.changes.keys() | view.seen) > 1
                 counters = counters_of(jobs, results, records, view.now_ms) if has_many else None
                 write = partial(self._commit, view, counters)
-                await (write(deadline) if writer is None else writer(write))
+                await (write(deadline) if batch is None else batch.send(write))
             return results
         finally:
             self._free_bytes += held_bytes
@@ -275,9 +298,9 @@ class Store:
         except TimedOut:
             raise Unavailable("scripts have used up the time: they run one at a time") from None
 
-    async def _reach(self, keys: Sequence[bytes], deadline: float) -> None:
-        for at in range(0, len(keys), READ_KEYS_MAX):
-            await self._get(keys[at : at + READ_KEYS_MAX], deadline)
+    async def _probe(self, write: _Write) -> None:
+        for at in range(0, len(write.keys), READ_KEYS_MAX):
+            await self._get(write.job.keys[at : at + READ_KEYS_MAX], write.deadline)
 
     async def _get(self, keys: Sequence[bytes], deadline: float) -> _Records:
         if len(keys) == 1:

@@ -182,7 +182,7 @@ class UpdateManyTests(Case):
 
         self.result(gatherResults([kv.update_many(["alice", "bob"], counted) for _ in range(100)]))
         self.assertEqual([len(calls), int(self.get("bob"))], [100, 100])
-        self.assertEqual(kv._updates._lines, {})
+        self.assertEqual(kv._updates._batches, {})
 
     def test_close_with_a_long_queue(self):
         updating = [self.client.update_many(["alice", "bob"], transfer) for _ in range(1000)]

@@ -13,11 +13,20 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, gathe
 from twisted.python.failure import Failure
 
 from kvtwist import aio, blocking
-from kvtwist.client import Record, update_rounds
-from kvtwist.client.updates import UpdateOne
-from kvtwist.client.user_functions import Elsewhere
+from kvtwist.client import Record
+from kvtwist.client.updating import batches
+from kvtwist.client.updating.updates import UpdateOne
+from kvtwist.client.updating.user_functions import Elsewhere
+from kvtwist.concurrency import group_commit
 from kvtwist.core.state.steps import Commit
-from kvtwist.errors import LockLost, OutcomeUnknown, TooLarge, Unavailable, VersionMismatch
+from kvtwist.errors import (
+    ConditionsFailed,
+    LockLost,
+    OutcomeUnknown,
+    TooLarge,
+    Unavailable,
+    VersionMismatch,
+)
 from kvtwist.node.replication.serving.partition import Partition
 from tests.client.test_forms import NodeCase
 from tests.recipes.case import RecipeCase, simulated, together
@@ -41,7 +50,7 @@ class RoundCase(RecipeCase):
 
     def tearDown(self):
         self.cluster.run(0.1)
-        self.assertEqual(self.kv._updates._lines, {})
+        self.assertEqual(self.kv._updates._batches, {})
 
     def lead(self):
         """A call that has a round of its own. The next ones share the second."""
@@ -117,7 +126,7 @@ class RoundTests(RoundCase):
 
     @simulated
     async def test_large_values_fill_a_round(self):
-        self.patch(update_rounds, "ROUND_BYTES_MAX", 2000)
+        self.patch(batches, "BATCH_BYTES_MAX", 2000)
         await gatherResults([self.kv.update("n", lambda _: bytes(1000)) for _ in range(7)])
         self.assertEqual(len(self.entries), 4)
 
@@ -211,6 +220,51 @@ class RoundTests(RoundCase):
         self.assertEqual(await self.count(), 1)
         stuck.cancel()
         self.assertEqual(await outcomes([stuck]), [CancelledError])
+
+
+class OverlapTests(RoundCase):
+    def buy(self, order, look=lambda records: None, **options):
+        def change(records):
+            look(records)
+            return {"n": add(records["n"]), order: "x"}
+
+        return self.kv.update_many(["n", order], change, **options)
+
+    @simulated
+    async def test_slow_functions_that_only_read_a_common_key_run_in_parallel(self):
+        def slow(records):
+            answer = Elsewhere()
+            self.sleep(0.5).addCallback(lambda _: answer.callback(({min(records): "x"},)))
+            return answer
+
+        began = self.now
+        await gatherResults([self.kv.update_many(["n", f"{n}"], slow) for n in range(16)])
+        self.assertLess(self.now - began, 1)
+
+    @simulated
+    async def test_functions_that_read_the_version(self):
+        seen = set()
+
+        def look(records):
+            seen.add((records["n"].version, int(records["n"].value)))
+
+        await gatherResults([self.buy(f"{n}", look) for n in range(16)])
+        self.assertEqual([value for _, value in sorted(seen)], [*range(16)])
+
+    @simulated
+    async def test_a_conflict_fails_only_the_calls_with_its_key(self):
+        calls = [self.buy(f"{n}") for n in range(8)]
+        calls.insert(4, self.buy("{n}raced", lambda _: self.kv.put("{n}raced", "")))
+        ended = await outcomes(calls)
+        self.assertIs(ended.pop(4), ConditionsFailed)
+        self.assertEqual(sorted(int(each["n"]) for each in ended), [*range(1, 9)])
+
+    @simulated
+    async def test_two_kinds_of_calls_alternate_and_still_share_commits(self):
+        held = await self.kv.lock("{n}lock").take()
+        self.entries.clear()
+        numbers = await gatherResults([self.count(held=each) for each in (None, held) * 32])
+        self.assertEqual((sorted(numbers), len(self.entries)), ([*range(1, 65)], 3))
 
 
 class VersionTests(RoundCase):
@@ -338,7 +392,7 @@ class ThreadTests(NodeCase):
         self.assertEqual((self.kv.get("n").value, len(numbers)), (b"32", 33))
 
     def test_nested(self):
-        self.patch(update_rounds, "PATIENCE_PART", 0.001)
+        self.patch(group_commit, "PATIENCE_PART", 0.001)
         has_nested = Event()
 
         def outer(record):

@@ -1,0 +1,1 @@
+"""The concurrency primitives, and the group commit through each of its users."""

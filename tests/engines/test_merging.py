@@ -10,11 +10,9 @@ from kvtwist.core.state.commands import Write
 from kvtwist.core.state.execution import execute
 from kvtwist.core.state.operations import Delete, Get, Increment, Put, Touch, VersionCondition
 from kvtwist.core.state.records import StateRecord
-from kvtwist.node.external.lines import Lines, QueuedWrite
 from kvtwist.node.external.merging import MergedWrites, room_wanted, with_revision
 from kvtwist.node.external.record_bytes import NEW, write_record
 from kvtwist.storage.external import Entry
-from kvtwist.storage.external.grouping import PARTS_MAX
 
 KEYS = (b"a", b"b", b"c")
 
@@ -83,35 +81,3 @@ def _without(answer, noted, write):
         getattr(result, "number", None) if each.key in changed else result
         for each, result in zip(write.operations, answer.results, strict=True)
     ]
-
-
-class LinesTests(SynchronousTestCase):
-    def test_random_rounds(self):
-        """Rounds share no key and keep the limit. Each write ends, in the order of its keys."""
-        for seed in range(12):
-            random, lines, running, arrived, ended = Random(seed), Lines(), [], [], []
-            keys = [b"%d" % number for number in range(random.choice((2, 6, 300)))]
-            while len(arrived) < 300 or running:
-                if len(arrived) < 300 and (not running or random.random() < 0.9):
-                    write = random_write(random, keys, session=random.randrange(300))
-                    arrived.append(QueuedWrite(write, False))
-                    lines.add(arrived[-1])
-                    asked = arrived[-1].keys[:1]
-                elif (writes := random.choice(running).writes) and random.random() < 0.7:
-                    ended.append(writes.pop(0))
-                    lines.remove(ended[-1])
-                    continue
-                else:
-                    _, asked = running.pop(random.randrange(len(running)))
-                    lines.release(asked)
-                for round_ in filter(None, map(lines.take, asked)):
-                    self.assertFalse({*round_.keys} & {k for each in running for k in each.keys})
-                    sessions = [each.write.session for each in round_.writes if each.write.session]
-                    parts = len(round_.keys) + len(sessions) + len({*sessions})
-                    self.assertLessEqual(parts, PARTS_MAX)
-                    running.append(round_)
-            for key in keys:
-                in_order = [
-                    [each for each in some if key in each.keys] for some in (arrived, ended)
-                ]
-                self.assertEqual(*in_order, seed)

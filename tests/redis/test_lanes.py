@@ -1,96 +1,14 @@
 """Jobs that share some of their keys. The work is counted in commits and log entries."""
 
 from collections import Counter
-from random import Random
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs
-from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.redis.commands.table import Call
-from kvtwist.redis.jobs import KEYS_MAX, Job
-from kvtwist.redis.lanes import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Lanes
 from kvtwist.redis.store import Store
 from tests.redis.replies import NULL_ARRAY
 from tests.redis.simulated import ProxyTestCase
-
-
-class Entry:
-    def __init__(self, keys, size_bytes=0):
-        keys = [str(key).encode() for key in keys]
-        self.job = Job([Call(None, [bytes(size_bytes)], keys, True)])
-
-
-class LanesTests(SynchronousTestCase):
-    def setUp(self):
-        self.lanes = Lanes()
-
-    def queue(self, *entries):
-        for entry in entries:
-            self.assertIsNone(self.lanes.begin(entry))
-            self.lanes.join(entry)
-        return [*entries]
-
-    def release(self, batch):
-        return [each.entries for each in self.lanes.release(batch)]
-
-    def test_a_job_in_two_lanes_waits_for_both_and_is_not_overtaken(self):
-        a, b = self.lanes.begin(Entry("a")), self.lanes.begin(Entry("b"))
-        waiting = self.queue(Entry("ab"), Entry("ax"), Entry("x"))
-        self.assertEqual(self.release(a), [])
-        waiting += self.queue(Entry("a"))
-        [batch] = self.release(b)
-        self.assertEqual((batch[:2], set(batch)), (waiting[:2], set(waiting)))
-
-    def test_jobs_without_a_common_key_run_apart(self):
-        first = self.lanes.begin(Entry("ab"))
-        a, b = self.queue(Entry("a"), Entry("b"))
-        self.assertEqual(self.release(first), [[a], [b]])
-        self.assertEqual(self.release(first), [])
-        self.queue(Entry("a"))
-
-    def test_one_that_leaves_makes_way(self):
-        self.lanes.begin(Entry("a"))
-        both, b = self.queue(Entry("ab"), Entry("b"))
-        self.assertEqual([each.entries for each in self.lanes.leave(both)], [[b]])
-
-    def test_limits(self):
-        half = BATCH_BYTES_MAX // 2
-        for entries, sizes in (
-            ([Entry(["k", n]) for n in range(BATCH_JOBS_MAX + 1)], [BATCH_JOBS_MAX, 1]),
-            ([Entry(["k", *range(n, KEYS_MAX, 3)]) for n in range(3)], [2, 1]),
-            ([Entry(["k", n], half * size) for n, size in enumerate((1, 1, 3, 1))], [2, 1, 1]),
-            ([Entry("k", half) for _ in range(3)], [3]),
-        ):
-            batch, found = self.lanes.begin(Entry("k")), []
-            self.queue(*entries)
-            while batches := self.lanes.release(batch):
-                [batch] = batches
-                found.append(len(batch.entries))
-            self.assertEqual(found, sizes)
-
-    def test_any_jobs_run_once_in_order_and_never_on_a_held_key(self):
-        random, running, entries, begun = Random(1), [], [], []
-
-        def start(batches):
-            running.extend(batches)
-            begun.extend(entry for batch in batches for entry in batch.entries)
-            keys = [key for batch in running for key in batch.keys]
-            self.assertEqual(len(keys), len(set(keys)))
-
-        while len(entries) < 1000 or running:
-            if len(entries) < 1000 and random.random() < 0.9:
-                entries.append(entry := Entry(random.sample(range(30), random.randint(1, 3))))
-                if batch := self.lanes.begin(entry):
-                    start([batch])
-                else:
-                    self.lanes.join(entry)
-            elif running:
-                start(self.lanes.release(running.pop(random.randrange(len(running)))))
-        for key in (b"%d" % number for number in range(30)):
-            ran, came = ([e for e in each if key in e.job.keys] for each in (begun, entries))
-            self.assertEqual(ran, came)
 
 
 class JobsTestCase(ProxyTestCase):

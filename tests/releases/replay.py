@@ -38,6 +38,7 @@ PARTS = {
 }
 """The most seconds that a test of each part may have in the release's ``slow.txt``."""
 REGROUPED = (
+    "client/updating",
     "client/watching",
     "node/replication/driving",
     "node/replication/log",
@@ -45,6 +46,18 @@ REGROUPED = (
     "node/replication/serving",
 )
 """The release had the modules of these folders one level higher, and its tests look inside them."""
+EDITS = {
+    "client/test_update_rounds.py": {
+        "Record, update_rounds": "Record, batches\nfrom kvtwist.concurrency import group_commit",
+        'update_rounds, "ROUND_': 'batches, "BATCH_',
+        'update_rounds, "PATIENCE': 'group_commit, "PATIENCE',
+        "_updates._lines": "_updates._batches",
+    },
+    "client/test_transactions.py": {"_updates._lines": "_updates._batches"},
+    "engines/test_merging.py": {"from kvtwist.node.external.lines import": "#"},
+    "redis/test_lanes.py": {"from kvtwist.redis.lanes import": "#"},
+}
+"""Replacements for private names in the release's tests, so that those of behaviour still run."""
 EXPECTED = Path(__file__).with_name("replay_failures.toml")
 WORKER = Path(__file__).with_name("replay_worker.py")
 
@@ -66,6 +79,12 @@ def alias_moved_modules(package: Path) -> None:
             (file.parent.parent / file.name).write_text(text)
 
 
+def edit_private_names(tests: Path) -> None:
+    for name, replacements in EDITS.items():
+        for old, new in replacements.items():
+            (tests / name).write_text((tests / name).read_text().replace(old, new))
+
+
 def replay(commit: str, parts: Mapping[str, float]) -> dict[str, str]:
     """The traceback of each test that has run; empty if it has passed."""
     with tempfile.TemporaryDirectory(prefix="kvtwist-replay-") as name:
@@ -75,6 +94,7 @@ def replay(commit: str, parts: Mapping[str, float]) -> dict[str, str]:
             shutil.rmtree(directory / package)
             shutil.copytree(REPOSITORY / package, directory / package)
         alias_moved_modules(directory / "kvtwist")
+        edit_private_names(directory / "tests")
         entries = tomllib.loads(EXPECTED.read_text()).get("failure", ())
         hanging = [test for each in entries if each.get("hangs") for test in each["tests"]]
         results = directory / "results.json"

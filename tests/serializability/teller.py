@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
-from kvtwist.client.pending_records import PendingRecord
+from kvtwist.client.updating.pending_records import PendingRecord
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
@@ -54,7 +54,7 @@ Seen = Mapping[bytes, Record | None]
 
 class Teller:
     """:param timed: gets the Deferred of each call that must end by the client's timeout.
-    :param actions: only these of `ACTIONS`, if there are any.
+    :param actions: only these, if there are any. They may be methods that `ACTIONS` lacks.
     :param document_bytes: by default, too long for a node's history of changes.
     """
 
@@ -73,7 +73,7 @@ class Teller:
         self._banks = banks
         self._random = random
         self._timed = timed
-        self._actions = {name: ACTIONS[name] for name in actions or ACTIONS}
+        self._actions = {name: ACTIONS.get(name, 2) for name in actions or ACTIONS}
         self._document_bytes = document_bytes
         self._values = 0
 
@@ -178,6 +178,10 @@ class Teller:
                 self._count("update_many", lock, "shared")
             outcome = "done"
         self._count("update_many", lock, outcome)
+
+    async def _overlapping_updates(self, bank: Bank) -> None:
+        """Calls of one client with different keys, which queue and share commits."""
+        await together(*(self._update_many(bank) for _ in range(6)))
 
     async def _hold(self, bank: Bank) -> None:
         """Writes with ``held=`` share the lock just as it expires, is renewed or is taken away."""

@@ -1,6 +1,8 @@
 """Histories in which concurrent calls of ``update_many`` share their commits."""
 
-from kvtwist.client import updates
+from functools import partial
+
+from kvtwist.client.updating import updates
 from kvtwist.testing.garbage import uncollected
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together
@@ -19,9 +21,11 @@ class HotKeyTeller(Teller):
 
 
 class HotKeyRun(Run):
+    new_teller = HotKeyTeller
+
     def _teller(self, seconds, *numbers):
         client = self.client(*numbers, timeout_seconds=seconds)
-        return HotKeyTeller(f"via {numbers}", client, self.banks, self._random)
+        return self.new_teller(f"via {numbers}", client, self.banks, self._random)
 
 
 class SharedCommitTests(HistoryCase):
@@ -33,6 +37,11 @@ class SharedCommitTests(HistoryCase):
         return run.banks
 
     def test_seeds(self):
+        self.assert_serializable(2, {"update_many: done": 100, "update_many: shared": 20})
+
+    def test_overlapping_keys(self):
+        teller = partial(Teller, actions=["overlapping_updates"])
+        self.patch(HotKeyRun, "new_teller", staticmethod(teller))
         self.assert_serializable(2, {"update_many: done": 100, "update_many: shared": 20})
 
     def test_a_lost_update_is_found(self):

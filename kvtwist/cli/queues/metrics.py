@@ -7,11 +7,11 @@ from math import inf
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 from twisted.web import http
 
 from kvtwist.cli.show import Printer, field_of
 from kvtwist.client import Client
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.core.address import Address
 from kvtwist.core.status.metrics import GAUGE, Labels, Metric, gauge
 from kvtwist.core.text import printable
@@ -85,10 +85,9 @@ class Exporter:
         self._printer = printer
         self._prefix = prefix
         self._count_max = count_max
-        self._scrapes: list[Deferred[Reply]] = []
+        self._collecting: SingleFlight[Reply] = SingleFlight()
         self._queues: list[CappedStats] | None = None
         self._began_seconds = 0.0
-        self._is_collecting = False
         self._has_failed = False
 
     def listen(self, reactor: Any, address: Address, check_host: bool) -> None:
@@ -98,13 +97,9 @@ class Exporter:
         HttpPort(reactor, address, for_all, for_this_machine).listen("--listen")
 
     def scrape(self) -> Deferred[Reply]:
-        scrape: Deferred[Reply] = Deferred(lambda cancelled: self._scrapes.remove(cancelled))
-        self._scrapes.append(scrape)
+        scrape = self._collecting.run(None, self._collect)
         if (previous := self._queues) is not None:
             scrape.addTimeout(WAIT_SECONDS, self._context.reactor, lambda *_: self._reply(previous))
-        if not self._is_collecting:
-            self._is_collecting = True
-            Deferred.fromCoroutine(self._collect()).addBoth(self._answer)
         return scrape
 
     async def _collect(self) -> Reply:
@@ -124,8 +119,3 @@ class Exporter:
 
     def _reply(self, queues: Sequence[CappedStats]) -> Reply:
         return metrics_reply(queue_metrics(queues, self._context.seconds() - self._began_seconds))
-
-    def _answer(self, result: Reply | Failure) -> None:
-        scrapes, self._scrapes, self._is_collecting = self._scrapes, [], False
-        for each in scrapes:
-            each.callback(result)  # of a failure, its errback

@@ -34,7 +34,7 @@ from kvtwist.api.records import Change, Item
 from kvtwist.client.scan import Scan
 from kvtwist.client.sending.links import Links, abandon, log_if_bug
 from kvtwist.client.snapshots.copy import RangeCopy
-from kvtwist.client.user_functions import result_of_call
+from kvtwist.client.updating.user_functions import result_of_call
 from kvtwist.client.watching.watch import Watch
 from kvtwist.core.state.scan import SNAPSHOT_BYTES_MAX
 from kvtwist.core.text import quoted

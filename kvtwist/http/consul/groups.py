@@ -1,4 +1,4 @@
-"""Requests on the same subject share their work, so a hot key gets faster with load.
+"""Reads of the same subject share their work, so a hot key gets faster with load.
 
 One group of each subject runs at a time. A request that arrives meanwhile joins the next one, which
 begins after it: so it is still linearizable.
@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.errors import KeyLocked, OutcomeUnknown, Unavailable
+from kvtwist.errors import KeyLocked, Unavailable
 from kvtwist.http.consul.turns import Turns
 
 STALL_SECONDS: Final = 30.0
@@ -27,9 +27,7 @@ _Result = TypeVar("_Result")
 class _Member(Generic[_Job]):
     job: _Job
     answer: Deferred[Any]
-    writes: bool
     is_last: bool
-    has_begun: bool = False
     timer: Any = None
 
 
@@ -58,14 +56,12 @@ class Groups(Generic[_Job, _Result]):
         """Whether a group of *subject* runs or waits."""
         return subject in self._waiting
 
-    def run(
-        self, subject: Hashable, job: _Job, writes: bool = False, is_last: bool = False
-    ) -> Deferred[_Result]:
+    def run(self, subject: Hashable, job: _Job, is_last: bool = False) -> Deferred[_Result]:
         """A job that is cancelled before its turn is left out.
 
         :param is_last: whether it gives way to other jobs.
         """
-        member, is_first = _Member(job, Deferred(), writes, is_last), subject not in self._waiting
+        member, is_first = _Member(job, Deferred(), is_last), subject not in self._waiting
         self._waiting.setdefault(subject, []).append(member)
         if not is_first or (self._turns and not self._turns.free):
             arrived_at = self._reactor.seconds()
@@ -96,10 +92,11 @@ class Groups(Generic[_Job, _Result]):
             self._give_up(member)
 
     def _give_up(self, member: _Member[_Job]) -> None:
-        error = OutcomeUnknown if member.writes and member.has_begun else Unavailable
         why = "the cluster has no quorum, or is too busy"
         if not member.answer.called:
-            member.answer.errback(error(f"no answer within {self._timeout_seconds:g} s: {why}"))
+            member.answer.errback(
+                Unavailable(f"no answer within {self._timeout_seconds:g} s: {why}")
+            )
 
     async def _serve(self, subject: Hashable) -> None:
         waiting, turns = self._waiting[subject], self._turns
@@ -116,8 +113,6 @@ class Groups(Generic[_Job, _Result]):
         waiting.clear()
         if not group:
             return
-        for each in group:
-            each.has_begun = True
         is_outage = False
         try:
             results = await self._work([each.job for each in group])

@@ -9,6 +9,8 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
 
+from kvtwist.concurrency.drain import Drain
+
 LAST_EVERY: Final = 7
 """Those that come last get one of so many turns. It is odd, so that it takes from both ends."""
 
@@ -21,11 +23,11 @@ class Turns:
         self._first: deque[Deferred[None]] = deque()
         self._last: OrderedDict[Hashable, Deferred[None]] = OrderedDict()
         self._given = 0
-        self._is_giving = False
+        self._returned: Drain[None] = Drain(self._pass_on)
 
     def take(self, name: Hashable, is_last: bool) -> Deferred[None]:
         """:param name: no other waiter has it."""
-        if self.free and not self._is_giving:
+        if self.free:
             self.free -= 1
             return succeed(None)
         turn: Deferred[None] = Deferred()
@@ -40,15 +42,13 @@ class Turns:
             self._first.append(self._last.pop(name))
 
     def give_back(self) -> None:
-        """In a loop, because a turn may end at once."""
-        self.free += 1
-        if self._is_giving:
-            return
-        self._is_giving = True
-        while self.free and (self._first or self._last):
-            self.free -= 1
+        self._returned.extend([None])  # a turn may end at once
+
+    def _pass_on(self, _: None) -> None:
+        if self._first or self._last:
             self._next().callback(None)
-        self._is_giving = False
+        else:
+            self.free += 1
 
     def _next(self) -> Deferred[None]:
         self._given += 1

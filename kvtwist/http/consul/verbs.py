@@ -92,13 +92,13 @@ class View:
     kept: set[bytes] = field(default_factory=set)
     sessions: set[str] = field(default_factory=set)
 
-    def run(self, operations: Sequence[Operation]) -> Outcome:
-        """All of them, or none."""
+    def run(self, operations: Sequence[Operation], keys: Collection[bytes]) -> Outcome:
+        """All of them, or none. Their trees have only *keys*, and not those of other requests."""
         before = self.entries.copy(), self.changed.copy(), self.kept.copy()
         outcome = Outcome([], [])
         for number, each in enumerate(operations):
             try:
-                outcome.results.extend([(each.verb, entry) for entry in self._apply(each)])
+                outcome.results.extend([(each.verb, entry) for entry in self._apply(each, keys)])
             except _Unmet as error:
                 outcome.errors.append((number, str(error)))
         if outcome.errors:
@@ -107,10 +107,10 @@ class View:
             self.sessions.update([each.session for each in operations if each.session])
         return outcome
 
-    def _apply(self, operation: Operation) -> Iterable[Entry]:
+    def _apply(self, operation: Operation, keys: Collection[bytes]) -> Iterable[Entry]:
         verb, key = operation[:2]
         if verb in ON_TREES:
-            tree = sorted(each for each in self.entries if each.startswith(key))
+            tree = sorted(each for each in keys if each.startswith(key))
             return filter(None, map(self.entries.get if verb in READING else self._delete, tree))
         entry = self.entries[key]
         _check(operation, entry)

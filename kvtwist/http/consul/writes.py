@@ -12,18 +12,24 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
 
 from kvtwist.client import Condition, Delete, DeleteRecord, Put, Record, Touch
+from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
-from kvtwist.errors import ConditionsFailed, DiskFull, NotDone, OutcomeUnknown, Refused, TooLarge
-from kvtwist.http.consul.groups import Groups
+from kvtwist.errors import (
+    ConditionsFailed,
+    NotDone,
+    OutcomeUnknown,
+    TooLarge,
+    Unavailable,
+)
 from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
 from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
@@ -37,40 +43,54 @@ from kvtwist.http.consul.verbs import (
     Outcome,
     View,
 )
+from kvtwist.wire.connection.timeouts import Timeouts
 
 BATCH_KEYS_MAX: Final = 32
+SHARED_KEYS_MAX: Final = 60
+"""Of requests that share a commit. With their sidecars, they fit into a transaction of etcd."""
 PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.1
 CONTENDED: Final = "the time is up: the cluster is slow, or others keep changing these keys"
 
 
-class _Job(NamedTuple):
-    keys: tuple[bytes, ...]
-    operations: Sequence[Operation]
-    needs_indexes: bool = False
+class _Job(Call):
+    """It queues for the keys that it writes. If it also did for a lock that it only checks, all
+    writes under that lock would be one serial stream."""
+
+    late_text = "no answer within {:g} s: the cluster has no quorum, or is too busy"
+
+    def __init__(
+        self, store: Store, keys: tuple[bytes, ...], operations: Sequence[Operation], is_txn: bool
+    ) -> None:
+        super().__init__(keys, store.seconds(), store.settings.timeout_seconds)
+        self.operations, self.keys = operations, keys
+        self.kind = self.needs_indexes = is_txn
+        if is_txn:
+            written = {each.key for each in operations if each.verb in WRITING}
+            trees = tuple([each.key for each in operations if each.verb == "delete-tree"])
+            own = [key for key in keys if key in written or key.startswith(trees)]
+            self.keys = [(keys, bool(written)), *own]  # the first is for requests with equal keys
 
 
 class Writes:
-    """Concurrent requests on the same keys share a commit."""
+    """Concurrent requests that write a common key share a commit, and equal reads share a read."""
 
     def __init__(self, store: Store, sessions: Sessions) -> None:
         self._store = store
         self._sessions = sessions
-        self._groups: Groups[_Job, Outcome] = Groups(
-            store.reactor, self._run_group, store.settings.timeout_seconds
-        )
+        timer = Timeouts(store.reactor)
+        self._commits = GroupCommit(timer, self._run, self._probe, SHARED_KEYS_MAX)
 
     def one(self, operation: Operation) -> Deferred[Outcome]:
-        keys = (operation.key,)
-        return self._groups.run(keys, _Job(keys, (operation,)), writes=True)
+        return self._commits.run(_Job(self._store, (operation.key,), (operation,), False))
 
     async def transaction(self, operations: Sequence[Operation]) -> Outcome:
         writes, deadline = any(each.verb in WRITING for each in operations), self._store.deadline()
         keys = await self._keys_of(operations)
         while True:
-            job = _Job(keys, operations, needs_indexes=True)
-            outcome = await self._groups.run((keys, writes), job, writes)
-            if writes or {*job.keys}.issuperset(keys := await self._keys_of(operations)):
+            job = _Job(self._store, keys, operations, True)
+            outcome: Outcome = await self._commits.run(job)
+            if writes or {*job.all_keys}.issuperset(keys := await self._keys_of(operations)):
                 return outcome
             self._store.check_time(deadline, CONTENDED)
 
@@ -92,7 +112,7 @@ class Writes:
             while keys := tuple(await keys_from(self._store, prefix, start, limit)):
                 await record.begin()
                 try:
-                    await self._groups.run(keys, _Job(keys, operations), writes=True)
+                    await self._commits.run(_Job(self._store, keys, operations, False))
                 except TooLarge:
                     if not (limit := len(keys) // 2):
                         raise
@@ -109,41 +129,34 @@ class Writes:
             ) from error
         await record.end(deleted)
 
-    async def _run_group(self, jobs: list[_Job]) -> Sequence[Outcome | Failure]:
-        deadline = self._store.deadline()
-        try:
-            return await self._run(jobs, deadline)
-        except (Refused, DiskFull):
-            if len(jobs) == 1:
-                raise
-        results: list[Outcome | Failure] = []
-        for job in jobs:  # one can cause these errors, and the others may succeed
-            try:
-                results += await self._run([job], deadline)
-            except Exception:
-                results.append(Failure())
-        return results
+    async def _probe(self, job: _Job) -> None:
+        await self._store.get_each(job.all_keys, job.deadline)
 
-    async def _run(self, jobs: list[_Job], deadline: float) -> list[Outcome]:
+    async def _run(self, batch: Batch[_Job]) -> None:
+        store, batch.deadline = self._store, self._store.deadline()
         for attempt in count():
             try:
-                return await self._attempt(jobs, not attempt, deadline)
-            except ConditionsFailed:
+                batch.end(await self._attempt(batch, not attempt))
+                return
+            except ConditionsFailed as conflict:
                 if attempt:
+                    key = conflict.failures[0][0]
+                    if len({key in each.all_keys for each in batch.calls}) > 1:
+                        raise Unavailable(CONTENDED) from None  # the others go on without them
                     seconds = backoff(attempt, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
-                    await deferLater(self._store.reactor, self._store.random() * seconds)
-                self._store.check_time(deadline, CONTENDED)
-        raise AssertionError("unreachable: counting never ends")
+                    await deferLater(store.reactor, store.random() * seconds)
+                store.check_time(batch.deadline, CONTENDED)
 
-    async def _attempt(self, jobs: list[_Job], is_first: bool, deadline: float) -> list[Outcome]:
-        store, layout, keys = self._store, self._store.layout, jobs[0].keys
+    async def _attempt(self, batch: Batch[_Job], is_first: bool) -> list[Outcome]:
+        store, layout, jobs, deadline = self._store, self._store.layout, batch.calls, batch.deadline
+        keys = sorted({key for job in jobs for key in job.all_keys})
         operations = [each for job in jobs for each in job.operations]
         looking = [each for each in operations if each.verb not in BLIND]
         locks = [each for each in looking if each.verb == "lock"]
         delays = {each.key: layout.delay(each.key) for each in locks}
         before = self._assumed(keys, operations) if is_first else None
         if before is None:
-            before = await store.read(keys, deadline, [*delays.values()])
+            before = await batch.read(store.read(keys, deadline, [*delays.values()]))
         view = View(
             before.entries.copy(),
             await self._sessions.behaviors([each.session for each in locks], deadline),
@@ -151,7 +164,7 @@ class Writes:
             {key for key, each in before.records.items() if each and each.ttl_seconds is not None},
             store.settings.always_write,
         )
-        outcomes = [view.run(job.operations) for job in jobs]
+        outcomes = [view.run(job.operations, job.all_keys) for job in jobs]
         for each in outcomes if looking else ():
             _check_size(each, store.settings.listing_bytes_max)
         if not view.changed:
@@ -163,7 +176,7 @@ class Writes:
             view.sessions.update(filter(None, holders))
         when += [Condition(layout.session(each), None) for each in sorted(view.sessions)]
         store.check_time(deadline, CONTENDED)
-        versions = await self._commit(before, view, when, deadline)
+        versions = await batch.send(partial(self._commit, before, view, when))
         for key in view.changed:
             new = view.entries[key] if versions else None
             store.note(key, new and Entry(*new[:3], 2 * versions[key]))

@@ -13,7 +13,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, DeferredList, TimeoutError
 from twisted.python.failure import Failure
 
-from kvtwist.concurrency.single_flight import SingleFlight
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown
 from kvtwist.node.external.record_bytes import is_expired
 from kvtwist.storage.external import Entry, Transaction

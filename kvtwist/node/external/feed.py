@@ -23,7 +23,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.concurrency.semaphore import Semaphore
-from kvtwist.concurrency.single_flight import SingleFlight
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.core.state.changes import (
     CHANGE_BYTES,
     CHECKPOINT_STEPS,

@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvtwist.concurrency.single_flight import SingleFlight
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.storage.external import NO_LEASE, CountLeased
 from kvtwist.storage.external.grouping import GroupedEngine
 

@@ -1,14 +1,13 @@
-"""Carries out writes in an external engine, in the rounds of `kvtwist.node.external.lines`.
+"""Carries out writes in an external engine, in the batches of `kvtwist.core.key_queues`.
 
-A round reads the records that it needs, and computes the new ones with the same function as the
+A batch reads the records that it needs, and computes the new ones with the same function as the
 state machine. It commits them if none has changed meanwhile, together with the answers for their
-sessions. Otherwise its writes wait for the next round, up to their deadlines.
+sessions. Otherwise its writes wait for the next batch, up to their deadlines.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -18,7 +17,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from kvtwist.concurrency.drain import Drain
 from kvtwist.core.backoff import backoff
+from kvtwist.core.key_queues import KeyQueues
 from kvtwist.core.state.answers import (
     Answer,
     BeyondWindow,
@@ -37,8 +38,8 @@ from kvtwist.errors import KvtwistError, OutcomeUnknown, Refused
 from kvtwist.node.external.claims import Claims
 from kvtwist.node.external.expiry import ExpiredEntries
 from kvtwist.node.external.leases import RecordLeases
-from kvtwist.node.external.lines import Lines, QueuedWrite, Round
 from kvtwist.node.external.merging import MergedWrites, overwritten_puts, room_wanted, with_revision
+from kvtwist.node.external.queued_write import QueuedWrite
 from kvtwist.node.external.record_bytes import NEW, is_expired, stored_record, write_record
 from kvtwist.node.external.sessions import ExternalSessions, known_answer, remember, session_keys
 from kvtwist.node.partitions.memory import GENERATION
@@ -52,14 +53,14 @@ from kvtwist.storage.external import (
     NewEntry,
     Transaction,
 )
-from kvtwist.storage.external.grouping import GroupedEngine, IsLate, TooLate, never
+from kvtwist.storage.external.grouping import PARTS_MAX, GroupedEngine, IsLate, TooLate, never
 
 PAUSE_SECONDS: Final = 0.002
 """The longest pause after the first conflict. It doubles up to `PAUSE_SECONDS_MAX`, which is short
-because the rivals are few: one round at each gateway."""
+because the rivals are few: one batch at each gateway."""
 PAUSE_SECONDS_MAX: Final = 0.01
 CROWD: Final = 8
-"""A round with so many writes claims its keys if they have rivals."""
+"""A batch with so many writes claims its keys if they have rivals."""
 CONFLICTS_MAX: Final = 2
 """After so many, a smaller one does, too."""
 
@@ -90,10 +91,9 @@ class ExternalWrites:
         self._random = random
         self._leases = RecordLeases(engine, engine.count_leased)
         self._claims = Claims(reactor, engine, now_ms, random())
-        self._lines = Lines()
+        self._queues: KeyQueues[QueuedWrite] = KeyQueues(PARTS_MAX)
         self._by_seq: dict[tuple[int, int], QueuedWrite] = {}
-        self._unasked: deque[bytes] = deque()  # keys at which a round may begin
-        self._is_starting = False
+        self._start_at = Drain(self._take).extend
 
     def write(self, command: Write | SinglePut, is_late: IsLate = never) -> Deferred[Answer]:
         """Carry out *command*, at most once if it is in a session."""
@@ -103,53 +103,49 @@ class ExternalWrites:
         if session != NO_SESSION and seq >= command.lowest_unanswered + ANSWERS_MAX:
             return succeed(BeyondWindow(seq, command.lowest_unanswered))
         answer: Deferred[Answer] = Deferred()
-        queued = self._by_seq.get((session, seq))
-        if queued is None:
-            queued = QueuedWrite(_as_write(command), self._sessions.is_retry(command))
-            self._lines.add(queued)
-            if session != NO_SESSION:
-                self._by_seq[session, seq] = queued
+        if (queued := self._by_seq.get((session, seq))) is not None:
+            queued.requests.append((answer, is_late))
+            return answer
+        queued = QueuedWrite(_as_write(command), self._sessions.is_retry(command))
         queued.requests.append((answer, is_late))
-        self._start(queued.keys[:1])
+        if session != NO_SESSION:
+            self._by_seq[session, seq] = queued
+        if self._queues.begin(queued):
+            self._start([queued], queued.keys)
+        else:
+            self._queues.add(queued)
         return answer
 
-    def _start(self, keys: Iterable[bytes]) -> None:
-        """A round may end at once. The running loop then goes on: no recursion."""
-        self._unasked.extend(keys)
-        if self._is_starting:
-            return
-        self._is_starting = True
-        try:
-            while self._unasked:
-                if (round_ := self._lines.take(self._unasked.popleft())) is not None:
-                    running = Deferred.fromCoroutine(self._run(round_))
-                    running.addBoth(self._ended, round_)
-        finally:
-            self._is_starting = False
+    def _take(self, key: bytes) -> None:
+        if taken := self._queues.take(key):
+            self._start(*taken)
 
-    def _ended(self, failure: Failure | None, round_: Round) -> None:
+    def _start(self, writes: list[QueuedWrite], keys: list[Any]) -> None:
+        Deferred.fromCoroutine(self._run(writes, keys)).addBoth(self._ended, writes, keys)
+
+    def _ended(self, failure: Failure | None, writes: list[QueuedWrite], keys: list[bytes]) -> None:
         if failure is not None and failure.check(TooLate):
-            self._in_time(round_.writes)
+            self._in_time(writes)
         elif failure is not None:
-            self._fail([each for each in round_.writes if each.requests], failure)
-        self._lines.release(round_.keys)
-        self._start(round_.keys)
+            self._fail([each for each in writes if each.requests], failure)
+        self._queues.put_back([each for each in writes if each.requests])
+        if self._queues.release(keys):
+            self._start_at(keys)
 
     def _fail(self, writes: Sequence[QueuedWrite], failure: Failure) -> None:
-        """One write of many may be the reason, or their number. So smaller rounds try again."""
+        """One write of many may be the reason, or their number. So smaller batches try again."""
         is_lease = bool(failure.check(LeaseEnded))
         if is_lease:
             self._leases.forget()
         for each in writes:
             if len(writes) > 1 and (is_lease or failure.check(Refused)):
-                each.company_max = (len(writes) + 1) // 2
+                each.halve(len(writes))
             elif is_lease and not each.has_lost_lease:  # of a record, or a session that is gone
                 each.has_lost_lease = each.is_doubtful = True
             else:
                 self._end(each, failure)
 
     def _end(self, queued: QueuedWrite, result: Answer | Failure) -> None:
-        self._lines.remove(queued)
         self._by_seq.pop((queued.write.session, queued.write.seq), None)
         requests, queued.requests = queued.requests, []
         for answer, _ in requests:
@@ -162,10 +158,9 @@ class ExternalWrites:
                 self._end(each, Failure(TooLate(self._engine.name)))
         return [each for each in writes if each.requests]
 
-    # -- one round --------------------------------------------------------------------------------
+    # -- one batch --------------------------------------------------------------------------------
 
-    async def _run(self, round_: Round) -> None:
-        writes, keys = round_
+    async def _run(self, writes: list[QueuedWrite], keys: list[bytes]) -> None:
         has_rivals = self._claims.has_rivals(keys)
         is_few = len(writes) < (CROWD if has_rivals else CROWD // 2)
         if is_few and all(_is_blind(each.write) for each in writes):
@@ -267,7 +262,7 @@ class ExternalWrites:
             for key, record in merged.changes.items():
                 transaction.changes[DATA + key] = record and await self._new_entry(record, now_ms)
             revision = await self._send(transaction, partial(_is_one_late, writes), is_contended)
-        except OutcomeUnknown as error:  # not of the writes that were left for the next round
+        except OutcomeUnknown as error:  # not of the writes that were left for the next batch
             for each in writes:
                 self._end(each, Failure(error))
             return True

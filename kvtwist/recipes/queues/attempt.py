@@ -11,8 +11,9 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Put
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import KvtwistError, LockLost
-from kvtwist.recipes.acquisition import shielded, unheard
+from kvtwist.recipes.acquisition import unheard
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.failures import error_text, event_of, traceback_text

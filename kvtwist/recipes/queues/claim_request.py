@@ -9,8 +9,8 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvtwist.api.operations import Condition, Delete, Get, Put
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import KvtwistError, OutcomeUnknown, TooLarge, Unavailable
-from kvtwist.recipes.acquisition import shielded
 from kvtwist.recipes.queues.attempt import IS_DONE, STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.layout import CLAIM, JOB, id_of

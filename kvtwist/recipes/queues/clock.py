@@ -10,10 +10,9 @@ measure that no wall clock affects, the TTL of its empty claim: see `is_delayed`
 from __future__ import annotations
 
 from math import inf
-from typing import Any, Final
+from typing import Final
 
-from twisted.internet.defer import Deferred
-
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import Unavailable
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
@@ -58,7 +57,7 @@ class ClusterClock:
         self._read_seconds = -inf
         self._offset_seconds = 0.0
         self._stamp_us = 0
-        self._waiting: list[Deferred[None]] = []
+        self._reading: SingleFlight[None] = SingleFlight()
 
     async def read(self, context: Context, key: bytes, age_seconds: float = AGE_SECONDS) -> None:
         """Ask the nodes of *key*, unless the last reading is young enough. Callers return in order.
@@ -72,11 +71,9 @@ class ClusterClock:
 
         if context.seconds() - self._read_seconds <= age_seconds:
             return
-        waiting: Deferred[None] = Deferred()
-        self._waiting.append(waiting)
-        if len(self._waiting) == 1:
-            Deferred.fromCoroutine(self._read(context, key)).addBoth(self._tell)
-        else:
+        has_begun = bool(self._reading)
+        waiting = self._reading.run(None, lambda: self._read(context, key))
+        if has_begun:
             waiting.addTimeout(context.timeout_seconds, context.reactor, late)
         await waiting
 
@@ -115,12 +112,6 @@ class ClusterClock:
         self._offset_seconds = _probable(own, low, high) - self._read_seconds
         if self._stamp_us > (high + AGE_SECONDS) * 1e6:  # a clock was wrong
             self._stamp_us = 0
-
-    def _tell(self, result: Any) -> None:
-        waiting, self._waiting = self._waiting, []
-        for each in waiting:
-            if not each.called:
-                each.callback(result)  # of a failure, its errback
 
 
 def _probable(own: float, low: float, high: float) -> float:

@@ -18,9 +18,9 @@ from math import inf
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as TimedOut
 
+from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.notes import Note
@@ -51,7 +51,7 @@ class RunningJobs:
         self._jobs: dict[RunningJob, None] = {}
         self._suspect: RunningJob | None = None
         self._isolated_until_seconds = -inf
-        self._waiting: list[Deferred[None]] = []
+        self._waiting: Waiters[None] = Waiters()
 
     @contextmanager
     def seeking(self) -> Generator[None]:
@@ -93,7 +93,7 @@ class RunningJobs:
             if len(self._jobs) == 1:
                 await job.set_alone(True)
             self._isolated_until_seconds = context.seconds() + seconds
-            self._changed()
+            self._waiting.wake(None)
         if len(self._jobs) > 1:
             for each in [each for each in self._jobs if each.note.is_alone]:
                 await each.set_alone(False)
@@ -102,17 +102,11 @@ class RunningJobs:
         self._jobs.pop(job, None)
         if self._suspect is not None:
             self._suspect = None if job is self._suspect else self._suspect
-            context.reactor.callLater(0, self._changed)  # the garbage collector may be the caller
-
-    def _changed(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for each in waiting:
-            if not each.called:
-                each.callback(None)
+            # The garbage collector may be the caller.
+            context.reactor.callLater(0, self._waiting.wake, None)
 
     async def _change(self, context: Context, end_seconds: float) -> None:
-        waiting: Deferred[None] = Deferred()
-        self._waiting = [each for each in self._waiting if not each.called] + [waiting]
+        waiting = self._waiting.wait()
         if end_seconds < inf:
             waiting.addTimeout(max(0.0, end_seconds - context.seconds()), context.reactor)
         with suppress(TimedOut):

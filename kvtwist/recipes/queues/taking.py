@@ -10,13 +10,14 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.api.operations import Condition
+from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import (
     ConditionsFailed,
     KvtwistError,
     LockLost,
     QueueEmpty,
 )
-from kvtwist.recipes.acquisition import Acquisition, shielded, unheard, unique_name
+from kvtwist.recipes.acquisition import Acquisition, unheard, unique_name
 from kvtwist.recipes.queues.attempt import STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.recipes.queues.claim_request import ClaimRequest
 from kvtwist.recipes.queues.failures import is_exit

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from kvtwist.api.operations import Duration, checked_seconds
+from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, QueueEmpty, Refused
 from kvtwist.recipes.arguments import checked_count, checked_lease
@@ -80,7 +81,7 @@ class Worker:
         self._stops = 0
         self._idle: dict[Deferred[Any], None] = {}
         self._busy: dict[Deferred[Any], None] = {}
-        self._sleeping: list[Deferred[None]] = []
+        self._sleeping: Waiters[None] = Waiters()
         self._seeking = self._handling = self._started = self._left_running = 0
         self._is_cut_off = False
         self._grace: Any = None
@@ -154,8 +155,7 @@ class Worker:
                 return attempt
             may_be_empty = not self._seeking
             if self._seeking:
-                self._sleeping.append(Deferred())
-                await self._sleeping[-1]
+                await self._sleeping.wait()
             elif is_last and started == self._started and await self._is_empty():
                 return None
 
@@ -200,9 +200,7 @@ class Worker:
             return None
         self._handling += 1
         self._started += 1
-        sleeping, self._sleeping = self._sleeping, []
-        for each in sleeping:
-            each.callback(None)
+        self._sleeping.wake(None)
         try:
             ending, returned = await self._run(attempt)
             if ending.event is Event.RETURN:

@@ -37,6 +37,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.address import Address
 from kvtwist.core.backoff import backoff
 from kvtwist.endpoint import Dialer, endpoint, is_name
@@ -149,7 +150,7 @@ class Link:
         self._ticker = ticker or SharedTicker(reactor, times.ping_interval_seconds, write_batch)
         self._failures = 0
         self._random = random
-        self._waiting_for_attempt: list[Deferred[None]] = []
+        self._waiting_for_attempt: Waiters[None] = Waiters()
         self._listeners: list[Callable[[Link], None]] = []
         self._dialer = Dialer(reactor)
         there = (make_endpoint or self._direct_endpoint)(self._dialer)
@@ -194,7 +195,7 @@ class Link:
         """Close the connection for good. Fires when it is closed."""
         self.connection, self.is_resolving = None, False
         self.silence.watch(None)
-        self._attempt_ended()
+        self._waiting_for_attempt.wake(None)
         if not self._service.running:
             return succeed(None)
         if self._endpoint.is_in_connect:  # `ClientService` is not reentrant
@@ -226,8 +227,7 @@ class Link:
 
     def when_attempt_ended(self, timeout_seconds: float) -> Deferred[None]:
         """Fires when the running or the next attempt has ended, or after *timeout_seconds*."""
-        waiting: Deferred[None] = Deferred()
-        self._waiting_for_attempt.append(waiting)
+        waiting = self._waiting_for_attempt.wait()
         return waiting.addTimeout(timeout_seconds, self._reactor).addErrback(_timed_out)
 
     def call(
@@ -383,13 +383,7 @@ class Link:
         self.is_first_attempt = False
         for notify in self._listeners:
             notify(self)
-        self._attempt_ended()
-
-    def _attempt_ended(self) -> None:
-        waiting, self._waiting_for_attempt = self._waiting_for_attempt, []
-        for waiter in waiting:
-            if not waiter.called:  # by its timeout
-                waiter.callback(None)
+        self._waiting_for_attempt.wake(None)
 
 
 class _PingCall(Call):

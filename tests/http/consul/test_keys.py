@@ -86,10 +86,28 @@ class KeyTests(ProxyCase):
         self.assertIn("deleted 8 keys with the prefix 'k'", " ".join(map(formatEvent, logs)))
 
     @simulated
+    async def test_a_tree_does_not_get_the_keys_of_another_request_in_its_commit(self):
+        self.before_next(writes.Writes, "_commit", lambda: self.sleep(0.3))
+        requests = op("set", "a"), op("set", "tree/new"), op("get-tree", "tree/")
+        sent = [self.a.txn(op("set", "hot", f"{n}"), each) for n, each in enumerate(requests)]
+        self.assertEqual([len((await each).json["Results"]) for each in sent], [2, 2, 1])
+
+    @simulated
+    async def test_writes_do_not_queue_for_a_lock_that_they_only_check(self):
+        name = await self.a.session()
+        await self.a.put(f"lock?acquire={name}")
+        self.before_next(writes.Writes, "_commit", lambda: self.sleep(0.5))
+        check = op("check-session", "lock", Session=name)
+        slow, fast = (self.a.txn(check, op("set", key)) for key in "ab")
+        self.assertEqual((await fast).status, 200)
+        self.assertNoResult(slow)
+        await slow
+
+    @simulated
     async def test_outage(self):
         """Requests that wait for others have no more time than those."""
         self.a = Proxy(self.kv, read_timeout_seconds=3)
-        await self.a.put("k")
+        await self.a.put("k", "old")
         self.enterContext(self.cut_off(self.kv))
         sent = [self.a.send(method, "kv/k") for method in ("PUT", "PUT", "GET", "GET")]
         sent += self.a.get("?recurse"), self.a.send("GET", "status/leader")

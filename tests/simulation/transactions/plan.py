@@ -21,7 +21,7 @@ THEMES = (
     ("hold",),
     ("hold", "write_skew"),
     ("shuttle", "audit"),
-    ("update_many", "transfer"),
+    ("update_many", "overlapping_updates", "transfer"),
     ("snapshot", "shuttle", "file"),
     ("snapshot", "outlive", "hold"),
 )

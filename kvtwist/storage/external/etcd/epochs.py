@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
-from kvtwist.concurrency.single_flight import SingleFlight
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import EngineUnavailable, KvtwistError, OutcomeUnknown, Refused
 from kvtwist.storage.external import CLUSTER
 from kvtwist.storage.external.etcd.errors import Denied, unknown_outcome

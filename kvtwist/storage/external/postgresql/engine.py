@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.concurrency.single_flight import SingleFlight
+from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.core.state.changes import DELETED, EXPIRED
 from kvtwist.errors import (
     DiskFull,

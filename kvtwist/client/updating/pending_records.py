@@ -1,8 +1,8 @@
 """Records that one update's function gets from another, before their shared commit.
 
 Such a record has a value, but no version yet. Most functions never look at the version. One that
-does is interrupted with `VersionNeeded`, and `kvtwist.client.update_rounds` calls it again with a
-stored record.
+does is interrupted with `VersionNeeded`, and `kvtwist.client.updating.batches` calls it again with
+a stored record.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class VersionNeeded(BaseException):
 
 @dataclass(slots=True)
 class VersionUse:
-    """Whether the program has used any pending version of one round."""
+    """Whether the program has used any pending version of one batch."""
 
     is_seen: bool = False
 

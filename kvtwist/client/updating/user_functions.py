@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.client.pending_records import call_with_records
+from kvtwist.client.updating.pending_records import call_with_records
 
 _Result = TypeVar("_Result")
 

@@ -1,6 +1,6 @@
 """Read-modify-write: what `update` and `update_many` read, ask of their function, and write.
 
-`kvtwist.client.update_rounds` runs them. `update_many` reads each key on its own, because a
+`kvtwist.client.updating.batches` runs them. `update_many` reads each key on its own, because a
 transaction can read only 4 MiB. So its function may see a state that never existed, and whatever it
 concludes counts only if the versions still hold together. That includes an exception, and the
 decision to change nothing.
@@ -9,7 +9,7 @@ decision to change nothing.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeAlias, TypeVar
 
@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred
 from kvtwist.api.operations import Condition, Delete, Duration, Put, checked_bytes, checked_ttl
 from kvtwist.api.records import Record
 from kvtwist.client.transactions import Transactions, endless_lock
-from kvtwist.client.user_functions import result_of_call
+from kvtwist.client.updating.user_functions import result_of_call
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.core.text import quoted
@@ -59,7 +59,7 @@ class Write:
 
 @dataclass(eq=False)
 class Update(ABC):
-    """One call. It can read and commit for all calls that it `goes_with`.
+    """One call. It can read and commit for all calls of its type, prefix and lock.
 
     :ivar needs_version: whether the caller gets a record, and not only values.
     """
@@ -71,11 +71,11 @@ class Update(ABC):
 
     @property
     @abstractmethod
-    def keys(self) -> frozenset[bytes]:
+    def keys(self) -> Collection[bytes]:
         """Without the prefix of *sender*."""
 
     @abstractmethod
-    async def read(self, deadline: float, is_retry: bool) -> Records: ...
+    async def read(self, keys: Collection[bytes], deadline: float, is_retry: bool) -> Records: ...
 
     @abstractmethod
     async def changes(self, records: Records) -> Changes:
@@ -94,11 +94,6 @@ class Update(ABC):
     @abstractmethod
     def result(self, records: Records) -> object:
         """:param records: after the changes of this call."""
-
-    def goes_with(self, other: Update) -> bool:
-        """:param other: has the same whole keys."""
-        is_same_view = self.sender.prefix == other.sender.prefix
-        return type(self) is type(other) and self.held is other.held and is_same_view
 
     def can_version_each_write(self, read: Records) -> bool:
         """Whether several writes of a key in one commit get a version each (`_own_versions`).
@@ -132,10 +127,10 @@ class UpdateOne(Update):
     change: Callable[[Record | None], Awaitable[bytes | str | None]]
 
     @property
-    def keys(self) -> frozenset[bytes]:
-        return frozenset([self.key])
+    def keys(self) -> Collection[bytes]:
+        return (self.key,)
 
-    async def read(self, deadline: float, is_retry: bool) -> Records:
+    async def read(self, keys: Collection[bytes], deadline: float, is_retry: bool) -> Records:
         return {self.key: await self._request(commands.Get, self.key, deadline)}
 
     async def changes(self, records: Records) -> Changes:
@@ -186,11 +181,11 @@ class UpdateMany(Update, Generic[_Key]):
     get_many: Callable[[list[bytes], float], Awaitable[Records]]
 
     @property
-    def keys(self) -> frozenset[bytes]:
-        return frozenset(self.given.values())
+    def keys(self) -> Collection[bytes]:
+        return dict.fromkeys(self.given.values())
 
-    async def read(self, deadline: float, is_retry: bool) -> Records:
-        keys, limit = [*dict.fromkeys(self.given.values())], PARTS_MAX - (self.held is not None)
+    async def read(self, keys: Collection[bytes], deadline: float, is_retry: bool) -> Records:
+        limit = PARTS_MAX - (self.held is not None)
         if len(keys) > limit:
             raise TooLarge(
                 f"update_many takes at most {limit:,} keys, not {len(keys):,}",
@@ -202,7 +197,7 @@ class UpdateMany(Update, Generic[_Key]):
             # other keys would be read before a commit and the home after it, all in vain.
             await self._request(commands.Get, min(keys), deadline)
         try:
-            return await self.get_many(keys, deadline)
+            return await self.get_many([*keys], deadline)
         except ManyFailed as failed:
             raise _error_of_one_key(failed) from None
 
@@ -261,7 +256,7 @@ def _error_of_one_key(failed: ManyFailed) -> KvtwistError:
     return next((each for each in errors if isinstance(each, Refused)), errors[0])
 
 
-def _checked_changes(result: object, keys: frozenset[bytes]) -> Changes:
+def _checked_changes(result: object, keys: Collection[bytes]) -> Changes:
     if not isinstance(result, Mapping):
         raise TypeError(
             f"function must return a dict of the keys to change, not {type(result).__name__}"
