@@ -84,7 +84,7 @@ class Batch(Generic[_Call]):
     """
 
     running: Deferred[None] | None = None
-    is_reading = is_sent = False
+    is_reading = is_sent = _has_failed = False
 
     def __init__(self, group: GroupCommit[_Call], calls: list[_Call], keys: Sequence[Hashable]):
         self.group = group
@@ -101,6 +101,8 @@ class Batch(Generic[_Call]):
             self.is_reading = False
         if not self.calls:  # rule 4
             raise CancelledError
+        if not self._has_failed:  # a series of conflicts is no progress
+            self.moved_at = self.group.seconds()
         return found
 
     async def send(self, commit: Callable[[float], Awaitable[_Result]]) -> _Result:
@@ -111,10 +113,12 @@ class Batch(Generic[_Call]):
                 raise Unavailable(each.late_text.format(each.timeout_seconds))
         self.is_sent = True
         try:
-            return await commit(self.deadline)
+            result = await commit(self.deadline)
         except NotDone:
-            self.is_sent = False
+            self.is_sent, self._has_failed = False, True
             raise
+        self.moved_at = self.group.seconds()
+        return result
 
     def end(self, results: Iterable[object]) -> None:
         calls, self.calls = self.calls, []
