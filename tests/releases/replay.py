@@ -48,7 +48,7 @@ REGROUPED = (
 """The release had the modules of these folders one level higher, and its tests look inside them."""
 EDITS = {
     "client/test_update_rounds.py": {
-        "Record, update_rounds": "Record, batches\nfrom kvtwist.concurrency import group_commit",
+        "import update_rounds": "import batches\nfrom kvtwist.concurrency import group_commit",
         'update_rounds, "ROUND_': 'batches, "BATCH_',
         'update_rounds, "PATIENCE': 'group_commit, "PATIENCE',
         "_updates._lines": "_updates._batches",
