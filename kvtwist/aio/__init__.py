@@ -125,14 +125,15 @@ class Scan(AsyncIterator[Item]):
         """End the scan."""
         await self._items.aclose()
 
-    async def _take(self, batches: Batches[Item]) -> AsyncGenerator[Item]:
+    async def _take(self, batches: Batches) -> AsyncGenerator[Item]:
         loop = asyncio.get_running_loop()
         try:
-            while batch := await batches.take().asFuture(loop):
-                for item in batch:
+            while not batches.is_over:
+                for item in await batches.take().asFuture(loop):
                     yield item
         finally:
-            await batches.close().asFuture(loop)
+            if not batches.is_over:
+                await batches.close().asFuture(loop)
 
 
 class Watch(AsyncIterator[Change]):

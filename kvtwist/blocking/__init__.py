@@ -129,12 +129,13 @@ class Scan(Iterator[Item]):
         """End the scan."""
         self._items.close()
 
-    def _take(self, batches: Batches[Item]) -> Generator[Item]:
+    def _take(self, batches: Batches) -> Generator[Item]:
         try:
-            while batch := self._worker.call(batches.take):
-                yield from batch
+            while not batches.is_over:
+                yield from self._worker.call(batches.take)
         finally:
-            self._worker.end(batches.close)
+            if not batches.is_over:
+                self._worker.end(batches.close)
 
 
 class Watch(Iterator[Change]):

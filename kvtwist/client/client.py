@@ -996,19 +996,19 @@ class Client(Recipes, HasTypedViews):
 
     async def _scan(
         self, wanted: ScanArguments, position: Position, is_snapshot: bool
-    ) -> AsyncGenerator[Item, None]:
+    ) -> AsyncGenerator[list[Item], None]:
         partition_map = await self._runner.topology(self._timeout_seconds)
         if wanted.limit == 0:
             return
         if is_snapshot:
             rounds = Rounds(self._source(), [wanted._replace(separator=b"", reverse=False)])
-            items = snapshot(RangeCopy(rounds, self._random, SNAPSHOT_BYTES_MAX), wanted, position)
+            runs = snapshot(RangeCopy(rounds, self._random, SNAPSHOT_BYTES_MAX), wanted, position)
         else:
             read_pages = partial(self._pages.read, self._timeout_seconds)
-            items = scan(wanted, partition_map, read_pages, position)
+            runs = scan(wanted, partition_map, read_pages, position)
         hidden = len(self._prefix)
-        async for item in items:
-            yield Item(item.key[hidden:], *item[1:]) if hidden else item
+        async for run in runs:
+            yield [Item(item.key[hidden:], *item[1:]) for item in run] if hidden else run
 
 
 def delete_prefix_with(

@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from collections.abc import Callable, Iterable
 from copy import copy
 from math import inf
 from os import PathLike
 from random import Random
-from typing import Any, Final, Generic, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
+from kvtwist.api.records import Item
 from kvtwist.client import redirects
 from kvtwist.client.client import (
     TIMEOUT_SECONDS,
@@ -26,13 +27,10 @@ from kvtwist.client.client import (
 )
 from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.client.prefixes import checked_prefix
+from kvtwist.client.scan import RUN_ITEMS_MAX, Scan
 from kvtwist.client.sending.links import abandon
 from kvtwist.recipes.log import StandardLog
 
-_AT_ONCE: Final = 500
-_END: Final[Any] = object()
-
-_Item = TypeVar("_Item")
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 
@@ -175,17 +173,18 @@ class LoopClient:
         return core
 
 
-class Batches(Generic[_Item]):
-    """Takes items from an iterator of the core, as many at once as there are.
+class Batches:
+    """Takes items from a scan of the core, as many at once as there are.
 
-    To take each one by itself would cost more than to read it.
+    :ivar is_over: whether the last item was taken. Then the scan needs no `close`.
     """
 
-    def __init__(self, items: AsyncIterator[_Item]) -> None:
-        self._items = cast("AsyncGenerator[_Item]", items)
-        self._next: Deferred[_Item] | None = None
+    def __init__(self, scan: Scan) -> None:
+        self._runs = scan._runs
+        self._next: Deferred[list[Item]] | None = None
+        self.is_over = False
 
-    def take(self) -> Deferred[list[_Item]]:
+    def take(self) -> Deferred[list[Item]]:
         """Wait for the next item. Fires with it and all that follow at once; empty at the end."""
         return Deferred.fromCoroutine(self._take())
 
@@ -193,21 +192,22 @@ class Batches(Generic[_Item]):
         """End the iterator, also while it waits for an item."""
         if self._next is not None:
             abandon(self._next)
-        return Deferred.fromCoroutine(self._items.aclose())
+        return Deferred.fromCoroutine(self._runs.aclose())
 
-    async def _take(self) -> list[_Item]:
-        batch: list[_Item] = []
-        while len(batch) < _AT_ONCE:
+    async def _take(self) -> list[Item]:
+        batch: list[Item] = []
+        while len(batch) < RUN_ITEMS_MAX:
             waiting = self._next or Deferred.fromCoroutine(self._one())
             if batch and (not waiting.called or isinstance(waiting.result, Failure)):
                 self._next = waiting
                 break
             self._next = None
-            item = await waiting
-            if item is _END:
+            run = await waiting
+            if not run:
+                self.is_over = True
                 break
-            batch.append(item)
+            batch += run
         return batch
 
-    async def _one(self) -> _Item:
-        return await anext(self._items, _END)
+    async def _one(self) -> list[Item]:
+        return await anext(self._runs, [])

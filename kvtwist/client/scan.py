@@ -4,12 +4,16 @@ Each partition has its own sequence of pages, and this module merges them. The f
 request for each node (`kvtwist.wire.commands.ScanMany`). The next page of a partition is on its way
 while the caller goes through the current one, unless the scan may reach its limit without it.
 
+The merge yields *runs*: lists of the items that no later page can precede. To pass each item
+through a heap and several generators would cost more than to read it.
+
 No Deferred that an iterator awaits may fire with a tuple, such as a `Page`: Twisted sends it into
 the coroutine, and CPython's ``anext(items, default)`` takes it for several arguments.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -20,9 +24,10 @@ from collections.abc import (
     Sequence,
 )
 from functools import partial
-from heapq import heapify, heappop, heapreplace
-from itertools import groupby, islice, repeat
+from heapq import heappop, heappush
+from itertools import chain, groupby, islice, repeat
 from math import inf
+from operator import itemgetter
 from sys import maxsize
 from typing import Any, Final, NamedTuple, Self
 
@@ -45,6 +50,10 @@ AT_ONCE: Final = 16
 """So many pages are on their way at the same time."""
 MEMORY_BYTES: Final = 32 << 20
 """About so much memory can all pages together use, apart from long values."""
+RUN_ITEMS_MAX: Final = 500
+
+_PAGES_PER_MERGE: Final = 32
+_KEY: Final = itemgetter(0)
 
 
 ReadPages = Callable[[Values, Bounds], "Deferred[Pages]"]
@@ -125,11 +134,12 @@ def checked_scan(
 class Scan(AsyncIterator[Item]):
     """The items of a scan, in the order of their keys: `kvtwist.client.Client.scan`.
 
-    :param items: yields them, and updates *position*.
+    :param runs: yields lists of them, none of which is empty, and updates *position*.
     """
 
-    def __init__(self, items: AsyncGenerator[Item, None], position: Position) -> None:
-        self._items = items
+    def __init__(self, runs: AsyncGenerator[list[Item], None], position: Position) -> None:
+        self._runs = runs
+        self._items = _flattened(runs)
         self._position = position
 
     @property
@@ -150,15 +160,24 @@ class Scan(AsyncIterator[Item]):
     async def aclose(self) -> None:
         """End the scan."""
         await self._items.aclose()
+        await self._runs.aclose()
+
+
+async def _flattened(runs: AsyncIterator[list[Item]]) -> AsyncGenerator[Item, None]:
+    async for run in runs:
+        for item in run:
+            yield item
 
 
 async def scan(
     wanted: ScanArguments, partition_map: PartitionMap, read_pages: ReadPages, position: Position
-) -> AsyncGenerator[Item, None]:
-    """Yield all items in the order of their keys."""
+) -> AsyncGenerator[list[Item], None]:
+    """Yield runs of all items, in the order of their keys."""
     numbers = partitions_of(wanted.prefix, partition_map.settings.partitions)
     position.begin(partition_map.cluster_id, numbers)
-    arguments = wanted.page_arguments() | {"bytes_max": MEMORY_BYTES // (2 * len(numbers))}
+    arguments = wanted.page_arguments()
+    if (bytes_max := MEMORY_BYTES // (2 * len(numbers))) < BYTES_MAX:
+        arguments["bytes_max"] = bytes_max
     turns = Semaphore(AT_ONCE)
 
     def read(number: int, bound: bytes, limit: int) -> Deferred[Pages]:
@@ -167,34 +186,38 @@ async def scan(
     first = await read_pages(arguments | {"limit": _first_limit(wanted)}, dict.fromkeys(numbers))
     position.revisions = {number: first[number].revision for number in numbers}
     left = inf if wanted.limit is None else wanted.limit
-    sources = [_Partition(partial(read, number), wanted, len(numbers)) for number in numbers]
-    head: type[tuple[Any, ...]] = _ReverseHead if wanted.reverse else tuple
+    merge = _Merge(wanted)
+    sources = {
+        number: _Partition(partial(read, number), wanted, len(numbers))
+        for number in numbers
+        if first[number].next_key is not None
+    }
     try:
-        for number, source in zip(numbers, sources, strict=True):
-            source.take(first.pop(number), left)
-        heads = [
-            head((item.key, at, item))
-            for at, source in enumerate(sources)
-            if (item := source.following() or await source.next(left)) is not None
-        ]
-        heapify(heads)
-        last = None
-        while heads:
-            key, at, item = heads[0]
-            if key != last and (wanted.helper_keys or not HELPER_KEY.search(key)):
-                yield item
-                left -= 1
-                if not left:
-                    return
-            last = key  # each partition may have a folder
-            following = sources[at].following() or await sources[at].next(left)
-            if following is None:
-                heappop(heads)
-            else:
-                heapreplace(heads, head((following.key, at, following)))
+        taken = [(source, source.take(first.pop(n), left)) for n, source in sources.items()]
+        merge.add([*_folded(items_of(*first.values()), wanted)])
+        first.clear()
+        for source, items in taken:
+            merge.add(items or await source.next(left), source)
+        while True:
+            items, slowest = merge.take()
+            if len(items) > left:
+                del items[int(left) :]
+            left -= len(items)
+            for run in runs_of(items):
+                yield run
+            if slowest is None or not left:
+                return
+            merge.add(await slowest.next(left), slowest)
     finally:
-        for source in sources:
+        for source in sources.values():
             source.end()
+
+
+def runs_of(items: Iterable[Item]) -> Iterator[list[Item]]:
+    """Cut *items* into runs, so that no step of a scan holds the event loop for long."""
+    rest = iter(items)
+    while run := [*islice(rest, RUN_ITEMS_MAX)]:
+        yield run
 
 
 def selected(items: Iterable[Item], wanted: ScanArguments) -> Iterator[Item]:
@@ -204,9 +227,19 @@ def selected(items: Iterable[Item], wanted: ScanArguments) -> Iterator[Item]:
     return islice(shown, None if wanted.limit is None else min(wanted.limit, maxsize))
 
 
-def items_of(page: Page) -> Iterator[Item]:
-    times = [ttl_ms / 1000 if ttl_ms else None for ttl_ms in page.ttls]
-    return map(Item, page.keys, page.values or repeat(b""), page.versions, times or repeat(None))
+def items_of(*pages: Page) -> Iterator[Item]:
+    """Return the items of one page after the other."""
+    rows = [
+        zip(
+            page.keys,
+            page.values or repeat(b""),
+            page.versions,
+            [ms / 1000 if ms else None for ms in page.ttls] if page.ttls else repeat(None),
+            strict=False,
+        )
+        for page in pages
+    ]
+    return map(tuple.__new__, repeat(Item), chain.from_iterable(rows))  # `Item` without its frame
 
 
 def _folded(items: Iterable[Item], wanted: ScanArguments) -> Iterator[Item]:
@@ -233,13 +266,12 @@ class _Partition:
         self._read = read
         self._wanted = wanted
         self._partitions = partitions
-        self._items: Iterator[Item] = iter(())
         self._page: Deferred[Pages] | None = None
         self._bound: bytes | None = None  # of the next page, if there is one
         self._page_limit = _first_limit(wanted)
 
-    def take(self, page: Page, left: float) -> None:
-        """Make *page* the current one.
+    def take(self, page: Page, left: float) -> list[Item]:
+        """Make *page* the current one, and return its items.
 
         :param left: so many items does the scan still need.
         """
@@ -247,22 +279,17 @@ class _Partition:
         if self._bound is not None and page.keys and (folder := keys.folder_of(page.keys[-1])):
             past = keys.bound_past(folder)  # a lock or an old node can end a page in a folder
             self._bound = past if past is None or keys.precedes(self._bound, past) else self._bound
-        self._items = _folded(items_of(page), self._wanted)
         if left > len(page.keys) * self._partitions:
             self._ask()
+        return [*_folded(items_of(page), self._wanted)]
 
-    def following(self) -> Item | None:
-        """The next item of the current page, if there is one."""
-        return next(self._items, None)
-
-    async def next(self, left: float) -> Item | None:
-        """The first item of the next page; ``None`` if there is no more."""
+    async def next(self, left: float) -> list[Item]:
+        """Return the items of the next page that has any; none if there is no such page."""
         while (reading := self._ask()) is not None:
             (page,) = (await reading).values()
-            self.take(page, left)
-            if (item := self.following()) is not None:
-                return item
-        return None
+            if items := self.take(page, left):
+                return items
+        return []
 
     def end(self) -> None:
         """Nobody needs the page that is on its way."""
@@ -278,7 +305,66 @@ class _Partition:
         return self._page
 
 
-class _ReverseHead(tuple[bytes, int, Item]):
+class _Merge:
+    """Sorts the items of the pages that have arrived.
+
+    Each run takes a slice of each page. With a thousand partitions these slices would be tiny, so
+    every `_PAGES_PER_MERGE` pages become one list.
+    """
+
+    def __init__(self, wanted: ScanArguments) -> None:
+        self._wanted = wanted
+        self._head: type[tuple[Any, ...]] = _ReverseHead if wanted.reverse else tuple
+        self._pages: list[list[Item]] = []  # each in ascending order, also in reverse
+        self._merged: list[list[Item]] = []
+        self._added = 0  # orders equal keys in the heap
+        self._sources: list[tuple[bytes, int, _Partition]] = []  # a heap, by their last keys
+        self._last_key: bytes | None = None
+
+    def add(self, items: list[Item], source: _Partition | None = None) -> None:
+        """Add *items*. Their *source* may have more, none of which precedes them."""
+        if not items:
+            return
+        if source is not None:
+            self._added += 1
+            heappush(self._sources, self._head((items[-1].key, self._added, source)))
+        self._pages.append(sorted(items, key=_KEY))
+        if len(self._pages) == _PAGES_PER_MERGE:
+            self._merged.append(sorted(chain(*self._pages), key=_KEY))
+            self._pages = []
+
+    def take(self) -> tuple[list[Item], _Partition | None]:
+        """Return the items that no later page can precede, and the partition whose next page must
+        be added before the next call; ``None`` at the end."""
+        wanted, slowest = self._wanted, None
+        if self._sources:
+            key, _, slowest = heappop(self._sources)
+            items = self._take_through(key)
+        else:
+            items = [*chain(*self._merged, *self._pages)]
+        items.sort(key=_KEY, reverse=wanted.reverse)
+        if wanted.separator and items:  # each partition may have a folder
+            before, self._last_key = self._last_key, items[-1].key
+            items = [each for each, _ in groupby(items) if each.key != before]
+        if not wanted.helper_keys and any(map(HELPER_KEY.search, map(_KEY, items))):
+            items = [each for each in items if not HELPER_KEY.search(each.key)]
+        return items, slowest
+
+    def _take_through(self, key: bytes) -> list[Item]:
+        items: list[Item] = []
+        for lists in (self._merged, self._pages):
+            for each in lists:
+                if self._wanted.reverse:
+                    part = slice(bisect_left(each, key, key=_KEY), None)
+                else:
+                    part = slice(bisect_right(each, key, key=_KEY))
+                items += each[part]
+                del each[part]
+            lists[:] = filter(None, lists)
+        return items
+
+
+class _ReverseHead(tuple[bytes, int, object]):
     """Brings the highest key to the top of a heap."""
 
     __slots__ = ()

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import filterfalse
 from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -20,6 +21,7 @@ from twisted.python.failure import Failure
 from kvtwist.client.sending.node_calls import NodeCalls
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.address import Address
+from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
@@ -29,6 +31,8 @@ PAGES_MAX: Final = 8
 """Reads in flight, for each queue."""
 OLD_PAGES_AT_ONCE: Final = 16
 _SEVERAL: Final = -1
+_DEFAULTS: Final = (("keys_only", False), ("reverse", False), ("limit", RECORDS_MAX))
+"""Arguments of `ScanMany` that need not be sent."""
 
 Bounds: TypeAlias = Mapping[int, bytes | None]
 """By partition, the ``next_key`` of its last page; ``None`` for the first."""
@@ -37,7 +41,10 @@ Pages: TypeAlias = dict[int, Page]
 
 @dataclass(slots=True, eq=False)
 class _Read:
+    """:ivar changed: the *arguments* that differ from their defaults."""
+
     arguments: Values
+    changed: Values
     bounds: Bounds
     began: float
     timeout_seconds: float
@@ -72,7 +79,8 @@ class ScanPages:
 
         :param arguments: of `ScanMany`.
         """
-        read = _Read(arguments, bounds, self._seconds(), timeout_seconds)
+        changed = dict(filterfalse(_DEFAULTS.__contains__, arguments.items()))
+        read = _Read(arguments, changed, bounds, self._seconds(), timeout_seconds)
         answer: Deferred[Pages] = Deferred(read.cancel)
         name = next(iter(bounds)) if len(bounds) == 1 else _SEVERAL
         self._queues[name].waiting.append((read, answer))
@@ -114,8 +122,8 @@ class ScanPages:
     async def _ask(
         self, read: _Read, address: Address, numbers: Sequence[int], seconds: float
     ) -> Sequence[Paged]:
-        bounds, deadline = [read.bounds[number] for number in numbers], self._seconds() + seconds
-        arguments = read.arguments | {"bounds": None if {*bounds} == {None} else bounds}
+        bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
+        arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
         with suppress(UnknownCommand):
             return await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
         pages: list[Paged] = []

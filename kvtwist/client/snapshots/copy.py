@@ -23,7 +23,7 @@ from typing import Final
 
 from kvtwist.api.records import Item
 from kvtwist.client.cursor import Position
-from kvtwist.client.scan import ScanArguments, items_of, selected
+from kvtwist.client.scan import ScanArguments, items_of, runs_of, selected
 from kvtwist.client.sending.retries import whole_ms
 from kvtwist.client.sending.scan_pages import ask_for_pages
 from kvtwist.client.snapshots.old_nodes import was_written
@@ -253,14 +253,14 @@ class RangeCopy:
 
 async def snapshot(
     copy: RangeCopy, wanted: ScanArguments, position: Position
-) -> AsyncGenerator[Item, None]:
+) -> AsyncGenerator[list[Item], None]:
     """`kvtwist.client.scan.scan` of one moment."""
     copy.position = position
     await copy.refresh()
     items = copy.items()
     del copy
-    for item in selected(reversed(items) if wanted.reverse else items, wanted):
-        yield item
+    for run in runs_of(selected(reversed(items) if wanted.reverse else items, wanted)):
+        yield run
 
 
 def _is_settled(note: int, is_together: bool) -> bool:
