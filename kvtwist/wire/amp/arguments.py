@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, MutableMapping, Sequence
-from itertools import accumulate, pairwise
+from io import BytesIO
 from typing import Any
 
 from twisted.protocols import amp
@@ -225,6 +225,8 @@ class Blobs(Blob):
         if len(data) < start:
             raise ValueError("the list of bytes is cut off")
         lengths = struct.unpack_from(f">{count}I", data, 4)
+        if len(data) == start and lengths.count(_MISSING) == count:
+            return [None] * count
         blobs = _cut(data, start, lengths)
         if blobs is not None:
             return blobs
@@ -237,7 +239,8 @@ class Blobs(Blob):
 
 def _cut(data: bytes, start: int, lengths: Sequence[int]) -> list[bytes] | None:
     """Cut *data* from *start* into pieces of these lengths. ``None`` if they do not fit exactly."""
-    ends = [*accumulate(lengths, initial=start)]
-    if ends[-1] != len(data):
+    if start + sum(lengths) != len(data):
         return None
-    return [data[at:end] for at, end in pairwise(ends)]
+    stream = BytesIO(data)  # it shares the bytes
+    stream.seek(start)
+    return [*map(stream.read, lengths)]

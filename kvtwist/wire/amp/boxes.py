@@ -178,7 +178,8 @@ class BoxReader:
         stream = self._rest + data if self._rest else data
         end = len(stream)
         boxes: list[Box] = []
-        box, at = self._box, 0
+        box, at, pairs = self._box, 0, self._pairs
+        box_at = -self._box_bytes  # where the box began, perhaps in an earlier chunk
         pairs_max, bytes_max = self.limits.box_pairs_max, self.limits.box_bytes_max
         while at + 2 <= end:
             key_bytes = stream[at + 1]
@@ -191,9 +192,9 @@ class BoxReader:
             key_at = at + 2
             if key_bytes == 0:
                 boxes.append(box)
-                self._pairs = self._box_bytes = 0
+                pairs = 0
                 box = self._box = {}
-                at = key_at
+                at = box_at = key_at
                 continue
             key_end = key_at + key_bytes
             value_at = key_end + 2
@@ -202,12 +203,13 @@ class BoxReader:
             pair_end = value_at + (stream[key_end] << 8 | stream[key_end + 1])
             if pair_end > end:
                 break
-            self._pairs += 1
-            self._box_bytes += pair_end - at
+            pairs += 1
             box[stream[key_at:key_end]] = stream[value_at:pair_end]
-            if self._pairs > pairs_max or self._box_bytes > bytes_max:
+            if pairs > pairs_max or pair_end - box_at > bytes_max:
+                self._pairs, self._box_bytes = pairs, pair_end - box_at
                 box = self._box = self._envelope_of(box)
             at = pair_end
+        self._pairs, self._box_bytes = pairs, at - box_at
         self.boxes += len(boxes)
         self._rest = rest = stream[at:]
         self.is_inside_box = bool(self._pairs or rest)
