@@ -38,8 +38,8 @@ MODULES = {
     "processes": "attacks quick_start",
     "redis": "atomicity",
     "simulation.raft": "simulation",
-    "storage": "backup bitflips check crashes frames logs record_cache snapshots states "
-    "store watermarks worker",
+    "storage": "backup bitflips check crashes frames logs range_cache record_cache snapshots "
+    "states store watermarks worker",
     "testing": "memory_engine cluster machines",
     "wire": "commands handshake request_id values",
     "wire.amp": "arguments boxes codec",

@@ -19,6 +19,7 @@ from kvtwist.node.replication.log import compaction
 from kvtwist.service import Node
 from kvtwist.storage.backup import BackupReader
 from kvtwist.storage.offline.salvage import Salvage, read_disk
+from kvtwist.storage.range_cache import RangeCache
 from kvtwist.storage.record_cache import RecordCache
 from kvtwist.storage.records import StoredRecords
 from kvtwist.testing.disk import Disk, DiskQuality
@@ -55,6 +56,7 @@ def shorten_logs(case, entries_max):
 def forget(records: StoredRecords) -> None:
     """Disable the cache of a partition's records, so that reads go to the engine."""
     records._cache = RecordCache(0)
+    records.ranges = RangeCache(records._cache)
 
 
 class DurableCluster(MemoryCluster):

@@ -62,13 +62,21 @@ class RecordCache:
     **Invariant:** no key is in both halves.
     """
 
-    __slots__ = ("_newer", "_newer_bytes", "_older", "bytes_max")
+    __slots__ = ("_newer", "_newer_bytes", "_older", "_older_bytes", "_usable_bytes", "bytes_max")
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self._newer: dict[bytes, _Cached] = {}
         self._newer_bytes = 0
         self._older: dict[bytes, _Cached] = {}
+        self._older_bytes = 0  # when it became the older half
+        self._usable_bytes = bytes_max
+
+    def reserve(self, size_bytes: int) -> None:
+        """Leave so much of `bytes_max`, at most half, to `kvtwist.storage.range_cache`."""
+        self._usable_bytes = self.bytes_max - size_bytes
+        if self._older_bytes + self._newer_bytes > self._usable_bytes:
+            self._older, self._older_bytes = {}, 0
 
     def find(self, key: bytes) -> _Cached:
         """Return the record, ``None`` if the database has none, an `Outline`, or `NOT_CACHED`."""
@@ -92,9 +100,13 @@ class RecordCache:
                 stored = Outline(stored)
             else:
                 size_bytes += len(stored[0])
-        if size_bytes > RECORD_BYTES_MAX or 2 * size_bytes > self.bytes_max:
+        usable_bytes = self._usable_bytes
+        if size_bytes > RECORD_BYTES_MAX or 2 * size_bytes > usable_bytes:
             return
-        if 2 * (self._newer_bytes + size_bytes) > self.bytes_max:
-            self._older, self._newer, self._newer_bytes = newer, {}, 0
+        if 2 * (self._newer_bytes + size_bytes) > usable_bytes:
+            self._older, self._older_bytes = newer, self._newer_bytes
+            self._newer, self._newer_bytes = {}, 0
         self._newer[key] = stored
         self._newer_bytes += size_bytes
+        if self._older_bytes + self._newer_bytes > usable_bytes:  # it was filled before `reserve`
+            self._older, self._older_bytes = {}, 0

@@ -27,12 +27,13 @@ from typing import Final, TypeAlias
 
 from kvtwist.core.state.fields import MalformedBytes, UnknownKind
 from kvtwist.core.state.records import RecordTuple, decode_record, encode_record
-from kvtwist.core.state.scan import ScanRange
+from kvtwist.core.state.scan import ScanPage, ScanRange
 from kvtwist.core.state.sorted_map import SortedMap
 from kvtwist.errors import StoreDamaged
 from kvtwist.storage.engine import NOT_CACHED, Batch, Engine, EngineView, NotCached
 from kvtwist.storage.frames import decode_frame, encode_frame
 from kvtwist.storage.layout import DUE, RECORD, data_prefix
+from kvtwist.storage.range_cache import RangeCache
 from kvtwist.storage.record_cache import Outline, RecordCache
 
 Cached = Callable[[bytes], bytes | NotCached | None]
@@ -68,7 +69,10 @@ class StoredRecords:
 
     :param view: `items` and `freeze` read from it, and wait for the disk.
     :param count: the number of records.
-    :param cache_bytes_max: the size of the cache for recent records.
+    :param cache_bytes_max: the size of the caches for recent records and ranges, together.
+
+    :ivar ranges: the cached ranges. They have the uncommitted records too.
+    :ivar commit_count: how many batches with records have been `committed`.
     """
 
     def __init__(
@@ -90,6 +94,8 @@ class StoredRecords:
         self._uncommitted: dict[bytes, _Changes] = {}  # for each key, its latest batch
         self._fetched: dict[bytes, RecordTuple | None] = {}
         self._cache = RecordCache(cache_bytes_max)
+        self.ranges = RangeCache(self._cache)
+        self.commit_count = 0
         self._prefetching: set[bytes] = set()  # the database has not changed them since
         self._changes: _Changes = {}
         self._closed_batches: deque[tuple[int, _Changes]] = deque()
@@ -124,6 +130,8 @@ class StoredRecords:
             before = outline.stand_in()
         self._changes[key] = value
         self._uncommitted[key] = self._changes
+        if self.ranges.starts:
+            self.ranges.write(key, value)
         if before is None:
             self._count += 1
         return before
@@ -138,6 +146,8 @@ class StoredRecords:
             raise KeyError(key)
         self._changes[key] = None
         self._uncommitted[key] = self._changes
+        if self.ranges.starts:
+            self.ranges.write(key, None)
         self._count -= 1
         return before
 
@@ -240,6 +250,17 @@ class StoredRecords:
             if found is not NOT_CACHED and key not in self._uncommitted:
                 self._cache.put(key, found)
 
+    def cache_range(self, wanted: ScanRange, page: ScanPage, commit_count: int) -> None:
+        """Offer a *page* from the database to `ranges`.
+
+        :param commit_count: as it was before the page was read. If it is still the same, then each
+            change that the page can lack is among the uncommitted ones.
+        """
+        if commit_count == self.commit_count and self.ranges.add(wanted, page):
+            for key, changes in self._uncommitted.items():
+                if wanted.contains(key):
+                    self.ranges.write(key, changes[key])
+
     def forget_fetched(self) -> None:
         self._fetched.clear()
 
@@ -263,6 +284,8 @@ class StoredRecords:
         uncommitted, fetched, cache = self._uncommitted, self._fetched, self._cache
         while self._closed_batches and self._closed_batches[0][0] <= number:
             _, changes = self._closed_batches.popleft()
+            if changes:
+                self.commit_count += 1
             if self._prefetching:
                 self._prefetching.difference_update(changes)
             for key, record in changes.items():
@@ -310,9 +333,10 @@ def scan_records(
     no_end = data_prefix(RECORD, group, data_version + 1)
     end = no_end if wanted.end is None else prefix + wanted.end
     frames = view.scan(prefix + wanted.start, end, wanted.reverse)
+    key_at = len(prefix)
     for count, (db_key, frame) in enumerate(frames, 1):
-        yield db_key[len(prefix) :], read_record(db_key, frame)
-        if count % _RECORDS_PER_TURN == 0:
+        yield db_key[key_at:], read_record(db_key, frame)
+        if not count % _RECORDS_PER_TURN:
             time.sleep(0)  # RocksDB's iterator keeps the GIL, and the reactor waits for it
 
 

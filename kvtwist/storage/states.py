@@ -252,7 +252,6 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange, unlocked_at: int
     header = load_header(group, view)
     if header is None:
         return ScanPage([], None, 0)
-    start, end = wanted.start, wanted.end
     read = partial(scan_records, view, group, header.data_version)
     records = by_folder(read, wanted, header.log_time_ms)
     if not header.has_transactions or header.applied_index == unlocked_at:
@@ -263,7 +262,7 @@ def scan_group(view: EngineView, group: int, wanted: ScanRange, unlocked_at: int
         return key in transactions.locks and transactions.has_found_alive(key, expires_at_ms)
 
     page = scan_page(records, wanted, header.log_time_ms, header.revision, is_kept_alive)
-    locked = [key for key in transactions.locks if start <= key and (end is None or key < end)]
+    locked = [key for key in transactions.locks if wanted.contains(key)]
     if wanted.passes_locks:
         present = {key for key, _ in page.records}
         listed = (key for key in locked if transactions.is_exclusive(key) or key not in present)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import accumulate, chain, pairwise, repeat, starmap
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvtwist.core.state.fields import KEY_BYTES_MAX
@@ -57,6 +58,7 @@ Paged: TypeAlias = Page | KvtwistError
 
 _FAILED: Final = Page()
 _NUMBERS: Final = 4
+_joined: Final = chain.from_iterable
 
 
 def page_of(found: FoundPage, keys_only: bool, note: int = 0) -> Page:
@@ -68,15 +70,14 @@ def page_of(found: FoundPage, keys_only: bool, note: int = 0) -> Page:
     return Page(keys, () if keys_only else values, versions, ttls if any(ttls) else (), *ends)
 
 
-def answer_of(results: Sequence[Paged], note: int = 0) -> Values:
-    """:param note: for the pages that have none."""
+def answer_of(results: Sequence[Paged]) -> Values:
     pages = [each if isinstance(each, Page) else _FAILED for each in results]
     answer: Values = {
         "keys": [key for each in pages for key in each.keys],
         "values": [value for each in pages for value in each.values] or None,
         "versions": [version for each in pages for version in each.versions],
         "next_keys": [each.next_key for each in pages],
-        "numbers": [n for p in pages for n in (len(p.keys), p.revision, p.time_ms, p.note or note)],
+        "numbers": [n for p in pages for n in (len(p.keys), p.revision, p.time_ms, p.note)],
     }
     if any(each.ttls for each in pages):
         answer["ttls"] = [ttl for each in pages for ttl in each.ttls or (0,) * len(each.keys)]
@@ -84,6 +85,30 @@ def answer_of(results: Sequence[Paged], note: int = 0) -> Values:
         answer["locked"] = pages[0].locked
     if any(each is _FAILED for each in pages):
         answer["errors"] = [None if isinstance(r, Page) else pack_error(r) for r in results]
+    return answer
+
+
+def scan_answer(
+    pages: Sequence[FoundPage], errors: Mapping[int, KvtwistError], keys_only: bool, note: int
+) -> Values:
+    """Return `answer_of` the *pages* of a scan. It makes the columns once, not for each page.
+
+    :param errors: by place in *pages*, where the page is empty.
+    """
+    records, next_keys, revisions, times, locked, *_ = zip(*pages, strict=True)
+    whole = page_of(FoundPage([*_joined(records)], None, 0), keys_only)
+    answer: Values = {
+        "keys": whole.keys,
+        "values": whole.values or None,
+        "versions": whole.versions,
+        "ttls": whole.ttls or None,
+        "next_keys": next_keys,
+        "numbers": [*_joined(zip(map(len, records), revisions, times, repeat(note)))],
+        "locked": locked[0] or None,
+    }
+    if errors:
+        places = range(len(pages))
+        answer["errors"] = [pack_error(errors[at]) if at in errors else None for at in places]
     return answer
 
 
@@ -98,14 +123,14 @@ def pages_of(answer: Values, count: int) -> list[Paged]:
     is_whole = len(numbers) / _NUMBERS == len(next_keys) == len(errors) == count
     if not is_whole or sum(numbers[::_NUMBERS]) != len(keys):
         raise OutcomeUnknown("the node's answer contradicts itself: another number of pages")
-    pages: list[Paged] = []
-    end = 0
-    for at, error in enumerate(errors):
-        size, revision, time_ms, note = numbers[_NUMBERS * at : _NUMBERS * (at + 1)]
-        own, end = slice(end, end + size), end + size
-        ends = next_keys[at], revision, time_ms, note, answer.get("locked") or ()
-        page = Page(keys[own], values[own], versions[own], ttls[own], *ends)
-        pages.append(page if error is None else unpack_error(error))
+    sizes, *others = [numbers[at::_NUMBERS] for at in range(_NUMBERS)]
+    slices = [*starmap(slice, pairwise(accumulate(sizes, initial=0)))]
+    columns = [map(each.__getitem__, slices) for each in (keys, values, versions, ttls)]
+    rows = zip(*columns, next_keys, *others, repeat(answer.get("locked") or ()))
+    pages: list[Paged] = [*map(tuple.__new__, repeat(Page), rows)]  # `Page` without its frame
+    for at, error in enumerate(answer["errors"] or ()):
+        if error is not None:
+            pages[at] = unpack_error(error)
     return pages
 
 

@@ -118,11 +118,11 @@ class MemoryTests(ScanCase):
         for node in self.cluster.nodes.values():
             partitions = partitions_of(node)
 
-            def scan(number: int, wanted: Any, before: Any = partitions.scan) -> Any:
+            def scan(number: int, *rest: Any, before: Any = partitions.scan_into) -> Any:
                 read.append(number)
-                return before(number, wanted)
+                return before(number, *rest)
 
-            self.patch(partitions, "scan", scan)
+            self.patch(partitions, "scan_into", scan)
         self.assertEqual(self.keys("{user:42}:"), [key.encode() for key in keys])
         self.assertEqual(len({*read}), 1)
 
@@ -202,13 +202,14 @@ class MemoryTests(ScanCase):
         values = {b"k%d" % at: bytes([at]) * ANSWER_BYTES_MAX for at in range(12)}
         for key, value in values.items():
             self.result(self.client.put(key, value))
-        sizes, answer_of = [], page_answers.answer_of
+        sizes, scan_answer = [], page_answers.scan_answer
 
-        def measured(pages):
-            sizes.append(sum(each.size_bytes for each in pages))
-            return answer_of(pages)
+        def measured(*arguments):
+            answer = scan_answer(*arguments)
+            sizes.append(sum(map(len, answer["values"] or ())))
+            return answer
 
-        self.patch(page_answers, "answer_of", measured)
+        self.patch(page_answers, "scan_answer", measured)
         self.assertEqual({each.key: each.value for each in self.scan()}, values)
         self.assertLess(max(sizes), 2 * ANSWER_BYTES_MAX)
 
@@ -327,6 +328,19 @@ class WorkTests(ScanCase):
         self.assertEqual(self.pages, 6)
         self.assertEqual(self.keys(limit=2), [self.all[0], helpers[0]])
         self.assertEqual(self.keys(helper_keys=False, reverse=True), self.all[::-1])
+
+
+class ManyPartitionsTests(ScanCase):
+    def test_order(self):
+        """More partitions have further pages than the client keeps apart."""
+        self.patch(client_scan, "RECORDS_MAX", 3)
+        self.cluster = MemoryCluster(1, partitions=64)
+        self.cluster.found()
+        self.client = self.cluster.client()
+        keys = [b"%03d" % number for number in range(500)]
+        self.result(self.client.put_many(dict.fromkeys(keys, "")))
+        self.assertEqual(self.keys(), keys)
+        self.assertEqual(self.keys(reverse=True, limit=400), keys[::-1][:400])
 
 
 class OldNodeTests(ScanCase):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from kvtwist.core.state.records import NEVER, FoundRecord, RecordTuple, with_time_left
+from kvtwist.core.state.records import NEVER, RecordTuple, with_time_left
 
 RECORDS_MAX: Final = 1000
 BYTES_MAX: Final = 256 << 10
@@ -58,6 +58,9 @@ class ScanRange(NamedTuple):
     depth: int = 0
     passes_locks: bool = False
 
+    def contains(self, key: bytes) -> bool:
+        return self.start <= key and (self.end is None or key < self.end)
+
     def folder_of(self, key: bytes) -> bytes | None:
         """With the separator at its end; ``None`` if *key* is in no folder."""
         at = key.find(self.separator, self.depth) if self.separator else -1
@@ -101,6 +104,8 @@ class ScanPage(NamedTuple):
     :ivar log_time_ms: of that moment.
     :ivar locked: the keys in the page's range that a transaction may yet write, and the absent ones
         that it has locked: nobody can add them.
+    :ivar data_bytes: the size of the keys and values.
+    :ivar has_ttls: false only if none of the records expires.
     """
 
     records: list[tuple[bytes, RecordTuple]]
@@ -108,10 +113,8 @@ class ScanPage(NamedTuple):
     revision: int
     log_time_ms: int = 0
     locked: Sequence[bytes] = ()
-
-    @property
-    def has_ttls(self) -> bool:
-        return any(record[2] for _, record in self.records)
+    data_bytes: int = 0
+    has_ttls: bool = True
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether one of its records has expired since, at log time *now_ms*."""
@@ -126,7 +129,7 @@ class ScanPage(NamedTuple):
         if self.next_key is not None and wanted.precedes(self.next_key, bound):
             return self
         before = [each for each in self.records if wanted.precedes(each[0], key)]
-        return self._replace(records=before, next_key=bound)
+        return self.with_records(before)._replace(next_key=bound)
 
     def with_locked(self, keys: Iterable[bytes], wanted: ScanRange) -> ScanPage:
         """Add those of *keys*, which are in *wanted*, that are in the page's range. Too many of
@@ -142,21 +145,22 @@ class ScanPage(NamedTuple):
 
     def found_at(self, now_ms: int) -> FoundPage:
         """The page as reads at log time *now_ms* find it."""
+        if not self.has_ttls:
+            return self
         found = [
             (key, record if record[2] == NEVER else with_time_left(record, now_ms))
             for key, record in self.records
         ]
-        return FoundPage(found, self.next_key, self.revision, self.log_time_ms, self.locked)
+        return ScanPage(found, *self[1:])
+
+    def with_records(self, records: list[tuple[bytes, RecordTuple]]) -> ScanPage:
+        """Return the page with other *records*, and their size."""
+        data_bytes = sum([len(key) + len(record[0]) for key, record in records])
+        return self._replace(records=records, data_bytes=data_bytes, has_ttls=True)
 
 
-class FoundPage(NamedTuple):
-    """A `ScanPage` with the time that each record has left."""
-
-    records: list[tuple[bytes, FoundRecord]]
-    next_key: bytes | None
-    revision: int
-    log_time_ms: int = 0
-    locked: Sequence[bytes] = ()
+FoundPage: TypeAlias = ScanPage
+"""A `ScanPage` whose records have the time that is left: each is a `FoundRecord`."""
 
 
 def scan_page(
@@ -169,18 +173,28 @@ def scan_page(
     """Take the first page from *items*, the records of this range. Those that have expired are left
     out, unless a lock keeps them alive."""
     records: list[tuple[bytes, RecordTuple]] = []
-    expired, bytes_left = 0, wanted.bytes_max
-    for key, record in items:
-        value, _, expires_at_ms = record
-        bytes_left -= len(key) + len(value)
-        is_full = len(records) == wanted.records_max or (records and bytes_left < 0)
-        if is_full or expired == EXPIRED_MAX:
-            return ScanPage(records, wanted.bound_before(key), revision, log_time_ms)
-        if NEVER != expires_at_ms <= log_time_ms and not is_kept_alive(key, expires_at_ms):
-            expired += 1
+    records_max, bytes_max = wanted.records_max, wanted.bytes_max
+    expired = expired_bytes = read_bytes = 0
+    next_key, has_ttls = None, False
+    for item in items:
+        key, (value, _, expires_at_ms) = item
+        read_bytes += len(key) + len(value)
+        if len(records) == records_max or (read_bytes > bytes_max and records):
+            read_bytes -= len(key) + len(value)
+            next_key = wanted.bound_before(key)
+            break
+        if not expires_at_ms:
+            records.append(item)
+        elif expires_at_ms > log_time_ms or is_kept_alive(key, expires_at_ms):
+            records.append(item)
+            has_ttls = True
         else:
-            records.append((key, record))
-    return ScanPage(records, None, revision, log_time_ms)
+            expired += 1
+            expired_bytes += len(key) + len(value)
+            if expired == EXPIRED_MAX:
+                records_max = len(records)  # the page is full
+    data_bytes = read_bytes - expired_bytes
+    return ScanPage(records, next_key, revision, log_time_ms, (), data_bytes, has_ttls)
 
 
 _Read: TypeAlias = Callable[[ScanRange], Iterable[tuple[bytes, RecordTuple]]]

@@ -27,7 +27,7 @@ from kvtwist.node.external.upkeep import Upkeep
 from kvtwist.node.external.watches import GatewayWatches
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.callbacks import ReadCallback, SubmittedRequest, WriteCallback
-from kvtwist.node.partitions.interface import PAGES_AT_ONCE
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE, PageReceiver
 from kvtwist.node.partitions.memory import GENERATION
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import NodeStatus, PartitionFigures, StatusPage
@@ -153,6 +153,9 @@ class ExternalPartitions:
             await self._records.sessions.forget_answers(command)
         except KvtwistError as error:  # a later write does it
             _log.info("old answers stay in the engine: {error}", error=error)
+
+    def scan_into(self, number: int, wanted: ScanRange, receiver: PageReceiver, at: int) -> bool:
+        return False
 
     def scan_shared(self, ranges: Sequence[ScanRange]) -> None:
         """There is no log."""

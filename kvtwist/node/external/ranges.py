@@ -82,7 +82,9 @@ class RangeReads:
                 value = record[0] if folder is None else b""
                 bytes_left -= len(key) + len(value)
                 if len(records) == wanted.records_max or (records and bytes_left < 0):
-                    return FoundPage(records, wanted.bound_before(key), revisions[0])
+                    return FoundPage([], wanted.bound_before(key), revisions[0]).with_records(
+                        records
+                    )
                 records.append((key, (value, record[1], record[2])))
             bound = page.next_key
             if bound is not None and folder is not None:
@@ -91,7 +93,7 @@ class RangeReads:
             is_full = len(records) == wanted.records_max or bytes_left <= 0
             is_late = len(revisions) == FOLDER_READS_MAX or self._reactor.seconds() > ends_at
             if bound is None or is_full or is_late:
-                return FoundPage(records, bound, revisions[0])
+                return FoundPage([], bound, revisions[0]).with_records(records)
             rest, names = wanted.from_bound(bound), len(records) - known
             # Without a name, all that it has read had expired.
             count = max(RECORDS_PER_READ * (names - 1), RECORDS_MIN) if names else 4 * count

@@ -29,6 +29,18 @@ PAGES_AT_ONCE: Final = 2
 other requests. A page that waits for other nodes does not count."""
 
 
+class PageReceiver(Protocol):
+    """Collects the pages of one request.
+
+    :ivar is_over: whether it needs no more of them.
+    """
+
+    is_over: bool
+
+    def receive(self, result: FoundPage | Failure, at: int) -> None:
+        """Take the page for the place *at* of the request."""
+
+
 class Partitions(Protocol):
     """What the requests for keys need, on every kind of node."""
 
@@ -57,6 +69,10 @@ class Partitions(Protocol):
 
         :raises NotLeader: when another node leads it.
         """
+
+    def scan_into(self, number: int, wanted: ScanRange, receiver: PageReceiver, at: int) -> bool:
+        """`scan` without a Deferred, which costs more than a cached page does. Returns false if the
+        caller must use `scan`."""
 
     def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[list[FoundPage]] | None:
         """`scan` for all partitions at one moment, with a range for each. It has the first pages,

@@ -25,6 +25,7 @@ from kvtwist.errors import (
 )
 from kvtwist.node.partitions.callbacks import SubmittedRequest, WriteCallback
 from kvtwist.node.partitions.expiry import Expiry
+from kvtwist.node.partitions.interface import PageReceiver
 from kvtwist.node.partitions.parked_reads import ParkedReads, WaitingRead
 from kvtwist.node.partitions.status import PartitionFigures
 
@@ -196,6 +197,9 @@ class MemoryPartitions:
     def stop(self) -> None:
         if self._ticking.running:
             self._ticking.stop()
+
+    def scan_into(self, number: int, wanted: ScanRange, receiver: PageReceiver, at: int) -> bool:
+        return False
 
     def scan_shared(self, ranges: Sequence[ScanRange]) -> None:
         """There is no log."""

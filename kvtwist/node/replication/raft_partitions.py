@@ -29,12 +29,15 @@ from kvtwist.core.state.scan import FoundPage, KeyRange, ScanRange
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import DiskFull, KvtwistError, NotDone, NotLeader, Overloaded, Unavailable
 from kvtwist.node.partitions.callbacks import SubmittedRequest
+from kvtwist.node.partitions.interface import PageReceiver
 from kvtwist.node.partitions.parked_reads import WaitingRead
 from kvtwist.node.partitions.reader import PartitionReader, open_partition
 from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.node.replication.messaging.transport import RaftTransport
 from kvtwist.node.replication.serving.partition import MakeCommand, Partition
 from kvtwist.node.replication.serving.range_reads import (
+    PAGES_PER_VIEW_MAX,
+    DirectPageRead,
     PageRead,
     PageReader,
     Settling,
@@ -200,8 +203,12 @@ class RaftPartitions:
         return Deferred.fromCoroutine(opened())
 
     def scan(self, number: int, wanted: ScanRange) -> Deferred[FoundPage]:
-        read = PageRead([self.leading_replica(number)], [wanted], self._pages)
+        read = PageRead([(self.leading_replica(number), wanted)], self._pages)
         return read.begin().addCallback(itemgetter(0))
+
+    def scan_into(self, number: int, wanted: ScanRange, receiver: PageReceiver, at: int) -> bool:
+        DirectPageRead([(self.leading_replica(number), wanted)], self._pages, receiver, at).begin()
+        return True
 
     def scan_shared(self, ranges: Sequence[ScanRange]) -> Deferred[list[FoundPage]] | None:
         first = self.replicas.partitions.get(0)
@@ -209,7 +216,8 @@ class RaftPartitions:
             return None
         try:
             partitions = self.replicas.replica(self.leading_replica(0).group).partitions
-            return PageRead(partitions, ranges, self._pages).begin()
+            parts = [*zip(partitions, ranges, strict=True)][:PAGES_PER_VIEW_MAX]
+            return PageRead(parts, self._pages).begin()
         except NotDone:  # `scan` says why
             return None
 

@@ -5,27 +5,25 @@ A request has the next page of some partitions, so a node remembers nothing abou
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, FoundPage, ScanRange
-from kvtwist.errors import MalformedRequest
+from kvtwist.errors import KvtwistError, MalformedRequest
 from kvtwist.node.partitions.interface import Partitions, readable
-from kvtwist.node.requests.page_answers import PageAnswer
+from kvtwist.node.requests.page_answers import PageAnswer, ScanAnswer, checked_numbers
 from kvtwist.node.requests.router import Router
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
 from kvtwist.wire.connection.connection import Arguments, Connection, Responder
 from kvtwist.wire.pages import (
     ANSWER_BYTES_MAX,
     ANSWER_RECORDS_MAX,
-    ATOMIC,
     Page,
-    answer_of,
     cut_range,
     page_of,
 )
@@ -58,8 +56,7 @@ class Scans:
         return self._router.with_deadline(reading, command, deadline)
 
     def _scan_many(self, connection: Connection, arguments: Arguments) -> Deferred[Arguments]:
-        router, answer = self._router, PageAnswer(arguments)
-        numbers, keys_only = answer.numbers, bool(arguments["keys_only"])
+        router, numbers = self._router, checked_numbers(arguments)
         whole = _range(arguments, len(numbers), bool(arguments["reverse"]))._replace(
             separator=arguments["separator"] or b"",
             depth=arguments["prefix_bytes"] or 0,
@@ -68,55 +65,53 @@ class Scans:
         is_plain = not (whole.reverse or whole.separator or arguments["count_ms"])
         if whole.passes_locks and not (is_plain and len(numbers) == 1):
             raise MalformedRequest("ScanMany passes locks only in a plain page of one partition")
-        bounds = arguments["bounds"] or (None,) * len(numbers)
-        if len(bounds) != len(numbers):
-            raise MalformedRequest("ScanMany needs a bound for each partition")
-        ranges = [whole if each is None else whole.from_bound(each) for each in bounds]
+        ranges = [whole] * len(numbers)
+        if bounds := arguments["bounds"]:
+            if len(bounds) != len(numbers):
+                raise MalformedRequest("ScanMany needs a bound for each partition")
+            ranges = [whole if each is None else whole.from_bound(each) for each in bounds]
         for each in {*ranges}:
             router.check_range(connection.principal.reading, max(numbers), each.start, each.end)
-        count_until = router.seconds() + min((arguments["count_ms"] or 0) / 1000, COUNT_SECONDS_MAX)
-
-        def fitted(found: FoundPage, at: int) -> Page:
-            page = page_of(found, keys_only)
-            if arguments["value_sizes"]:
-                page = page._replace(values=[b"%d" % len(each[0]) for _, each in found.records])
-            if not page.keys or answer.has_room_for(page):
-                return page
-            first = ranges[at].bound_before(page.keys[0])
-            return Page(next_key=first, revision=page.revision, time_ms=page.time_ms)
-
-        def read(at: int) -> Deferred[Page]:
-            if arguments["count_ms"]:
-                return Deferred.fromCoroutine(self._count(numbers[at], ranges[at], count_until))
-            return self._read(numbers[at], ranges[at]).addCallback(fitted, at)
-
-        is_all = not arguments["count_ms"] and [*numbers] == [*range(len(numbers))]
-        shared = self._partitions.scan_shared(ranges) if is_all else None
-        if shared is None:
-            return router.with_deadline(answer.collect(read), ScanMany, router.deadline(arguments))
-        answering = shared.addBoth(self._answer_shared, answer, ranges, fitted, read)
+        if arguments["count_ms"]:
+            until = router.seconds() + min(arguments["count_ms"] / 1000, COUNT_SECONDS_MAX)
+            answering = PageAnswer(arguments).collect(
+                lambda at: Deferred.fromCoroutine(self._count(numbers[at], ranges[at], until))
+            )
+        else:
+            answer = ScanAnswer(arguments, ranges, self._past_a_lock)
+            self._read_pages(numbers, ranges, answer)
+            answering = answer.done
         return router.with_deadline(answering, ScanMany, router.deadline(arguments))
 
-    def _answer_shared(
-        self,
-        result: list[FoundPage] | Failure,
-        answer: PageAnswer,
-        ranges: Sequence[ScanRange],
-        fitted: Callable[[FoundPage, int], Page],
-        read: Callable[[int], Deferred[Page]],
-    ) -> Any:
-        def finish(at: int) -> Deferred[Page]:
-            if not isinstance(result, Failure) and at >= len(result):
-                return read(at)
-            page = result if isinstance(result, Failure) else result[at]
-            return maybeDeferred(self._past_a_lock, page, at, ranges[at]).addCallback(fitted, at)
+    def _read_pages(
+        self, numbers: Sequence[int], ranges: Sequence[ScanRange], answer: ScanAnswer
+    ) -> None:
+        """Read as many pages as possible at one moment, and each of the others by itself."""
+        partitions = self._partitions
 
-        if isinstance(result, Failure) or len(result) < len(ranges):
-            return answer.collect(finish)
-        if any(each.next_key is not None for each in result):
-            return answer.collect(finish)
-        pages = [fitted(each, at) for at, each in enumerate(result)]
-        return answer_of(pages, ATOMIC * all(each.next_key is None for each in pages))
+        def read_from(first: int) -> None:
+            for at in range(first, len(numbers)):
+                try:
+                    if not partitions.scan_into(numbers[at], ranges[at], answer, at):
+                        answer.wait_for(
+                            partitions.scan(numbers[at], ranges[at]), answer.receive, at
+                        )
+                except KvtwistError as error:
+                    answer.receive(Failure(error), at)
+
+        def shared_ended(result: list[FoundPage] | Failure) -> None:
+            if isinstance(result, Failure):
+                for at in range(len(numbers)):
+                    answer.receive(result, at)
+            else:
+                answer.receive_first(result)
+                read_from(len(result))
+
+        is_all = [*numbers] == [*range(len(numbers))]
+        if is_all and (shared := partitions.scan_shared(ranges)) is not None:
+            answer.wait_for(shared, shared_ended)
+        else:
+            read_from(0)
 
     async def _count(self, number: int, wanted: ScanRange, end_seconds: float) -> Page:
         count = 0
@@ -139,9 +134,9 @@ class Scans:
         if bound is None or page.next_key != bound or transactions is None:
             return page
         key = bound[:-1] if wanted.reverse else bound  # undoes `bound_before`
-        next_key = wanted.bound_after(key)
+        page = page._replace(next_key=wanted.bound_after(key))
         return transactions.read(number, key).addCallback(
-            lambda found: page._replace(records=[(key, found)] if found else [], next_key=next_key)
+            lambda found: page.with_records([(key, found)] if found else [])
         )
 
 

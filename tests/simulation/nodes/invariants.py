@@ -540,6 +540,21 @@ class Inspector:
         digest = [(each.machine.generation, digest_of(each)) for each in replica.partitions]
         if group.digests.setdefault(index, digest) != digest:
             self.wrong("same_state_everywhere", f"{name}: group {replica.group} at {index}")
+        for each in replica.partitions:
+            self.check_cached_ranges(each)
+
+    def check_cached_ranges(self, partition: Partition) -> None:
+        """Compare each cached range with the store and the changes that are on their way to it."""
+        records, now_ms = partition.state.records, partition.applied_ms
+        for cached in records.ranges._ranges.values():
+            self.counts["cached ranges compared after a write"] += cached.unread_writes > 0
+            found, stored = (
+                [(key, record) for key, record in each if not 0 < record[2] <= now_ms]
+                for each in (cached.records, records.items(cached.start, cached.end))
+            )
+            if found != stored:
+                what = f"partition {partition.number} from {cached.start!r}: {found}, not {stored}"
+                self.wrong("cached_range_is_current", what)
 
     # -- what is answered -----------------------------------------------------------------------
 

@@ -60,6 +60,7 @@ from kvtwist.recipes.renewal import Renewal
 from kvtwist.storage import logs
 from kvtwist.storage.engine import Batch
 from kvtwist.storage.layout import MAP
+from kvtwist.storage.range_cache import RangeCache
 from kvtwist.storage.record_cache import RecordCache
 from kvtwist.storage.records import StoredRecords
 from kvtwist.storage.snapshots import SnapshotWriter
@@ -170,7 +171,7 @@ def scan_goes_past_an_unfinished_partition(patch: Patch) -> None:
     def made(before: Any) -> Any:
         async def next_item(self: _Partition, left: float) -> Any:
             if "has_begun" in self.__dict__:
-                return None
+                return []
             self.__dict__["has_begun"] = True
             return await before(self, left)
 
@@ -401,6 +402,26 @@ def recent_is_never_out_of_date(patch: Patch) -> None:
         return put
 
     patch.replace(RecordCache, "put", made)
+
+
+@mutant
+def cached_range_keeps_removed_keys(patch: Patch) -> None:
+    """The range cache hears of puts only."""
+
+    def made(before: Any) -> Any:
+        return lambda self, key, record: record and before(self, key, record)
+
+    patch.replace(RangeCache, "write", made)
+
+
+@mutant
+def range_cached_after_a_later_commit(patch: Patch) -> None:
+    """A page is cached, although the store has changed since it was read."""
+
+    def made(before: Any) -> Any:
+        return lambda self, wanted, page, _: before(self, wanted, page, self.commit_count)
+
+    patch.replace(StoredRecords, "cache_range", made)
 
 
 @mutant

@@ -1,4 +1,8 @@
-"""A program that scans all the time. It knows some keys that nobody deletes."""
+"""A program that scans all the time. It knows some keys that nobody deletes.
+
+It also scans the keys that other clients change, in ranges so small that the leaders cache them.
+The `Inspector` compares those with the store.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +17,12 @@ from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.errors import KvtwistError
 from kvtwist.testing.network import Network
+from tests.simulation.nodes.clients import EXPIRING, PAIR
 from tests.simulation.nodes.history import History
 
 IP: Final = "10.0.4.1"
 KEYS: Final = tuple(b"steady%02d" % number for number in range(24))
+BUSY_PREFIXES: Final = (b"k", EXPIRING, PAIR[0])
 PAUSE_SECONDS: Final = 0.5
 TIMEOUT_SECONDS: Final = 2.0
 
@@ -59,6 +65,9 @@ class Scanner:
                     raise AssertionError(f"a scan has found {found}")
                 self.count += 1
                 failures = 0
+                for prefix in BUSY_PREFIXES:
+                    async for _ in client.scan(prefix, reverse=self.count % 2 == 0):
+                        pass
             except KvtwistError:
                 failures += 1
                 # All members may have moved.

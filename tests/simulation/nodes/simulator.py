@@ -10,6 +10,8 @@ MINIMUM_PER_RUN = {
     "operation: unknown": 1.0,
     "operation: not done": 0.5,
     "scans": 2.0,
+    "cached pages": 2.0,
+    "cached ranges compared after a write": 1.0,
     "locks": 1.0,
     "stale reads answered": 3.0,
     "watch: changes": 50.0,
@@ -94,6 +96,7 @@ MINIMUM_PER_RUN = {
 HUNTED = (
     "appends_acknowledged_before_sync",
     "applied_index_in_another_batch",
+    "cached_range_keeps_removed_keys",
     "condition_protects_its_own_key_only",
     "dropped_before_committed",
     "map_used_before_saved",

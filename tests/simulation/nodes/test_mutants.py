@@ -91,6 +91,7 @@ FOUND_BY = {
         "core.controller.test_reconfiguration.ExampleTests.test_a_copy_is_not_complete"
     ),
     "proposal_overwritten": "simulation.nodes.test_accidents.AccidentTests.test_a_quick_reelection",
+    "range_cached_after_a_later_commit": "storage.test_range_cache.RangeCacheTests.test_old_page",
     "read_answered_before_applied": (
         "node.replication.test_multiraft.OrderTests.test_a_read_waits_for_its_index"
     ),

@@ -336,5 +336,15 @@ def _watch_reads(patch: Patch, inspector: Inspector) -> None:
 
         return answer
 
+    def made_cached_page(before: Any) -> Any:
+        def cached_page(self: Partition, wanted: Any) -> Any:
+            if (page := before(self, wanted)) is not None:
+                inspector.counts["cached pages"] += 1
+                inspector.check_cached_ranges(self)
+            return page
+
+        return cached_page
+
+    patch.replace(Partition, "cached_page", made_cached_page)
     patch.replace(Partition, "submit_read", made_submit_read)
     patch.replace(Reads, "answer", made_answer)

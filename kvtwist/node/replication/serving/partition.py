@@ -17,6 +17,7 @@ from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.commands import Advance, Logged, SinglePut
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.records import KEEP_TTL, FoundRecord, RecordTuple
+from kvtwist.core.state.scan import ScanPage, ScanRange
 from kvtwist.core.state.steps import Resolve
 from kvtwist.core.state.transactions import Transactions
 from kvtwist.errors import KvtwistError, Unavailable
@@ -128,6 +129,14 @@ class Partition:
             return None
         record = self.state.read(key)
         return None if record is None or record[2] else record
+
+    def cached_page(self, wanted: ScanRange) -> ScanPage | None:
+        """Return a page of the applied state, if its range is cached and has no locked key."""
+        machine = self.machine
+        page = self.state.records.ranges.page(wanted, machine.log_time_ms, machine.revision)
+        if page is None or self.log.stop_reason is not None:
+            return None
+        return None if machine.locks and any(map(wanted.contains, machine.locks)) else page
 
     def when_saved(self) -> Deferred[None]:
         """Fires when the store has all changes that were answered before this call."""

@@ -1,4 +1,4 @@
-"""Reads ranges of keys at a leader: pages from the store, and the state for a snapshot's round.
+"""Reads ranges of keys at a leader: pages of scans, and the state for a snapshot's round.
 
 A request has one such read for each group, and most of them find next to nothing. So each is
 one Deferred: coroutines would cost more than the reads.
@@ -19,7 +19,7 @@ from kvtwist.core.state.records import FoundRecord
 from kvtwist.core.state.scan import BYTES_MAX, RECORDS_MAX, KeyRange, ScanPage, ScanRange
 from kvtwist.errors import KvtwistError, NotLeader
 from kvtwist.node.partitions.deferreds import Barrier
-from kvtwist.node.partitions.interface import PAGES_AT_ONCE
+from kvtwist.node.partitions.interface import PAGES_AT_ONCE, PageReceiver
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.storage.engine import Engine
 from kvtwist.storage.states import items_end, scan_end, scan_group
@@ -27,6 +27,8 @@ from kvtwist.storage.store import Store
 
 PAGES_PER_JOB_MAX = 32
 PAGES_PER_VIEW_MAX = 64
+
+_Parts: TypeAlias = Sequence[tuple[Partition, ScanRange]]
 
 
 class _RangeRead(Barrier):
@@ -51,18 +53,32 @@ class _RangeRead(Barrier):
 
 
 class PageRead(_RangeRead):
-    """A page of each of these *partitions*, which share a log. It fires with a list of the first
-    ones: as many as were read from one view."""
+    """A page of each of these *parts*, whose partitions share a log. It fires with a list of the
+    first ones, which are of one moment: all come from the range cache, or from one view."""
 
-    def __init__(
-        self, partitions: Sequence[Partition], ranges: Sequence[ScanRange], reader: PageReader
-    ) -> None:
-        super().__init__(partitions[0])
-        self._parts = [*zip(partitions, ranges, strict=True)][:PAGES_PER_VIEW_MAX]
+    _advanced: frozenset[Partition] = frozenset()
+    _commit_counts: list[int]  # of the partitions' records, when `job` was called
+
+    def __init__(self, parts: _Parts, reader: PageReader) -> None:
+        super().__init__(parts[0][0])
+        self._parts = parts
         self._reader = reader
-        self._advanced: set[Partition] = set()
+        self._term = self.replica.raft.term
+
+    @property
+    def is_wanted(self) -> bool:
+        return not self.called
 
     def found(self, record: FoundRecord | None) -> None:
+        pages = []
+        for partition, wanted in self._parts:
+            if (page := partition.cached_page(wanted)) is None:
+                self._read_store()
+                return
+            pages.append(page)
+        self._answer(pages)
+
+    def _read_store(self) -> None:
         if self.replica.log.is_saved:
             self._reader.add(self)
         else:
@@ -70,32 +86,64 @@ class PageRead(_RangeRead):
             saved.addCallbacks(lambda _: self._reader.add(self), self.end)
 
     def job(self) -> _Job:
-        parts = self._parts
-        ends = [scan_end(each.stored_id, each.state.data_version, own) for each, own in parts]
-        if with_items := [each.stored_id for each, _ in parts if each.transactions.latest]:
-            ends.append(items_end(with_items[-1]))
-        index = self.replica.log.applied_index
-        pages = [(p.stored_id, own, -1 if p.transactions.locks else index) for p, own in parts]
+        index, pages, ends, last_with_items = self.replica.log.applied_index, [], [], None
+        self._commit_counts = []
+        for partition, wanted in self._parts:
+            id, state = partition.stored_id, partition.state
+            transactions = state.machine.transactions
+            pages.append((id, wanted, -1 if transactions.locks else index))
+            ends.append(scan_end(id, state.data_version, wanted))
+            self._commit_counts.append(state.records.commit_count)
+            if transactions.latest:
+                last_with_items = id
+        if last_with_items is not None:
+            ends.append(items_end(last_with_items))
         return _Job(pages, ends)
 
     def was_read(self, pages: list[ScanPage]) -> None:
-        timed = [(self._parts[at][0], page) for at, page in enumerate(pages)]
-        stamps = [each.stamp_ms() if page.has_ttls else 0 for each, page in timed]
-        late = [
-            each
-            for at, (each, page) in enumerate(timed)
-            if stamps[at] and each not in self._advanced and page.has_expired(stamps[at])
-        ]
+        # In a later term, a snapshot may have replaced the state in the store or in memory.
+        if self.replica.raft.term == self._term and self.replica.log.stop_reason is None:
+            for at, page in enumerate(pages):
+                partition, wanted = self._parts[at]
+                partition.state.records.cache_range(wanted, page, self._commit_counts[at])
+        self._answer(pages)
+
+    def _answer(self, pages: list[ScanPage]) -> None:
+        """End with *pages*, unless a record has expired by the leader's clock only."""
+        late = []
+        for at, page in enumerate(pages):
+            if page.has_ttls:
+                partition = self._parts[at][0]
+                stamp_ms = partition.stamp_ms()
+                if partition not in self._advanced and page.has_expired(stamp_ms):
+                    late.append(partition)
+                pages[at] = page.found_at(stamp_ms)
         if late:
-            self._advanced.update(late)
+            self._advanced = self._advanced.union(late)
             Deferred.fromCoroutine(self._advance(late)).addErrback(self.end)
         else:
-            self.end([page.found_at(stamps[at]) for at, page in enumerate(pages)])
+            self.end(pages)
 
     async def _advance(self, late: list[Partition]) -> None:
         """They are read again, because an entry before an `Advance` may have been a touch."""
         await all_of([Deferred.fromCoroutine(each.advance_time()) for each in late])
         self.found(None)
+
+
+class DirectPageRead(PageRead):
+    """A `PageRead` of one partition that passes its result to a *receiver*, and never fires."""
+
+    def __init__(self, parts: _Parts, reader: PageReader, receiver: PageReceiver, at: int) -> None:
+        super().__init__(parts, reader)
+        self._receiver = receiver
+        self._at = at
+
+    @property
+    def is_wanted(self) -> bool:
+        return not self._receiver.is_over
+
+    def end(self, result: Any) -> None:
+        self._receiver.receive(result if isinstance(result, Failure) else result[0], self._at)
 
 
 class Settling(_RangeRead):
@@ -176,7 +224,7 @@ class PageReader:
             read = self._waiting.popleft()
             if read.replica.log.stop_reason is not None:
                 read.lost(NotLeader("the replica has left this node"))  # its data may be gone
-            elif not read.called:
+            elif read.is_wanted:
                 reads.append(read)
                 jobs.append(read.job())
                 page_count += len(jobs[-1].pages)
@@ -213,7 +261,7 @@ def _read_pages(engine: Engine, jobs: Sequence[_Job]) -> _Results:
                 for id, wanted, unlocked_at in job.pages:
                     pages.append(page := scan_group(view, id, wanted, unlocked_at))
                     count += len(page.records)
-                    size_bytes += sum([len(record[0]) for _, record in page.records])
+                    size_bytes += page.data_bytes
                     is_cut = page.next_key is not None and len(page.records) < wanted.records_max
                     if is_cut or count >= RECORDS_MAX or size_bytes >= BYTES_MAX:
                         return [*results, pages]

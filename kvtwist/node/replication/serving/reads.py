@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import count, islice
+from itertools import count, islice, repeat
 
 from kvtwist.core.raft import Raft, ReadState
 from kvtwist.core.state.answers import Answer, Locked
@@ -199,6 +199,11 @@ class Reads:
         records, locks = state.records, state.machine.locks
         while self.confirmed and self.confirmed[0][0] <= applied_index:
             index, callbacks = self.confirmed[0]
+            if not callbacks[0].key and _are_barriers(callbacks):  # they need no record
+                self.confirmed.popleft()
+                for callback in callbacks:
+                    notify(callback.found, None)
+                continue
             if missing := records.missing([callback.key for callback in callbacks]):
                 return self._with_later_keys(missing, records)
             self.confirmed.popleft()
@@ -236,6 +241,10 @@ class Reads:
         self.confirmed.clear()
         for callback in callbacks:
             notify(callback.lost, Unavailable(str(error)))
+
+
+def _are_barriers(callbacks: list[ReadCallback]) -> bool:
+    return all(map(isinstance, callbacks, repeat(Barrier)))
 
 
 def _must_wait(callback: ReadCallback, index: int, state: StoredState) -> bool:
