@@ -215,7 +215,7 @@ class GroupCommit(Generic[_Call]):
 
     def expire(self, now: float) -> bool:
         """The timer calls this. Returns whether deadlines are left."""
-        for each in self._withdraw(c for c in self.queues.waiting() if now > c.last_start):
+        for each in self.withdraw(c for c in self.queues.waiting() if now > c.last_start):
             each.give_up()
         for batch in [*self._batches]:
             if batch.expire(now):
@@ -225,7 +225,7 @@ class GroupCommit(Generic[_Call]):
 
     def _probe_waiting(self, batch: Batch[_Call]) -> None:
         waiting = self.queues.waiting(batch.keys)
-        for each in self._withdraw(c for c in waiting if len(c.all_keys) > 1):
+        for each in self.withdraw(c for c in waiting if len(c.all_keys) > 1):
             self.probe(each)
 
     def _join(self, call: _Call) -> None:
@@ -235,14 +235,14 @@ class GroupCommit(Generic[_Call]):
             if call.keys[0] not in self.queues.holders:
                 self._start_at(call.keys[:1])
 
-    def _withdraw(self, calls: Iterable[_Call]) -> list[_Call]:
+    def withdraw(self, calls: Iterable[_Call]) -> list[_Call]:
         """Remove and return those of *calls* that wait."""
         removed = [*filter(self.queues.remove, calls)]
         self._start_at([key for each in removed for key in each.keys])
         return removed
 
     def _cancel(self, call: _Call) -> None:
-        self._withdraw([call])
+        self.withdraw([call])
         call.end(Failure(CancelledError()))
         if call.batch is not None and call in call.batch.calls:
             call.batch.notice_cancellation()
@@ -272,7 +272,7 @@ class GroupCommit(Generic[_Call]):
             self.put_back(calls)
         del self._batches[batch]
         self.release(batch)
-        if not self._batches:
+        if not self._batches and not self.queues.waiting():  # their batch may not have begun yet
             self._timer.forget(self)
 
     def _failed(self, batch: Batch[_Call], failure: Failure) -> None:

@@ -240,6 +240,20 @@ class OverlapTests(RoundCase):
         began = self.now
         await gatherResults([self.kv.update_many(["n", f"{n}"], slow) for n in range(16)])
         self.assertLess(self.now - began, 1)
+        await gatherResults([self.buy(order) for order in "abcd"])  # now the key is contended
+        began = self.now
+        await gatherResults([self.kv.update_many(["n", f"{n}"], slow) for n in range(32)])
+        self.assertLess(self.now - began, 1.5)
+
+    @simulated
+    async def test_deadlines_hold_after_a_batch_that_ends_at_once(self):
+        self.lead()
+        late = self.kv.with_timeout(1e-6).update_many(["n"], dict)
+        stuck, other = self.kv.update("n", lambda _: Elsewhere()), self.count()
+        await self.sleep(4)
+        self.assertEqual(self.successResultOf(other), 2)
+        stuck.cancel()
+        self.assertEqual(await outcomes([late, stuck]), [Unavailable, CancelledError])
 
     @simulated
     async def test_functions_that_read_the_version(self):

@@ -10,6 +10,7 @@ changes together, on the versions read. After a conflict, its calls wait again.
    the first of the next batch (`kvtwist.client.updating.pending_records`).
 5. **Calls whose keys merely overlap queue only for contended keys**: those on which writes have
    lately collided. Calls that only read a common key, such as a setting, run in parallel.
+   A key is no longer contended when a batch with slow functions has only read it.
 """
 
 from __future__ import annotations
@@ -87,6 +88,7 @@ def _step_of(call: _Call, answer: Changes | Failure) -> _Step:
 class _Batch(Batch[_Call]):
     """Calls the program's functions, which may be slow or be cancelled."""
 
+    is_slow = False
     _asked: _Call | None = None
     _answer: Deferred[Changes | Failure | None] | None = None
 
@@ -120,12 +122,13 @@ class _Batch(Batch[_Call]):
         end_seconds, size_bytes = self.group.seconds() + BATCH_SECONDS_MAX, 0
         can_version = self.calls[0].update.can_version_each_write(records)
         needs_version, use = False, VersionUse()
-        while len(steps) < len(self.calls):
+        while len(steps) < len(self.calls) and size_bytes < BATCH_BYTES_MAX and not self.is_slow:
             call = self.calls[len(steps)]
             needs_version |= call.update.needs_version
             if versions and needs_version and not can_version:
                 break
             answer = None if call.done.called else await self._ask(call, records)
+            self.is_slow = self.group.seconds() >= end_seconds
             if answer is None:
                 self.calls = [each for each in self.calls if each is not call]
                 continue
@@ -137,8 +140,6 @@ class _Batch(Batch[_Call]):
                 record = write.record_after(records[write.key], pending.number)
                 records[write.key] = record and PendingRecord.of(record, pending)
                 size_bytes += len(write.key) + len(write.value or b"")
-            if size_bytes >= BATCH_BYTES_MAX or self.group.seconds() >= end_seconds:
-                break
         return steps, versions
 
     async def _ask(self, call: _Call, records: Records) -> Changes | Failure | None:
@@ -215,13 +216,15 @@ class UpdateBatches(GroupCommit[_Call]):
             self.put_back(unasked)
             read = {key: read[key] for key in _keys_of(batch.calls)}
         writes = [write for step in steps for write in step.writes]
+        written = {update.sender.prefix + each.key for each in writes} if len(read) > 1 else set()
+        if batch.is_slow and len(update.keys) > 1:
+            self._end_contention(sorted((self._contended_until.keys() & batch.keys) - written))
         batch.moved_at = self.seconds()
         for each in batch.calls:
             if writes and batch.moved_at >= each.deadline:
                 each.give_up()
         if not steps or any(each.done.called for each in batch.calls):  # rule 2
             return
-        written = {update.sender.prefix + each.key for each in writes} if len(read) > 1 else set()
         if written and self._queue_for_contended(batch, written):
             return
         last = max(batch.calls, key=_deadline)
@@ -267,6 +270,12 @@ class UpdateBatches(GroupCommit[_Call]):
         for each in calls:
             self.enter(each)
         return True
+
+    def _end_contention(self, keys: list[bytes]) -> None:
+        for key in keys:
+            del self._contended_until[key]
+        for each in self.withdraw(c for c in self.queues.waiting(keys) if len(c.all_keys) > 1):
+            self.enter(each)
 
     def _contended(self, keys: Iterable[bytes]) -> list[bytes]:
         until, now = self._contended_until, self.seconds()
