@@ -113,16 +113,20 @@ class DeadPartition:
             return {each.name for each in layout.replicas[partition]}
 
         doomed = [each for each in self.cluster.nodes if each.name not in holders("stock")]
-        is_lost = {f"{n}": {each.name for each in doomed} <= holders(f"{n}") for n in range(24)}
+        self.is_lost = lambda key: {each.name for each in doomed} <= holders(key)
+        is_lost = {f"{n}": self.is_lost(f"{n}") for n in range(24)}
         self.assertEqual({*is_lost.values()}, {False, True})
         self.enterContext(capturedLogs())
         return self.crowded(), doomed, is_lost
 
-    def test_a_dead_partition(self):
-        write, doomed, is_lost = self.five_nodes()
-        for node in doomed:
+    def lose(self, nodes):
+        for node in nodes:
             node.kill()
         self.cluster.advance(3)
+
+    def test_a_dead_partition(self):
+        write, doomed, is_lost = self.five_nodes()
+        self.lose(doomed)
         keys = sorted([*is_lost] * 2, key=lambda key: (not is_lost[key], key))  # lost ones lead
         done = self.wait(together(write(["stock", key]) for key in keys))
         self.assertEqual(done, [not is_lost[key] for key in keys])
@@ -137,17 +141,25 @@ class ThroughClient(OnNodes, Cancellation):
     def front(self):
         kv = self.cluster.client()
 
-        async def write(keys, is_refused=False):
+        async def write(keys, is_refused=False, held=None):
             def change(records):
                 changes = {key: add(each) for key, each in records.items()}
                 return changes | ({keys[-1]: HUGE} if is_refused else {})
 
-            return await succeeded(kv.update_many(keys, change))
+            return await succeeded(kv.update_many(keys, change, held=held))
 
         return write
 
 
 class ClientTests(ThroughClient, DeadPartition, ProxyTestCase):
+    def test_locks_in_a_dead_partition(self):
+        write, doomed, is_lost = self.five_nodes()
+        locks = [self.kv.lock(key, ttl_seconds=600) for key in is_lost if is_lost[key]]
+        held = [*(self.wait(each.take()) for each in locks), None, None]
+        self.lose(doomed)
+        calls = (write(["stock", f"{{stock}}{n}"], held=each) for n, each in enumerate(held))
+        self.assertEqual(self.wait(together(calls)), [each is None for each in held])
+
     def test_a_partition_dies_after_the_probes(self):
         write, doomed, is_lost = self.five_nodes()
         read = Batch.read
@@ -187,6 +199,16 @@ class HttpTests(OnNodes, Cancellation, DeadPartition, ProxyTestCase):
     def assert_written(self, counts):
         """No verb counts."""
         self.assertEqual({*self.stored(counts)}, {*+Counter(counts)})
+
+    def test_a_session_in_a_dead_partition(self):
+        _, doomed, _ = self.five_nodes()
+        proxy = Proxy(self.cluster.client())
+        names = (self.wait(start(proxy.session())) for _ in count())
+        lock = op("lock", "{stock}lock", Session=next(filter(self.is_lost, names)))
+        self.lose(doomed)
+        own = op("set", "{stock}a"), op("set", "{stock}b"), lock, op("set", "{stock}c")
+        sent = [proxy.txn(op("set", "stock", f"{n}"), each) for n, each in enumerate(own)]
+        self.assertEqual([self.wait(each).status for each in sent], [200, 200, 500, 200])
 
 
 class RedisTests(OnNodes, DeadPartition, ProxyTestCase):

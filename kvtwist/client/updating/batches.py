@@ -67,6 +67,7 @@ class _Call(Call):
 
     async def probe(self) -> None:
         await self.update.read(self.update.keys, self.deadline, False)
+        await self.update.commit({}, (), False, self.deadline)  # only checks its lock, if any
 
 
 class _Step(NamedTuple):

@@ -23,13 +23,7 @@ from kvtwist.client import Condition, Delete, DeleteRecord, Put, Record, Touch
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
 from kvtwist.core.backoff import backoff
 from kvtwist.core.ring import tag
-from kvtwist.errors import (
-    ConditionsFailed,
-    NotDone,
-    OutcomeUnknown,
-    TooLarge,
-    Unavailable,
-)
+from kvtwist.errors import ConditionsFailed, NotDone, OutcomeUnknown, TooLarge, Unavailable
 from kvtwist.http.consul.listings import ENTRY_BYTES, keys_from
 from kvtwist.http.consul.sessions import Sessions
 from kvtwist.http.consul.store import KEYS_MAX, Snapshot, Store
@@ -131,6 +125,8 @@ class Writes:
 
     async def _probe(self, job: _Job) -> None:
         await self._store.get_each(job.all_keys, job.deadline)
+        names = [each.session for each in job.operations if each.verb == "lock"]
+        await self._sessions.behaviors(names, job.deadline)
 
     async def _run(self, batch: Batch[_Job]) -> None:
         store, batch.deadline = self._store, self._store.deadline()
