@@ -99,11 +99,13 @@ def _tick_quiescence(state: State, leading: Leading) -> None:
 
 
 def tick_quiescent_reads(state: State, leading: Leading) -> None:
-    """Wake up if a round has been open for a whole tick. The heartbeats then go to all replicas,
-    and a leader without a majority steps down."""
+    """Send the open round to all replicas, so that reads do not stay with a slow or distant one.
+
+    Wake up if a round has been open for a whole tick: a leader without a majority must step down.
+    """
     if leading.rounds[0].number <= leading.round_at_tick:
         wake(state, leading)
-        state.send_heartbeats(leading)
+    state.send_heartbeats(leading, state.is_quiescent)
     leading.round_at_tick = leading.round
 
 

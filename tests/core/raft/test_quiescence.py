@@ -153,13 +153,12 @@ class WakingTests(SynchronousTestCase):
         group = quiescent_group(settings=replace(QUIET, narrow_reads=True))
         del group.sent[:]
         group[1].read_index(b"r")
-        group[1].tick()
         group.deliver()
         group.tick(3)
         self.assertEqual((len(group.members[1].reads), len(group.sent)), (1, 2))
 
     def test_a_read_passes_a_silent_follower(self):
-        for is_known, ticks in ((False, 2), (True, 0)):
+        for is_known, ticks in ((False, 1), (True, 0)):
             group = quiescent_group(settings=replace(QUIET, narrow_reads=True))
             group.isolate(2)
             if is_known:
@@ -167,7 +166,10 @@ class WakingTests(SynchronousTestCase):
             group[1].read_index(b"r")
             group.deliver()
             group.tick(ticks)
-            self.assertEqual((len(group.members[1].reads), group[1].is_quiescent), (1, is_known))
+            self.assertEqual((len(group.members[1].reads), group[1].is_quiescent), (1, True))
+            group[1].read_index(b"next")  # it asks the follower that has answered
+            group.deliver()
+            self.assertEqual(len(group.members[1].reads), 2)
 
     def test_a_read_at_a_leader_that_was_replaced_in_its_sleep(self):
         for heals in (False, True):
