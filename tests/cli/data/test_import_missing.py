@@ -10,11 +10,12 @@ from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
+from kvtwist.client.client import add_many
 from kvtwist.wire import commands
 from tests.cli.test_show import Console
 from tests.client.test_scan import without_commands
 from tests.cluster import MemoryCluster
-from tests.durable import DurableCluster
+from tests.durable import DurableCluster, replicas_of
 from tests.engines.gateways import Gateways
 
 VALUES = {f"k{number}": "old" for number in range(100)} | {"large": "x" * (2 << 20)}
@@ -56,3 +57,26 @@ class MissingTests(SynchronousTestCase):
     def test_old_nodes(self):
         without_commands(self, commands.AddMany)
         self.assertEqual(self.through(DurableCluster(3, partitions=4)), 99)
+
+    def test_an_old_node_takes_over(self):
+        """The first leader has lost the request, or only its answer."""
+        for is_done in (False, True):
+            cluster = DurableCluster(3, partitions=1)
+            cluster.found()
+            client, result = cluster.client(), cluster.network.result_of
+            result(client.put("a", "old"))
+            replicas = {n: replicas_of(node).partition(0) for n, node in cluster.nodes.items()}
+            (leader,) = (number for number, each in replicas.items() if each.leads)
+            older = without_commands(self, commands.AddMany)
+            for number in {1, 2, 3} - {leader}:
+                cluster.crash(number)
+                cluster.start_node(number)
+                cluster.run(2)
+            older.restore()
+            follower = replicas_of(cluster.nodes[1 + leader % 3]).partition(0).raft
+            before, adding = follower.last_index, add_many(client, {b"a": b"new", b"b": b"new"})
+            while is_done and follower.last_index == before:
+                cluster.run(0.0001)
+            self.assertNoResult(adding)
+            cluster.crash(leader)
+            self.assertEqual(result(adding), {b"a": 0, b"b": result(client.get("b")).version})
