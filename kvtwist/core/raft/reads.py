@@ -79,7 +79,8 @@ def begin_round(state: State, leading: Leading) -> None:
         state.send_round(leading, last_responders(state, leading), state.is_quiescent)
     else:
         state.send_heartbeats(leading, state.is_quiescent)
-    confirm_rounds(state, leading)
+    if len(state.log.configuration.voters) == 1:  # otherwise a majority needs an answer
+        confirm_rounds(state, leading)
 
 
 def last_responders(state: State, leading: Leading) -> Sequence[int]:
@@ -114,6 +115,8 @@ def confirm_rounds(state: State, leading: Leading) -> None:
     while leading.rounds and leading.rounds[0].number <= confirmed:
         answered = leading.rounds.popleft()
         _answer(state, answered.reads, answered.index)
+    if not leading.round_ticks:
+        return
     lease_ticks = state.settings.election_timeout_ticks - state.settings.lease_drift_ticks
     while leading.round_ticks and leading.round_ticks[0][0] <= confirmed:
         _, began_tick = leading.round_ticks.popleft()

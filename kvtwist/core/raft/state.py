@@ -315,11 +315,9 @@ class State:
         log = self.log
         if self.outbox or log.has_unwritten or self.reads or self.reads_lost:
             return True
-        return (
-            self._has_new_hard_state()
-            or log.applying_index < log.appliable_index
-            or bool(self.snapshots_wanted)
-        )
+        if log.applying_index < log.commit_index and log.applying_index < log.appliable_index:
+            return True
+        return self._has_new_hard_state() or bool(self.snapshots_wanted)
 
     def _has_new_hard_state(self) -> bool:
         last = self.last_hard_state
