@@ -28,7 +28,7 @@ from tests.interop.servers import consul
 VALUE = b"v" * 100
 LISTED_KEYS = 100
 FOLDERS = 10
-ROWS = ("get", "put", "lock and unlock", f"listing of {LISTED_KEYS}")
+ROWS = ("get", "put", "lock and unlock", "repeated listing")
 Calls = tuple[Callable[[str], object], ...]
 """One function for each row. It takes a key, and returns something true if it has succeeded."""
 

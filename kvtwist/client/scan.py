@@ -197,7 +197,7 @@ async def scan(
         merge.add([*_folded(items_of(*first.values()), wanted)])
         first.clear()
         for source, items in taken:
-            merge.add(items or await source.next(left), source)
+            merge.add(items or await _next_items(source, left, sources), source)
         while True:
             items, slowest = merge.take()
             if len(items) > left:
@@ -207,10 +207,18 @@ async def scan(
                 yield run
             if slowest is None or not left:
                 return
-            merge.add(await slowest.next(left), slowest)
+            merge.add(await _next_items(slowest, left, sources), slowest)
     finally:
         for source in sources.values():
             source.end()
+
+
+async def _next_items(source: _Partition, left: float, to_end: dict[int, _Partition]) -> list[Item]:
+    try:
+        return await source.next(left)
+    except GeneratorExit:  # the garbage collector closes the requests too, so cancel none of them
+        to_end.clear()
+        raise
 
 
 def runs_of(items: Iterable[Item]) -> Iterator[list[Item]]:

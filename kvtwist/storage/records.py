@@ -261,6 +261,10 @@ class StoredRecords:
                 if wanted.contains(key):
                     self.ranges.write(key, changes[key])
 
+    @property
+    def has_fetched(self) -> bool:
+        return bool(self._fetched)
+
     def forget_fetched(self) -> None:
         self._fetched.clear()
 

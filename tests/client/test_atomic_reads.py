@@ -180,3 +180,16 @@ class HomeTests(SynchronousTestCase):
         operations = Get("b"), Put("d", ""), Delete("c"), Increment("f"), Increment("e")
         parts, when = [each.checked() for each in operations], [Condition("a", 0).checked()]
         self.assertEqual([_home(parts[:end], when) for end in (5, 3, 1)], [b"e", b"c", b"a"])
+
+
+class FetchedTests(AtomicReadCase):
+    def test_a_tentative_round_leaves_no_record_outside_the_cache(self):
+        self.result(self.client.put(self.a, "1"))
+        self.cluster.run(2)
+        self.stopped = {}
+        reading = self.read(self.a, self.b)
+        self.let_pass(self.a)
+        partitions = self.replicas(1).partitions.values()
+        self.assertFalse(any(each.state.records.has_fetched for each in partitions))
+        self.let_all_pass()
+        self.assertEqual(self.values(reading), [b"1", None])

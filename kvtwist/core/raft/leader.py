@@ -190,7 +190,7 @@ def on_heartbeat_response(state: State, leading: Leading, response: HeartbeatRes
         return
     progress.note_response()
     progress.round = max(progress.round, response.round)
-    if response.sender in state.configuration.voters:
+    if response.sender in state.log.configuration.voters:
         reads.confirm_rounds(state, leading)
     if progress.match < state.log.last_index or progress.sending is PROBE:
         replication.replicate(state, leading, response.sender, probe=True)

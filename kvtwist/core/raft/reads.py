@@ -86,7 +86,7 @@ def begin_round(state: State, leading: Leading) -> None:
 def last_responders(state: State, leading: Leading) -> Sequence[int]:
     """The voters that have answered the latest rounds, just enough for a majority with this
     replica. So the next round leaves out voters that do not answer."""
-    voters = state.configuration.voters
+    voters = state.log.configuration.voters
     others = [voter for voter in voters if voter != state.replica]
     others.sort(key=lambda voter: -leading.progress[voter].round)
     needed = majority(len(voters)) - (len(others) < len(voters))

@@ -29,12 +29,16 @@ def observe_memory(partitions: MemoryPartitions, request: ObserveRequest, number
 
 def observe_replica(partitions: RaftPartitions, request: ObserveRequest, number: int) -> None:
     replica = partitions.leading_replica(number)
+    records = replica.state.records
+    may_forget = request.arguments["is_tentative"] and not records.has_fetched
     for position in request.positions[number]:
         read = _KeyRead(replica, request, position)
         if read.is_stale and (record := replica.record_in_memory(read.key)):
             read.found(record)
         elif error := replica.submit_read(read):
             raise error
+    if may_forget:  # otherwise the applier is at work, and forgets them later
+        records.forget_fetched()
 
 
 class _KeyRead:
