@@ -163,7 +163,10 @@ class Teller:
             call = self._client.update_many([*deltas, *registers], change, held=held)
             values = await self._timed(call)
         except LockLost:
-            history.answered(attempt[0], {bank.lock: Not(fence[bank.lock])}, {})
+            if attempt:
+                history.answered(attempt[0], {bank.lock: Not(fence[bank.lock])}, {})
+            else:  # the lock was checked before the call joined a batch
+                history.read(who, invoked, bank.lock, Not(fence[bank.lock]))
             outcome = "lock lost"
         except (ConditionsFailed, NotDone):
             if attempt:
