@@ -76,6 +76,7 @@ class Teller:
         self._actions = {name: ACTIONS.get(name, 2) for name in actions or ACTIONS}
         self._document_bytes = document_bytes
         self._values = 0
+        self._planned: dict[object, dict[bytes, Any]] = {}  # the writes of running updates
 
     async def act(self, place: int) -> None:
         """Send one request, or a few that belong together."""
@@ -149,13 +150,18 @@ class Teller:
             attempt = None  # reading a version can interrupt this call
             is_shared = may_share and PendingRecord in map(type, seen.values())
             stored = {key: each for key, each in seen.items() if type(each) is Record}
-            _note_reads(bank, who, invoked, stored if is_shared else seen)
+            # A key that an earlier function of the batch has deleted is absent, but not stored so.
+            self._planned.pop(change, None)
+            deleted = {k for own in self._planned.values() for k, v in own.items() if v is None}
+            known = {key: each for key, each in seen.items() if each or key not in deleted}
+            _note_reads(bank, who, invoked, stored if is_shared else known)
             found = {key: record and record.value for key, record in seen.items()}
             writes: dict[bytes, Any] = {key: _plus(seen[key], by) for key, by in deltas.items()}
             for key in registers[:1]:
                 writes[key] = None if seen[key] else self._put(bank, key).value
             writes = writes if self._random.random() < 0.8 else {}
             attempt = history.begin(who, found | fence, writes), found | fence, writes
+            self._planned[change] = writes
             return writes
 
         try:
@@ -163,10 +169,7 @@ class Teller:
             call = self._client.update_many([*deltas, *registers], change, held=held)
             values = await self._timed(call)
         except LockLost:
-            if attempt:
-                history.answered(attempt[0], {bank.lock: Not(fence[bank.lock])}, {})
-            else:  # the lock was checked before the call joined a batch
-                history.read(who, invoked, bank.lock, Not(fence[bank.lock]))
+            _note_lost_lock(bank, who, invoked, attempt, fence[bank.lock])
             outcome = "lock lost"
         except (ConditionsFailed, NotDone):
             if attempt:
@@ -180,6 +183,7 @@ class Teller:
             if is_shared:
                 self._count("update_many", lock, "shared")
             outcome = "done"
+        self._planned.pop(change, None)
         self._count("update_many", lock, outcome)
 
     async def _overlapping_updates(self, bank: Bank) -> None:
@@ -500,6 +504,13 @@ def _value(bank: Bank, key: bytes, record: Record | None) -> bytes | None:
         return None
     bank.history.has_version(key, record.value, record.version)
     return record.value
+
+
+def _note_lost_lock(bank, who, invoked, attempt, value):
+    if attempt:
+        bank.history.answered(attempt[0], {bank.lock: Not(value)}, {})
+    else:  # the lock was checked before the call joined a batch
+        bank.history.read(who, invoked, bank.lock, Not(value))
 
 
 def _note_reads(bank: Bank, who: str, invoked: float, seen: Seen) -> None:
