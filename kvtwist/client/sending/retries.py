@@ -70,10 +70,13 @@ def doubles_timeout(error: KvtwistError) -> bool:
     return not isinstance(error, Overloaded)
 
 
-def pause_seconds(failures: int, error: KvtwistError | None = None) -> float:
+def pause_seconds(failures: int, error: KvtwistError | None = None, refusals: int = 0) -> float:
     """The longest pause after so many failed attempts; none if *error* has corrected the next one.
 
     Only every other redirect is followed at once: two nodes can name each other.
+
+    :param refusals: the failures that were refusals for overload. They lengthen only the pause
+        after another refusal, because a leader that is cut off refuses too.
     """
     if failures == 1 and isinstance(error, (SessionRefused, WrongGeneration)):
         return 0.0
@@ -81,6 +84,8 @@ def pause_seconds(failures: int, error: KvtwistError | None = None) -> float:
         return PAUSE_SECONDS
     if failures % 2 and error is not None and lesson_of(error) == "redirected":
         return 0.0
+    if not isinstance(error, Overloaded):
+        failures -= refusals
     return backoff(failures, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
 
 

@@ -234,7 +234,9 @@ class RequestRunner:
         """
         while True:
             if request.last_error is not None:
-                await self.pause(request.attempts, request.end_seconds, request.last_error)
+                await self.pause(
+                    request.attempts, request.end_seconds, request.last_error, request.refusals
+                )
             left_seconds = request.end_seconds - self.seconds()
             if left_seconds <= 0 or self.links.is_stopped or request.called:
                 raise self._final_error(request)
@@ -400,11 +402,11 @@ class RequestRunner:
         )
 
     async def pause(
-        self, failures: int, deadline: float, error: KvtwistError | None = None
+        self, failures: int, deadline: float, error: KvtwistError | None = None, refusals: int = 0
     ) -> bool:
         """Wait before the next attempt. Returns whether the client is open, and has time for it."""
         links = self.links
-        if seconds := retries.pause_seconds(failures, error):
+        if seconds := retries.pause_seconds(failures, error, refusals):
             await links.pause(max(0.0, min(links.jittered(seconds), deadline - self.seconds())))
         return self.seconds() < deadline and not links.is_stopped
 

@@ -228,7 +228,9 @@ class Scatter:
             for error in {type(each): each for each in errors.values()}.values():
                 self._leaders.learn(part.partition, asked, error)
         indexes, failures = self._retried(errors), part.failures + 1
-        if indexes and await self.runner.pause(failures, self.deadline, errors[indexes[0]]):
+        if indexes and await self.runner.pause(
+            failures, self.deadline, errors[indexes[0]], part.refusals
+        ):
             refusals = part.refusals + (not any(map(retries.doubles_timeout, errors.values())))
             self.queue([replace(part, indexes=indexes, failures=failures, refusals=refusals)])
 
