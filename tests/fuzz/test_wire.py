@@ -36,4 +36,4 @@ class FuzzTests(SynchronousTestCase):
 
 
 def _streams() -> list[bytes]:
-    return list(islice(valid_streams(random.Random(1)), 300))
+    return list(islice(valid_streams(random.Random(1)), 1500))

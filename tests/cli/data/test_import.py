@@ -226,6 +226,7 @@ class ShellTests(CommandLineTestCase):
         class Client:
             async def put_many(self, values):
                 written.update(values)
+                return dict.fromkeys(values, 1)
 
         async def main():
             transfer = Transfer(Source(io.BytesIO(GOOD.encode())), None)
