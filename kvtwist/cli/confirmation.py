@@ -34,6 +34,8 @@ ANSWER_SECONDS: Final = 30.0
 POLL_SECONDS: Final = 0.1
 """Python handles a signal that arrives just before a system call only when that call returns."""
 
+_IS_WINDOWS = sys.platform == "win32"
+
 Amount = Callable[["Client"], Awaitable[str | None]]
 """Counts what would be lost, such as ``3 keys``. Returns ``None`` if there is no need to ask."""
 
@@ -96,11 +98,11 @@ def confirm_in_cluster(
 
 def _ask(question: str, has_time_limit: bool) -> bool:
     """Return whether the answer is yes, or the time limit passes without an answer."""
-    if sys.platform == "win32":
+    if _IS_WINDOWS:
         return click.confirm(question, err=True)
-    import termios
+    if sys.platform != "win32" and has_time_limit:
+        import termios
 
-    if has_time_limit:
         termios.tcflush(sys.stdin, termios.TCIFLUSH)  # earlier input, or its end, is no answer
         question += f" Without an answer, this GOES AHEAD in {ANSWER_SECONDS:g} s."
     while True:
@@ -146,9 +148,9 @@ def _is_typed() -> bool:
     """
     if os.environ.get(SHELL_VARIABLE) in (str(os.getpid()), str(os.getppid())):
         return True
-    if sys.platform == "win32" or os.getsid(0) == os.getpid():
-        return False
-    return os.environ.get("_") in (sys.argv[0], sys.executable)
+    if sys.platform != "win32" and os.getsid(0) != os.getpid():
+        return os.environ.get("_") in (sys.argv[0], sys.executable)
+    return False
 
 
 def _leads_foreground() -> bool:
