@@ -16,7 +16,7 @@ from typing import Any
 
 from harness.machine import facts
 from harness.nodes import Nodes
-from harness.script import Failed, progress, script, seconds
+from harness.script import Failed, progress, script, seconds, span
 from kvtwist.testing.processes import KVCLI, environment
 from peers import etcd
 from tests.processes.databases import EtcdMembers
@@ -108,7 +108,8 @@ OWN_CLIENTS: dict[str, Callable[[Any, ExitStack], Measure]] = {
 
 def measure_all(options: argparse.Namespace) -> list[str]:
     """The lines of the table."""
-    lines = [f"{'operations per second':<32}{'gateway':>10}{'own client':>12}{'ratio':>8}"]
+    heading = f"{'operations per second':<32}{'gateway':>10}{'own client':>12}{'ratio':>8}"
+    lines = [f"{heading}{'range of gateway':>20}{'of own client':>20}"]
     for title, own_client in OWN_CLIENTS.items():
         with ExitStack() as stack:
             try:
@@ -133,7 +134,8 @@ def measure_database(
                 measured.append(load(operation, in_flight, options.seconds))
         ours, theirs = map(median, rates)
         row = f"{title}, {in_flight} in flight, {operation}"
-        yield f"{row:<32}{ours:>10,.0f}{theirs:>12,.0f}{ours / theirs:>8.2f}"
+        ranges = "".join(f"{span(each):>20}" for each in rates)
+        yield f"{row:<32}{ours:>10,.0f}{theirs:>12,.0f}{ours / theirs:>8.2f}{ranges}"
 
 
 def measure_scaling(options: argparse.Namespace) -> list[str]:

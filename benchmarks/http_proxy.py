@@ -29,7 +29,7 @@ from harness.generator import Generator
 from harness.http_load import TASKS, WAKES
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
-from harness.script import progress, script, seconds
+from harness.script import progress, script, seconds, span
 from peers import consul
 
 ROWS = (*TASKS, *WAKES, "waiters")
@@ -42,6 +42,7 @@ HEADING = (
     f"{'':17}{'per second':^25}{'p50 ms':^16}{'p99 ms':^16}{'CPU us for each':^24}\n"
     f"{'row':<12}{'conns':>5}{'proxy':>9}{'Consul':>9}{'ratio':>7}"
     f"{'   proxy  Consul' * 2}{'proxy':>8}{'nodes':>8}{'Consul':>8}"
+    f"{'range of proxy':>18}{'of Consul':>18}"
 )
 
 
@@ -104,6 +105,7 @@ def compare(targets: list[Target], row: str, connections: int, options: argparse
     times = f"{ours.p50_ms:>8.1f}{theirs.p50_ms:>8.1f}{ours.p99_ms:>8.1f}{theirs.p99_ms:>8.1f}"
     if row in WAKES:
         return f"{name:<42}{times}"
+    ranges = "".join(f"{span([each[at].per_second for each in rounds]):>18}" for at in (0, 1))
     others = (
         f"\n{f'  {options.beside}':<17}{each.per_second:>9,.0f}{'':>9}"
         f"{ours.per_second / each.per_second:>7.2f}{each.p50_ms:>8.1f}{each.p99_ms:>16.1f}"
@@ -114,6 +116,7 @@ def compare(targets: list[Target], row: str, connections: int, options: argparse
         f"{name}{ours.per_second:>9,.0f}{theirs.per_second:>9,.0f}"
         f"{ours.per_second / theirs.per_second:>7.2f}{times}"
         f"{ours.front_us:>8,.0f}{ours.others_us:>8,.0f}{theirs.front_us + theirs.others_us:>8,.0f}"
+        f"{ranges}"
     ) + "".join(others)
 
 

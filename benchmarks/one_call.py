@@ -18,7 +18,7 @@ from typing import Any
 
 from harness.machine import facts
 from harness.nodes import Nodes
-from harness.script import Failed, progress, script, seconds
+from harness.script import Failed, progress, script, seconds, span
 from kvtwist.blocking import Client
 from kvtwist.testing.processes import Processes
 from peers import etcd
@@ -138,9 +138,9 @@ def main() -> None:
     progress("")
     print(f"{'':32}{'ms':>6}{'range':>15}{'time / etcd':>14}{'/ Consul':>10}")
     for (row, name), own in times.items():
-        ms, span = median(own), f"{min(own):.2f} to {max(own):.2f}"
+        ms, spread = median(own), span(own, ".2f")
         to_etcd, to_consul = (ms / median(times[row, peer]) for peer in ("etcd", "Consul"))
-        print(f"{row:<17}{name:<15}{ms:>6.2f}{span:>15}{to_etcd:>14.2f}{to_consul:>10.2f}")
+        print(f"{row:<17}{name:<15}{ms:>6.2f}{spread:>15}{to_etcd:>14.2f}{to_consul:>10.2f}")
     print(about)
 
 

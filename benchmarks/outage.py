@@ -161,7 +161,7 @@ class Findings:
 
     def lines(self) -> Iterator[str]:
         yield "longest gap between acknowledged writes to a partition, ms"
-        heads = ("partitions", "p50", "p99", "worst")
+        heads = ("partitions", "best", "p50", "p99", "worst")
         yield " " * 44 + "".join(head.rjust(12) for head in heads)
         for kind, seen in self._run.outages.items():
             title = f"{TITLES[kind]} of its leader, {seen.count} times"
@@ -191,7 +191,7 @@ class Findings:
 def summary(gaps: list[float]) -> dict[str, float]:
     """Return quantiles in ms, from gaps in seconds."""
     gaps = sorted(gaps)
-    shares = {"p50": 0.5, "p99": 0.99, "worst": 1.0}
+    shares = {"best": 0.0, "p50": 0.5, "p99": 0.99, "worst": 1.0}
     return {name: round(quantile_ms(gaps, share)) for name, share in shares.items()}
 
 

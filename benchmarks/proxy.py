@@ -14,7 +14,7 @@ from typing import NamedTuple
 from harness.generator import KEY_FORMAT, KEYS, Generator
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
-from harness.script import Failed, progress, script, seconds
+from harness.script import Failed, progress, script, seconds, span
 from kvtwist.testing.processes import Program, free_ports
 
 VALUE_BYTES = 100
@@ -107,7 +107,9 @@ def measure(
     beside_native = f"{own:>10,.0f}{through / own:>7.2f}" if own else " " * 17
     rss_mb = take_peak_rss_bytes(proxy.program.pid) / 1e6
     beside_redis = f"{plain:>10,.0f}{through / plain:>7.3f}"
-    return f"{name:<12}{through:>9,.0f}{beside_native}{beside_redis}{cpu_us:>10,.0f}{rss_mb:>8.0f}"
+    ranges = "".join(f"{span([each[at] for each in rounds]):>20}" for at in (1, 2))
+    costs = f"{cpu_us:>10,.0f}{rss_mb:>8.0f}"
+    return f"{name:<12}{through:>9,.0f}{beside_native}{beside_redis}{costs}{ranges}"
 
 
 def measure_all(options: argparse.Namespace) -> Iterator[str]:
@@ -117,7 +119,7 @@ def measure_all(options: argparse.Namespace) -> Iterator[str]:
         proxy, redis = start(nodes)
         yield (
             f"{'per second':<12}{'proxy':>9}{'native':>10}{'ratio':>7}{'Redis':>10}{'ratio':>7}"
-            f"{'proxy us':>10}{'RSS MB':>8}"
+            f"{'proxy us':>10}{'RSS MB':>8}{'range of proxy':>20}{'of Redis':>20}"
         )
         for name in options.rows:
             line = measure(name, natives[ROWS[name].keys], proxy, redis, options)

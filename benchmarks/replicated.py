@@ -22,7 +22,7 @@ from typing import NamedTuple
 from harness.generator import KEYS, Generator, together
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
-from harness.script import Failed, progress, script, seconds
+from harness.script import Failed, progress, script, seconds, span
 from kvtwist.testing.processes import Processes
 from peers import etcd
 
@@ -203,13 +203,13 @@ def pauses(options: argparse.Namespace) -> Iterator[str]:
 def head(has_layouts: bool) -> str:
     left = f"{'':<39}{'op/s':>8}{'/ 1 part':>10}" if has_layouts else f"{'':<26}{'op/s':>8}"
     return (
-        f"{left}{'/ etcd':>8}{'spread':>8}{'p99 ms':>9}"
+        f"{left}{'/ etcd':>8}{'range':>18}{'p99 ms':>9}"
         f"{'server us':>11}{'busiest':>9}{'client us':>11}{'RSS MB':>8}"
     )
 
 
 LEGEND = """
-Medians of the rounds. / etcd: the ratio to the faster etcd. spread: (max - min) / median of op/s.
+Medians of the rounds. / etcd: the ratio to the faster etcd. range: of op/s in the rounds.
 us: CPU time per operation, of all servers, the busiest one, and all clients.
 RSS: the peak of the largest server."""
 LAYOUTS_LEGEND = "/ 1 part: the ratio to the same build with one partition."
@@ -230,7 +230,7 @@ def lines(name: str, results: dict[str, list[Result]], has_layouts: bool) -> Ite
             left = f"{title:<26}{one.per_second:>8,.0f}{ratio:>10}"
         yield (
             f"{name:<13}{left}{one.per_second / theirs:>8.2f}"
-            f"{(max(rates) - min(rates)) / one.per_second:>8.0%}{one.p99_ms:>9.1f}"
+            f"{span(rates):>18}{one.p99_ms:>9.1f}"
             f"{one.servers_us:>11,.0f}{one.busiest_us:>9,.0f}"
             f"{one.clients_us:>11,.0f}{rss_bytes / 1e6:>8.0f}"
         )

@@ -1,11 +1,11 @@
-"""How a script parses lengths, shows progress, runs the reactor, and fails."""
+"""How a script parses lengths, shows progress and ranges, runs the reactor, and fails."""
 
 from __future__ import annotations
 
 import argparse
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
@@ -52,6 +52,11 @@ def progress(text: str) -> None:
     """Show the progress, if the output is a terminal."""
     if sys.stderr.isatty():
         print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+
+
+def span(figures: Sequence[float], spec: str = ",.0f") -> str:
+    """Return the lowest and the highest figure of some rounds, as in "950 to 1,020"."""
+    return f"{min(figures):{spec}} to {max(figures):{spec}}"
 
 
 def react(main: Callable[..., Coroutine[Any, Any, _Result]], *arguments: object) -> _Result:
