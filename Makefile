@@ -27,10 +27,10 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 # An installation of its own: in .venv the sources are what runs, and none of them is compiled.
 COMPILED := .venv-compiled
 
-# What docs/platforms.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
+# What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
 UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-vm test-slow slow-list check references bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -86,8 +86,13 @@ check: $(FOR_ALL) ## lint, format, types (also for macOS and Windows) and the di
 		--follow-imports silent --exclude '^kvtwist/($(UNIX_ONLY))\.py$$'
 	$(BIN)/lint-imports --no-logo
 
-references: $(FOR_TESTS) ## regenerate the tables of the reference pages in docs/ from the code
+references: $(FOR_TESTS) ## regenerate the reference pages in docs/ from the code
 	$(BIN)/python -m tests.references --rewrite
+
+docs: $(FOR_ALL) ## build the manual as a website in build/docs; fails on a broken link
+	rm -rf build/docs
+	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs --doctree-dir build/docs/.doctrees . build/docs
+	@echo 'Open build/docs/index.html'
 
 bench: $(FOR_TESTS) ## run every benchmark
 	@set -e; for script in $(BENCHMARKS); do \
@@ -131,7 +136,7 @@ chaos: $(FOR_TESTS) ## kill, freeze, restart and cut off real nodes under load; 
 		$(if $(TRANSACTIONS),--transactions) $(if $(SWITCHES),--switches)
 
 lessons: $(FOR_TESTS) ## record the lessons as web pages in build/lessons
-	$(BIN)/python docs/lessons/record.py build/lessons
+	$(BIN)/python docs/start/lessons.py build/lessons
 
 # The data of nodes started here (*.kvtwist/) stays: it is not ours to delete.
 clean: ## remove what the other targets made, the virtual environment too

@@ -53,6 +53,7 @@ STAGES = {
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # The wheel's build has a copy of the sources in the checkout for a while.
     "check": Stage("nice -n 19 make check", after=("wheel",), is_batch=True),
+    "docs": Stage("nice -n 19 make docs", after=("check",), is_batch=True),
     "compiled": Stage(
         "nice -n 19 make test-compiled GROUPS=quick,slow",
         "wheel",

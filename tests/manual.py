@@ -14,9 +14,9 @@ def block(page, text):
 
 
 def blocks_by_section():
-    """The blocks of deployment.md that begin with "# on", each as its place and its script."""
+    """The blocks of systemd.md that begin with "# on", each as its place and its script."""
     return {
         section.partition("\n")[0]: blocks
-        for section in (DOCS / "deployment.md").read_text().split("\n## ")
+        for section in (DOCS / "operations/systemd.md").read_text().split("\n## ")
         if (blocks := re.findall(r"```sh\n# on (.*?)\n(.*?)```", section, re.S))
     }

@@ -173,6 +173,16 @@ def texts(*folders: str) -> dict[str, str]:
     }
 
 
+def pages_and_anchors():
+    """The text of each page, and each page with the anchor of each of its headings."""
+    pages = {CHECKOUT / path: text for path, text in texts("docs").items() if ".md" in path}
+    return pages, {
+        (page, re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-"))
+        for page, text in pages.items()
+        for heading in re.findall(r"^#+ (.*)$", text, re.M)
+    }
+
+
 class DocumentTests(SynchronousTestCase):
     """What the documents say of the code, and the code of the documents."""
 
@@ -202,17 +212,29 @@ class DocumentTests(SynchronousTestCase):
 
     def test_anchors_lead_to_headings(self) -> None:
         """A heading that was reworded leaves readers at the top of a long page."""
-        pages = {CHECKOUT / path: text for path, text in texts("docs").items() if ".md" in path}
-        anchors = {
-            (page, re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-"))
-            for page, text in pages.items()
-            for heading in re.findall(r"^#+ (.*)$", text, re.M)
-        }
+        pages, anchors = pages_and_anchors()
         broken = {
             f"{page.name} links to {link}#{anchor}"
             for page, text in pages.items()
             for link, anchor in re.findall(r"\]\(([^)#:]*)#([^)]*)\)", text)
             if ((page.parent / link).resolve() if link else page, anchor) not in anchors
+        }
+        self.assertEqual(broken, set())
+
+    def test_messages_alerts_and_dashboards_name_pages_that_exist(self) -> None:
+        pages, anchors = pages_and_anchors()
+        named = {
+            (str(path.relative_to(CHECKOUT)), page, anchor)
+            for folder in ("kvtwist", "contrib", "examples", "benchmarks")
+            for path in (CHECKOUT / folder).rglob("*")
+            if path.is_file() and path.suffix not in (".pyc", ".md")
+            for page, anchor in re.findall(r"([\w/-]+\.md)(?:#([\w-]+))?", path.read_text())
+        }
+        self.assertIn("contrib/prometheus/alerts.yml", {path for path, _, _ in named})
+        broken = {
+            (path, page, anchor)
+            for path, page, anchor in named
+            if CHECKOUT / page not in pages or (anchor and (CHECKOUT / page, anchor) not in anchors)
         }
         self.assertEqual(broken, set())
 
@@ -223,6 +245,7 @@ class DocumentTests(SynchronousTestCase):
             for path, text in texts("docs").items()
             for module in re.findall(r"(?<!\.)\b\w[\w/]*/\w+\.py\b", text)
             if path.endswith(".md")
+            and not module.startswith("shop/")  # the reader's own project
             and not any((folder / module).exists() for folder in (CHECKOUT, PACKAGE))
         }
         self.assertEqual(missing, set())

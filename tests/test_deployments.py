@@ -17,7 +17,9 @@ from kvtwist import __version__
 from tests.manual import DOCS, block, blocks_by_section
 
 CONTRIB = DOCS.with_name("contrib")
-PAGE = "deployment.md"
+SYSTEMD, COMPOSE, KUBERNETES = (
+    f"operations/{name}.md" for name in ("systemd", "compose", "kubernetes")
+)
 STAND_INS = """
 exec 3>&1
 called() {
@@ -107,12 +109,12 @@ class SystemdTests(Properties, SynchronousTestCase):
     def setUp(self):
         node, backup = unit("kvtwist")["Service"], unit("kvtwist-backup")["Service"]
         sections = blocks_by_section()
-        self.probe = self.rolling_restart = block(PAGE, self.stops)
+        self.probe = self.rolling_restart = block(SYSTEMD, self.stops)
         self.starts_alone = not {"execstartpre", "execstartpost"} & {*node}
         self.keeps_running = (node["Restart"], node["RestartPreventExitStatus"]) == ("always", "0")
         self.bootstrap = sections["Start"][-1][1]
         self.backup = backup["ExecStart"]
-        self.backup_peers = block(PAGE, backup["EnvironmentFile"].lstrip("-"))
+        self.backup_peers = block(SYSTEMD, backup["EnvironmentFile"].lstrip("-"))
         self.repeats_backups = backup["Restart"] == "on-failure"
         self.restore = [script for _, script in sections["Restore"]]
 
@@ -134,16 +136,16 @@ class ComposeTests(Properties, SynchronousTestCase):
         node = documents("docker/compose.yaml")[0]["services"]["node-3"]
         backup = documents("docker/compose.backup.yaml")[0]["services"]["backup"]
         self.probe = node["healthcheck"]["test"][-1]
-        self.rolling_restart = block(PAGE, self.stops)
+        self.rolling_restart = block(COMPOSE, self.stops)
         self.starts_alone = "depends_on" not in node
         self.keeps_running = (
             node["restart"] == "unless-stopped" and "--ignore-signal=HUP" in node["entrypoint"]
         )
-        self.bootstrap = block(PAGE, "docker build")
+        self.bootstrap = block(COMPOSE, "docker build")
         self.backup = backup["entrypoint"]
         self.backup_peers = backup["environment"]["KVTWIST_PEERS"]
         self.repeats_backups = "--every=1d" in self.backup
-        self.restore = [block(PAGE, "down --volumes")]
+        self.restore = [block(COMPOSE, "down --volumes")]
 
 
 class KubernetesTests(Properties, SynchronousTestCase):
@@ -156,7 +158,7 @@ class KubernetesTests(Properties, SynchronousTestCase):
         _, deployment = documents("kubernetes/kvbackup.yaml")
         (backup,) = deployment["spec"]["template"]["spec"]["containers"]
         self.probe = node["readinessProbe"]["httpGet"]["path"]
-        self.rolling_restart = block(PAGE, "kubectl get pods")
+        self.rolling_restart = block(KUBERNETES, "kubectl get pods")
         killing = {node[each]["httpGet"]["path"] for each in ("startupProbe", "livenessProbe")}
         self.starts_alone = (
             service["publishNotReadyAddresses"]
@@ -164,18 +166,20 @@ class KubernetesTests(Properties, SynchronousTestCase):
             and killing == {"/health/live"}
         )
         self.keeps_running = pod.get("restartPolicy", "Always") == "Always"
-        self.bootstrap = re.search("The bootstrap takes.*", (DOCS / PAGE).read_text())[0]
+        self.bootstrap = re.search(r"The bootstrap takes(.+\n)+", (DOCS / KUBERNETES).read_text())[
+            0
+        ]
         self.backup = backup["command"]
         variables = {each["name"]: each.get("value") for each in backup["env"]}
         self.backup_peers = variables["KVTWIST_PEERS"]
         self.repeats_backups = "--every=1d" in self.backup
-        self.restore = [block(PAGE, "restore-patch")]
+        self.restore = [block(KUBERNETES, "restore-patch")]
 
 
 class ImageTests(SynchronousTestCase):
     def test_all_name_this_release(self):
         """Without a tag, a new build would upgrade whichever node restarts."""
-        files = *CONTRIB.glob("*/*.yaml"), CONTRIB / "docker/Dockerfile", DOCS / PAGE
+        files = *CONTRIB.glob("*/*.yaml"), CONTRIB / "docker/Dockerfile", DOCS / COMPOSE
         text = "".join(each.read_text() for each in files)
         images = re.findall(r"(?:image:|Dockerfile -t) (\S+)", text)
         self.assertEqual({*images}, {f"kvtwist:{__version__}"})

@@ -1,4 +1,4 @@
-"""`make lessons` works, and the lessons tell what their table in docs/lessons promises."""
+"""`make lessons` works, and the lessons tell what their table in the manual promises."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-RECORD = Path(__file__).resolve().parents[1] / "docs" / "lessons" / "record.py"
+RECORD = Path(__file__).resolve().parents[1] / "docs/start/lessons.py"
 
 NOTHING_LOST = ("None of them is missing.",)
 TOLD = {

@@ -7,7 +7,8 @@ import sys
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.references import BLOCK, BLOCKS, PAGES, UNDESCRIBED, path_of, rewritten
+from tests.references import BLOCK, BLOCKS, PAGES, path_of, rewritten
+from tests.references.markdown import UNDESCRIBED
 
 
 class ReferenceTests(SynchronousTestCase):
@@ -21,24 +22,27 @@ class ReferenceTests(SynchronousTestCase):
         self.assertEqual([line for line in page.splitlines() if UNDESCRIBED in line], [])
 
     def test_configuration(self):
-        self.assert_current("configuration")
+        self.assert_current("reference/configuration")
 
     def test_cli(self):
-        self.assert_current("cli")
+        self.assert_current("reference/kvcli")
 
     def test_api(self):
-        self.assert_current("api")
+        self.assert_current("reference/api")
 
-    def test_proxies(self):
-        self.assert_current("proxies")
+    def test_alerts(self):
+        self.assert_current("operations/monitoring")
+
+    def test_internal_methods(self):
+        self.assert_current("internals/client")
 
     def test_events(self):
         self.assert_current("internals/events")
 
-    def test_monitoring(self):
+    def test_metrics(self):
         if sys.platform != "linux":
             raise SkipTest("two metrics of the process exist only on Linux")
-        self.assert_current("monitoring")
+        self.assert_current("reference/metrics")
 
     def test_no_block_is_lost(self):
         """A page that has lost its markers would agree with any code."""

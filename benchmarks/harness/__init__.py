@@ -1,4 +1,4 @@
-"""What the benchmark scripts share. `docs/performance.md` has the methods and the figures."""
+"""What the benchmark scripts share. `docs/internals/benchmarks.md` lists them."""
 
 import sys
 from pathlib import Path

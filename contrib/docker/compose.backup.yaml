@@ -1,4 +1,4 @@
-# Adds a daily backup to compose.yaml, and keeps seven. See docs/deployment.md.
+# Adds a daily backup to compose.yaml, and keeps seven. See docs/operations/compose.md.
 services:
   backup:
     image: kvtwist:0.5.0

@@ -1,4 +1,4 @@
-# Adds both proxies to compose.yaml. See docs/proxies.md.
+# Adds both proxies to compose.yaml. See docs/operations/proxies.md.
 x-proxy: &proxy
   image: kvtwist:0.5.0
   init: true

@@ -1,4 +1,4 @@
-# Three nodes on one machine; `--profile more` adds a fourth. See docs/deployment.md.
+# Three nodes on one machine; `--profile more` adds a fourth. See docs/operations/compose.md.
 # After a change, restart the nodes in turn: a plain `docker compose up` replaces all of them at once.
 x-options: &options
   KVNODE_ADDR: 0.0.0.0:8001

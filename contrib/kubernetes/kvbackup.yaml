@@ -1,5 +1,5 @@
 # A daily backup, of which seven are kept. Needs kvtwist.yaml in the same namespace, and the Secret kvbackup.
-# See docs/deployment.md.
+# See docs/operations/kubernetes.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

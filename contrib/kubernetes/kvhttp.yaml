@@ -1,4 +1,4 @@
-# Needs kvtwist.yaml in the same namespace, and the Secret kvhttp. See docs/proxies.md.
+# Needs kvtwist.yaml in the same namespace, and the Secret kvhttp. See docs/operations/proxies.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# Needs the Secret kvtwist-nodes, with a file POD.pem for each pod. See docs/deployment.md.
+# Needs the Secret kvtwist-nodes, with a file POD.pem for each pod. See docs/operations/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:

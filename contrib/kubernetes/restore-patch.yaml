@@ -1,4 +1,4 @@
-# For `kubectl patch`: the three initial pods mount their volumes, but run no node. See docs/deployment.md.
+# For `kubectl patch`: the three initial pods mount their volumes, but run no node. See docs/operations/kubernetes.md.
 spec:
   replicas: 3
   template:

@@ -18,6 +18,7 @@ tests:
             exp_annotations:
               summary: "No backup was completed in the last 26 hours."
               description: "Look at the job that runs `kvcli backup`."
+              runbook: "docs/operations/backup.md#back-up-every-day"
 
   - name: A certificate that ends in 30 days and 10 minutes.
     interval: 1m
@@ -33,3 +34,4 @@ tests:
             exp_annotations:
               summary: "The certificate of a expires in less than 30 days."
               description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
+              runbook: "docs/operations/security.md#renew-a-certificate"

@@ -24,6 +24,7 @@ tests:
             exp_annotations:
               summary: "Some keys cannot be read or written."
               description: "15 partitions have a leader. `kvcli status` names the others, and says what they need."
+              runbook: "docs/operations/runbooks.md#a-partition-is-unavailable"
 
   - name: A cluster of which no node answers is an alert after 10 s, too.
     interval: 5s
@@ -41,6 +42,7 @@ tests:
             exp_annotations:
               summary: "Some keys cannot be read or written."
               description: "0 partitions have a leader. `kvcli status` names the others, and says what they need."
+              runbook: "docs/operations/runbooks.md#a-partition-is-unavailable"
 
   - name: So is a cluster whose targets are all gone, as deleted pods are.
     interval: 5s
@@ -56,6 +58,7 @@ tests:
             exp_annotations:
               summary: "Some keys cannot be read or written."
               description: "0 partitions have a leader. `kvcli status` names the others, and says what they need."
+              runbook: "docs/operations/runbooks.md#a-partition-is-unavailable"
 
   - name: A node that does not answer, or is not ready, is an alert after a minute.
     interval: 5s
@@ -75,10 +78,12 @@ tests:
             exp_annotations:
               summary: "a is down, or not ready for requests."
               description: "/health/ready on its HTTP port says why. Without an answer, look at its log."
+              runbook: "docs/operations/runbooks.md#a-node-is-down"
           - exp_labels: {job: kvtwist, instance: b, severity: warning}
             exp_annotations:
               summary: "b is down, or not ready for requests."
               description: "/health/ready on its HTTP port says why. Without an answer, look at its log."
+              runbook: "docs/operations/runbooks.md#a-node-is-down"
 
   - name: A missing copy is an alert after ten minutes. A restart is none.
     interval: 1m
@@ -95,6 +100,7 @@ tests:
             exp_annotations:
               summary: "4 partitions are under-replicated."
               description: "They can be used, but fewer other nodes may fail. `kvcli status` says which replicas are missing, and why."
+              runbook: "docs/operations/runbooks.md#a-node-is-down"
 
   - name: Many elections are an alert. Many hand-overs are none.
     interval: 1m
@@ -114,6 +120,7 @@ tests:
             exp_annotations:
               summary: "The partitions elect new leaders again and again."
               description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
+              runbook: "docs/operations/runbooks.md#nodes-cannot-reach-each-other"
 
   - name: Failed requests are an alert after five minutes. Refused ones and long polls do not count.
     interval: 15s
@@ -137,6 +144,7 @@ tests:
             exp_annotations:
               summary: "More than 1 % of the requests fail."
               description: "`kvcli status` shows whether partitions are unavailable. The log of each node says what it refuses."
+              runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
   - name: Slow syncs are an alert after ten minutes.
     interval: 1m
@@ -160,6 +168,7 @@ tests:
             exp_annotations:
               summary: "The disk of a is slow."
               description: "p99 sync latency is 950ms. Each write waits for a sync on two nodes."
+              runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
   - name: A node that stays slower than the others is named. One that recovers at once is not.
     interval: 15s
@@ -176,6 +185,7 @@ tests:
             exp_annotations:
               summary: "a has given up leadership, because its disk is slow."
               description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
+              runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
   - name: A gateway whose sweep keeps failing is named. One that recovers at once is not.
     interval: 15s
@@ -192,6 +202,7 @@ tests:
             exp_annotations:
               summary: "The gateway a cannot delete expired keys."
               description: "Watches and mirrors wait for expiries, and the database grows. `kvcli status` has the reason."
+              runbook: "docs/operations/runbooks.md#a-gateway-cannot-delete-expired-keys"
 
   - name: A disk that will be full in three hours is an alert. One that will be full in a day is none.
     interval: 1m
@@ -208,6 +219,7 @@ tests:
             exp_annotations:
               summary: "The disk of a is full in less than 4 hours."
               description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
+              runbook: "docs/operations/runbooks.md#a-disk-is-full"
 
   - name: A disk under its reserve is an alert. A dip during a compaction is none.
     interval: 15s
@@ -228,6 +240,7 @@ tests:
             exp_annotations:
               summary: "The free disk space of a is under its reserve."
               description: "Delete keys, or make room. Partitions whose quorum needs this disk refuse new values."
+              runbook: "docs/operations/runbooks.md#a-disk-is-full"
 
   - name: A broken link is an alert after a minute, unless a node is down.
     interval: 5s
@@ -245,6 +258,7 @@ tests:
             exp_annotations:
               summary: "Some nodes have no working link to node-3."
               description: "One more failure may stop partitions. Check --advertise and the firewalls. `kvcli status` names the links."
+              runbook: "docs/operations/runbooks.md#nodes-cannot-reach-each-other"
       - {eval_time: 200s, alertname: MemberUnreachable}
 
   - name: Members that have diverged are an alert at once. A rollback is one if it is not repaired in a minute.
@@ -263,6 +277,7 @@ tests:
             exp_annotations:
               summary: "a has diverged from other members."
               description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
+              runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
       - {eval_time: 80s, alertname: NodeRolledBack}
       - eval_time: 95s
         alertname: NodeRolledBack
@@ -271,6 +286,7 @@ tests:
             exp_annotations:
               summary: "b has an old copy of its data, and cannot be rebuilt."
               description: "Each partition needs a majority without it. `kvcli status` says what is missing."
+              runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
   - name: Transactions in doubt are one alert for each partition that they wait for, unless an election ends them.
     interval: 5s
@@ -290,6 +306,7 @@ tests:
             exp_annotations:
               summary: "Transactions wait for partition 3."
               description: "Their keys can be locked in other partitions, and backups fail. `kvcli status` says what that partition needs."
+              runbook: "docs/operations/runbooks.md#transactions-are-in-doubt"
 
   - name: Dead letters and old jobs are one alert for each queue. A short backlog is none.
     interval: 1m
@@ -314,6 +331,7 @@ tests:
             exp_annotations:
               summary: "The queue mail has dead letters."
               description: "`kvcli queue show NAME --state dead` has their errors. Then retry or cancel them."
+              runbook: "docs/operations/runbooks.md#a-queue-has-dead-letters"
       - eval_time: 7m
         alertname: QueueIsBehind
         exp_alerts:
@@ -321,6 +339,7 @@ tests:
             exp_annotations:
               summary: "A job of the queue pay has waited for more than 10 minutes."
               description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
+              runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
   - name: One clock is behind. A slow scrape and a wrong clock of Prometheus are no skew.
     interval: 10s
@@ -340,6 +359,7 @@ tests:
             exp_annotations:
               summary: "The clock of c differs from those of the other nodes."
               description: "Delayed jobs can be late. Check NTP. `kvcli status` shows the difference."
+              runbook: "docs/operations/runbooks.md#a-clock-is-wrong"
 
   - name: Queue metrics never came, have ended, or are old. One exporter of two is enough.
     interval: 1m
@@ -363,11 +383,14 @@ tests:
             exp_annotations:
               summary: "The job kvtwist-queues has no current queue metrics."
               description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              runbook: "docs/operations/monitoring.md#monitor-queues"
           - exp_labels: {job: ended, severity: warning}
             exp_annotations:
               summary: "The job ended has no current queue metrics."
               description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              runbook: "docs/operations/monitoring.md#monitor-queues"
           - exp_labels: {job: old, severity: warning}
             exp_annotations:
               summary: "The job old has no current queue metrics."
               description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              runbook: "docs/operations/monitoring.md#monitor-queues"

@@ -1,4 +1,4 @@
-# Alerts for kvtwist. Scrape the nodes every 5 s, as the job "kvtwist": see docs/monitoring.md.
+# Alerts for kvtwist. Scrape the nodes every 5 s, as the job "kvtwist": see docs/operations/monitoring.md.
 # `promtool test rules *.test.yml` shows when each alert fires.
 groups:
   - name: kvtwist
@@ -13,6 +13,7 @@ groups:
         annotations:
           summary: "Some keys cannot be read or written."
           description: "{{ $value }} partitions have a leader. `kvcli status` names the others, and says what they need."
+          runbook: "docs/operations/runbooks.md#a-partition-is-unavailable"
 
       - alert: WritesMayBeLost
         expr: kvtwist_diverged_members > 0
@@ -21,6 +22,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has diverged from other members."
           description: "A node ran from an old copy of its data directory. Delete no data directory, and run `kvcli status`."
+          runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
       # Several nodes can report one transaction, so the sum would be too high.
       - alert: TransactionsInDoubt
@@ -31,6 +33,7 @@ groups:
         annotations:
           summary: "Transactions wait for partition {{ $labels.waits_for }}."
           description: "Their keys can be locked in other partitions, and backups fail. `kvcli status` says what that partition needs."
+          runbook: "docs/operations/runbooks.md#transactions-are-in-doubt"
 
       - alert: NodeRolledBack
         expr: kvtwist_rolled_back == 1
@@ -40,6 +43,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has an old copy of its data, and cannot be rebuilt."
           description: "Each partition needs a majority without it. `kvcli status` says what is missing."
+          runbook: "docs/operations/runbooks.md#a-node-was-rolled-back"
 
       - alert: NodeDown
         expr: up{job="kvtwist"} == 0 or kvtwist_ready == 0
@@ -49,6 +53,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down, or not ready for requests."
           description: "/health/ready on its HTTP port says why. Without an answer, look at its log."
+          runbook: "docs/operations/runbooks.md#a-node-is-down"
 
       - alert: ReplicasMissing
         expr: sum by (job) (kvtwist_led_partitions{replicas="missing"}) > 0
@@ -58,6 +63,7 @@ groups:
         annotations:
           summary: "{{ $value }} partitions are under-replicated."
           description: "They can be used, but fewer other nodes may fail. `kvcli status` says which replicas are missing, and why."
+          runbook: "docs/operations/runbooks.md#a-node-is-down"
 
       # Leaders do not see a broken link between two followers. NodeDown covers nodes that are down.
       - alert: MemberUnreachable
@@ -68,6 +74,7 @@ groups:
         annotations:
           summary: "Some nodes have no working link to {{ $labels.member }}."
           description: "One more failure may stop partitions. Check --advertise and the firewalls. `kvcli status` names the links."
+          runbook: "docs/operations/runbooks.md#nodes-cannot-reach-each-other"
 
       # A node that stops hands its partitions over. That is no election.
       - alert: LeadersChange
@@ -77,6 +84,7 @@ groups:
         annotations:
           summary: "The partitions elect new leaders again and again."
           description: "Nodes lose contact with each other, or are overloaded. `kvcli events` tells what happened."
+          runbook: "docs/operations/runbooks.md#nodes-cannot-reach-each-other"
 
       # Long polls are left out: thousands of idle watchers would hide the failures of the others.
       - alert: RequestsFail
@@ -87,6 +95,7 @@ groups:
         annotations:
           summary: "More than 1 % of the requests fail."
           description: "`kvcli status` shows whether partitions are unavailable. The log of each node says what it refuses."
+          runbook: "docs/operations/runbooks.md#requests-are-slow-or-fail"
 
       - alert: SlowDisk
         expr: histogram_quantile(0.99, rate(kvtwist_sync_seconds_bucket[5m])) > 0.5
@@ -96,6 +105,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow."
           description: "p99 sync latency is {{ $value | humanizeDuration }}. Each write waits for a sync on two nodes."
+          runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
       - alert: DiskSlowerThanOthers
         expr: kvtwist_slow_disk == 1
@@ -105,6 +115,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has given up leadership, because its disk is slow."
           description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
+          runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
       # The maximum, because compactions move a low disk across the threshold and back.
       - alert: DiskLow
@@ -115,6 +126,7 @@ groups:
         annotations:
           summary: "The free disk space of {{ $labels.instance }} is under its reserve."
           description: "Delete keys, or make room. Partitions whose quorum needs this disk refuse new values."
+          runbook: "docs/operations/runbooks.md#a-disk-is-full"
 
       - alert: DiskFillsUp
         expr: predict_linear(kvtwist_free_bytes[1h], 4 * 3600) < 0
@@ -124,6 +136,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full in less than 4 hours."
           description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
+          runbook: "docs/operations/runbooks.md#a-disk-is-full"
 
       - alert: SweepFails
         expr: kvtwist_sweep_failing == 1
@@ -133,6 +146,7 @@ groups:
         annotations:
           summary: "The gateway {{ $labels.instance }} cannot delete expired keys."
           description: "Watches and mirrors wait for expiries, and the database grows. `kvcli status` has the reason."
+          runbook: "docs/operations/runbooks.md#a-gateway-cannot-delete-expired-keys"
 
       # A node forgets the time when it restarts, so look back. Gateways and nodes in memory lack this metric.
       - alert: BackupTooOld
@@ -143,6 +157,7 @@ groups:
         annotations:
           summary: "No backup was completed in the last 26 hours."
           description: "Look at the job that runs `kvcli backup`."
+          runbook: "docs/operations/backup.md#back-up-every-day"
 
       - alert: CertificateExpires
         expr: kvtwist_certificate_expiry_timestamp_seconds - time() < 30 * 86400
@@ -151,6 +166,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in less than 30 days."
           description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
+          runbook: "docs/operations/security.md#renew-a-certificate"
 
       # Each node is compared with the median of the nodes, so the clock of Prometheus does not matter.
       - alert: ClockSkew
@@ -161,6 +177,7 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from those of the other nodes."
           description: "Delayed jobs can be late. Check NTP. `kvcli status` shows the difference."
+          runbook: "docs/operations/runbooks.md#a-clock-is-wrong"
 
       # These two need `kvcli queue metrics`, as a job of another name. The maximum, because several may serve one cluster.
       - alert: DeadLetters
@@ -171,6 +188,7 @@ groups:
         annotations:
           summary: "The queue {{ $labels.queue }} has dead letters."
           description: "`kvcli queue show NAME --state dead` has their errors. Then retry or cancel them."
+          runbook: "docs/operations/runbooks.md#a-queue-has-dead-letters"
 
       - alert: QueueIsBehind
         expr: max by (job, queue, prefix) (kvtwist_queue_oldest_seconds) > 600
@@ -180,6 +198,7 @@ groups:
         annotations:
           summary: "A job of the queue {{ $labels.queue }} has waited for more than 10 minutes."
           description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
+          runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
       # Without its series, the two alerts above resolve. The second part covers other job names and dropped targets.
       - alert: QueueMetricsDown
@@ -190,3 +209,4 @@ groups:
         annotations:
           summary: "The job {{ $labels.job }} has no current queue metrics."
           description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+          runbook: "docs/operations/monitoring.md#monitor-queues"

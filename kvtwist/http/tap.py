@@ -56,7 +56,8 @@ Starts a stateless proxy with the KV, session and transaction API of Consul:
     curl -X PUT -d alice localhost:8500/v1/kv/user/42
 
 An address is HOST:PORT, [IPV6]:PORT, or :PORT for this machine only. Where other machines reach
-the proxy, it needs --tls-cert, and --token-file or --tls-client-ca. See docs/http.md.
+the proxy, it needs --tls-cert, and --token-file or --tls-client-ca.
+See docs/operations/proxies.md.
 
 Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --config
 (addr = ":8500"). Flags win over the environment, and that over the file.

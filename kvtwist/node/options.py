@@ -150,7 +150,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         "",
         "Run as a gateway to this database: etcd://HOST:PORT,..., etcds://... for TLS, or "
-        "postgresql://USER@HOST:PORT/DATABASE. See docs/gateways.md.",
+        "postgresql://USER@HOST:PORT/DATABASE. See docs/operations/gateways.md.",
     ],
     [
         "cert",
@@ -196,7 +196,7 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         None,
         "Keep the cluster version from rising above this, so that an upgrade can be rolled "
-        "back. See docs/upgrades.md.",
+        "back. See docs/operations/upgrades.md.",
         whole_number("cluster-version-max", 1),
     ],
     LOG_PARAMETER,

@@ -41,7 +41,8 @@ Starts a stateless proxy through which Redis clients use a kvtwist cluster:
     redis-cli set user:42 alice
 
 An address is HOST:PORT, [IPV6]:PORT, or :PORT for this machine only. Where other machines reach
-the proxy, it needs --tls-cert, and --password-file or --tls-client-ca. See docs/redis.md.
+the proxy, it needs --tls-cert, and --password-file or --tls-client-ca.
+See docs/operations/proxies.md.
 
 Each option can also come from the environment (KVREDIS_ADDR=:6379) or from --config
 (addr = ":6379"). Flags win over the environment, and that over the file.

@@ -1,6 +1,6 @@
 """The file format of a backup: `BackupWriter` writes it, `BackupReader` reads and verifies it.
 
-``docs/internals/backups.md`` has the format. It never changes while `FORMAT` stays the same::
+``docs/internals/formats.md`` has the format. It never changes while `FORMAT` stays the same::
 
     file  =  magic  format  h  c?  (p  d*  e)*  t
     piece =  kind (1 byte), CRC-32 of kind, length and payload (4), length (4), payload

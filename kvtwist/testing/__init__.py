@@ -1,8 +1,8 @@
 """Clusters for tests of programs that use kvtwist.
 
 `SimulatedCluster` has real nodes and real clients. Only the network, the disks and the time are
-simulated. `kvtwist.testing.pytest_plugin` starts real processes. `docs/testing.md` shows how to use
-both.
+simulated. `kvtwist.testing.pytest_plugin` starts real processes. `docs/guides/testing.md` shows
+how to use both.
 
 Promised: `SimulatedCluster`, `SimulatedNode` and the fixture `kvtwist_cluster`, as documented, and
 that one seed gives the same run within a release. The next release may give another run. The other

@@ -22,7 +22,7 @@ TTL_SECONDS = 30
 
 
 def documented_section(port):
-    page = (CHECKOUT / "docs/http.md").read_text()
+    page = (CHECKOUT / "docs/guides/consul.md").read_text()
     block = re.search(r"(?s)```yaml\n(.*?)```", page)[1]
     block, addresses = re.subn(r"[\w.-]+:8500\b", f"127.0.0.1:{port}", block)
     assert addresses, "the example has no HOST:8500"

@@ -6,13 +6,18 @@ The language of a block decides what happens:
 * ``console``: commands after ``$``, with their output. In the output, ``...`` stands for any text,
   and a number for any number. A command may fail only if the document shows its error.
 * ``python``: a complete program, which must print something. It is saved under the last file name
-  in backquotes before it. It runs, unless a command in the document runs it.
+  in backquotes before it. It runs, unless another block runs or imports it.
 * ``text`` and ``yaml``: nothing to try.
 
 All commands run in one directory, which looks like a fresh checkout with kvtwist installed. They
 use one terminal. A command that starts nodes keeps its terminal; the next command waits until the
-cluster is available, and uses a new terminal. If a section (``##``) starts its own nodes, the nodes
-of earlier sections are stopped with Ctrl-C before.
+cluster is available, and uses a new terminal. If it needs a port that is taken, the nodes of
+earlier sections (``##``) are stopped with Ctrl-C before.
+
+A page may assume things that it must not make itself: a cluster, a project, an accident. Its file
+of the same name in ``staging/`` provides them. The blocks under a heading there run before those
+under the same heading of the page, and the blocks under "After" and that heading run after them.
+Most pages need only `LOCAL_CLUSTER`, which runs unless the page or its staging starts nodes.
 
     python -m tests.processes.reader README.md
 """
@@ -31,7 +36,8 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import groupby
 from pathlib import Path
 from shlex import quote
 
@@ -39,6 +45,13 @@ from tests.processes.nodes import CHECKOUT, Program
 
 COMMAND_SECONDS_MAX = 60.0
 PROXY_PORTS = {6379, 8500}
+
+STAGING = Path(__file__).with_name("staging")
+LOCAL_CLUSTER = """```sh
+kvcli local 3
+export KVTWIST_PEERS=:8001,:8002,:8003
+```
+"""
 
 LOCAL = re.compile(r"\bkvcli local\b|\bmake run\b")
 """Commands that open several ports, one after the other, and then say that they are ready."""
@@ -61,23 +74,25 @@ class ExampleError(Exception):
 # -- what is in a document ------------------------------------------------------------------------
 
 _FENCE = re.compile(r"```(\S*)\s*")
-_FILE = re.compile(r"`(?:[\w./-]*/)?([\w-]+\.(?:py|tac))`")
+_FILE = re.compile(r"`([\w/-]+\.(?:py|tac))`")
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
     """A block of code.
 
-    :ivar line: its first line, from 1.
+    :ivar place: its first line, for messages.
     :ivar section: the number of headings of level 1 and 2 before it.
+    :ivar heading: the last heading before it, of any level.
     :ivar file: the last file name in the text between the previous block and this one; may be
         empty.
     """
 
     kind: str
     code: str
-    line: int
+    place: str
     section: int
+    heading: str
     file: str
 
 
@@ -95,11 +110,11 @@ class Example:
 
 
 def blocks(text: str) -> Iterator[Block]:
-    """Return the blocks of code.
+    """Return the blocks of code. Each heading also gives an empty ``text`` block.
 
     :raises ExampleError: a block has no language.
     """
-    section, file, before = 0, "", ""
+    section, heading, file, before = 0, "", "", ""
     lines = enumerate(text.splitlines(), 1)
     for number, line in lines:
         if (fence := _FENCE.fullmatch(line)) is not None:
@@ -112,15 +127,40 @@ def blocks(text: str) -> Iterator[Block]:
                 if inside == "```":
                     break
                 code.append(f"{inside}\n")
-            yield Block(fence[1], "".join(code), number, section, file)
+            yield Block(fence[1], "".join(code), f"line {number}", section, heading, file)
             file = ""
         elif line.startswith("    ") and not before.strip():
             raise ExampleError(f"line {number}: put this code between ```, and say what it is")
-        elif re.match(r"##? ", line):
-            section += 1
+        elif found := re.match(r"(#+) (.*)", line):
+            section, heading = section + (len(found[1]) <= 2), found[2]
+            yield Block("text", "", f"line {number}", section, heading, "")
         elif names := _FILE.findall(line):
             file = names[-1]
         before = line
+
+
+def staged(text: str, staging: str) -> Iterator[Block]:
+    """Return the blocks of a page, and those of its staging between them.
+
+    :raises ExampleError: the staging has a heading that the page lacks.
+    """
+    left: dict[str, list[Block]] = {}
+    for block in blocks(staging):
+        left.setdefault(block.heading, []).append(replace(block, place=f"staging, {block.place}"))
+    yield from left.pop("", ())
+    for (section, heading), own in groupby(blocks(text), lambda each: (each.section, each.heading)):
+        for block in (*left.pop(heading, ()), *own, *left.pop(f"After {heading}", ())):
+            yield replace(block, section=section)
+    if left:
+        raise ExampleError(f"the staging needs the heading {min(left)!r}")
+
+
+def staging_of(page: Path) -> str:
+    """Return what runs beside the examples of *page*."""
+    own = STAGING / page.name
+    staging = own.read_text() if own.exists() else ""
+    scripts = (each.code for each in staged(page.read_text(), staging) if each.kind == "sh")
+    return staging if any(map(SERVERS.search, scripts)) else LOCAL_CLUSTER + staging
 
 
 def ports_of(text: str) -> set[int]:
@@ -165,13 +205,13 @@ class Reader:
     :raises ExampleError: a block has no language.
     """
 
-    def __init__(self, text: str) -> None:
-        self._blocks = [*blocks(text)]
+    def __init__(self, text: str, staging: str = "") -> None:
+        self._blocks = [*staged(text, staging)]
         self._temporary = tempfile.TemporaryDirectory(prefix="kvtwist-reader-")
         self._top = Path(self._temporary.name)
         self._directory = self._top / "kvtwist"
         self._servers: list[tuple[int, Program]] = []
-        self._ports = ports_of(text)
+        self._ports = ports_of(text + staging)
         self._is_settled = True
         self._typed = 0
         _check_out(self._directory)
@@ -187,7 +227,7 @@ class Reader:
                 for example in self._examples(block):
                     self._try(example, block.section)
             except ExampleError as error:
-                raise ExampleError(f"line {block.line}: {error}") from error
+                raise ExampleError(f"{block.place}: {error}") from error
         self._end_servers()
 
     def close(self) -> None:
@@ -201,8 +241,12 @@ class Reader:
     def _examples(self, block: Block) -> Iterator[Example]:
         if block.kind == "python":
             name = block.file or "example.py"
-            (self._directory / name).write_text(block.code)
-            if not any(name in each.code for each in self._blocks if each.kind != "python"):
+            path = self._directory / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(block.code)
+            module = name.removesuffix(".py").replace("/", ".")
+            use = re.compile(rf"\b({re.escape(name)}|from {module} import|{module}:app)\b")
+            if not any(use.search(each.code) for each in self._blocks if each is not block):
                 yield Example(f"python {name}", is_silent=False)
         elif block.kind not in ("text", "yaml"):
             yield from examples(block)
@@ -212,7 +256,8 @@ class Reader:
         for pattern, stand_in in INSTEAD:
             command = pattern.sub(stand_in, command)
         if SERVERS.search(command):
-            self._end_servers(section)
+            if _listening() & {*map(int, re.findall(r"--addr=:(\d+)", command))}:
+                self._end_servers(section)
             self._serve(command, section)
             return
         self._settle()
@@ -336,7 +381,7 @@ def main(file: str) -> None:
     """Read *file*. Its ports must be free."""
     _raise_loopback()
     try:
-        with closing(Reader(Path(file).read_text())) as reader:
+        with closing(Reader(Path(file).read_text(), staging_of(Path(file)))) as reader:
             reader.read()
     except ExampleError as error:
         sys.exit(f"{file}, {error}")

@@ -22,7 +22,7 @@ COMPOSE = CHECKOUT / "contrib/docker/compose.yaml"
 MANIFEST = CHECKOUT / "contrib/kubernetes/kvtwist.yaml"
 PROXIES = COMPOSE.with_name("compose.proxies.yaml")
 BACKUP = COMPOSE.with_name("compose.backup.yaml")
-PROXY_PAGE = (CHECKOUT / "docs/proxies.md").read_text()
+PROXY_PAGE = (CHECKOUT / "docs/operations/proxies.md").read_text()
 VOLUMES = (
     "mount -t tmpfs -o mode=2775,gid={group} none {data}; mkdir -m 2770 {data}/lost+found",
     "mount -t tmpfs -o mode=0777 none {data}",  # the local-path provisioner of k3s
@@ -48,7 +48,7 @@ def variables_of(container, pod):
 
 class ContainerCase(SynchronousTestCase):
     def follow(self, beginning):
-        """Run the block of docs/proxies.md that begins so."""
+        """Run the block of docs/operations/proxies.md that begins so."""
         return self.hosts.run(
             "desk", re.search(rf"```text\n({beginning}.*?)```", PROXY_PAGE, re.S)[1]
         )

@@ -1,11 +1,11 @@
-"""docs/deployment.md, followed to the letter on test hosts, with the units of contrib/systemd."""
+"""docs/operations/systemd.md, followed to the letter on test hosts, with our units."""
 
 import json
 import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.manual import blocks_by_section
+from tests.manual import block, blocks_by_section
 from tests.processes.hosts import Hosts, require
 from tests.processes.nodes import CHECKOUT
 
@@ -70,7 +70,7 @@ class PageTests(SynchronousTestCase):
 
         for key, value in IN_ETCD.items():
             self.at_desk(f"etcdctl --endpoints=etcd1:2379 put '{key}' '{value}'")
-        self.follow("Import from etcd")
+        self.at_desk("ETCD=etcd1:2379\n" + block("guides/moving-in.md", "etcdctl"))
 
         self.follow("Install", ["kv4"])
         self.follow("Add a node")
@@ -79,7 +79,7 @@ class PageTests(SynchronousTestCase):
 
         self.follow("Back up")
         self.at_desk("kvcli put after-the-backup lost")
-        shown = self.at_desk(self.sections.pop("Choose a backup")[0][1])
+        shown = self.at_desk(block("operations/deployment.md", "for file in backups"))
         self.assertIn(f"3 keys of 16 partitions, from cluster {before[:8]}", shown)
         self.exports += f"BACKUP={shown.split()[0]} DIGEST={shown.split()[-1]}\n"
         damage = ("kv1", "truncate --size=100 /var/lib/kvtwist/restore.backup")

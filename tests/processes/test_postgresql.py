@@ -91,7 +91,7 @@ class BackInTimeTests(PostgresqlCase):
 
     def restore(self, dump):
         """As the manual says. It has its locks until a sweep of the gateway waits for one."""
-        manual = (Path(__file__).parents[2] / "docs/gateways.md").read_text()
+        manual = (Path(__file__).parents[2] / "docs/operations/gateways.md").read_text()
         command = re.search(r"^psql --single-transaction.*? URL$", manual, re.M | re.S)[0]
         (self.processes.directory / "kv.sql").write_text(f"""
             DO $$ BEGIN

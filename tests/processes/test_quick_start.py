@@ -380,11 +380,11 @@ class ExampleTests(SynchronousTestCase):
         return text.replace("8001", str(node)).replace("8080", str(web))
 
     def test_ten_lines_of_stock_amp(self) -> None:
-        """A program with only Twisted's AMP and our commands can put and get. ``docs/protocol.md``
+        """A program with only Twisted's AMP and our commands can put and get. The manual
         shows the same program."""
         text = (CHECKOUT / "examples" / "stock_amp.py").read_text()
         program = text.partition('"""\n\n')[2]
-        self.assertIn(program, (CHECKOUT / "docs" / "protocol.md").read_text())
+        self.assertIn(program, (CHECKOUT / "docs/reference/protocol.md").read_text())
         port = self.processes.ports[0]
         node = self.processes.run((*TWISTD, "-n", "kvnode", f"--addr=:{port}"), "node")
         node.wait_for("bootstrapped cluster")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 import subprocess
@@ -11,11 +12,27 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.manual import DOCS
 from tests.processes.nodes import CHECKOUT, Processes
-from tests.processes.reader import NAMESPACES, ExampleError, Reader, is_shown, ports_of
+from tests.processes.reader import (
+    NAMESPACES,
+    ExampleError,
+    Reader,
+    blocks,
+    examples,
+    is_shown,
+    ports_of,
+    staging_of,
+)
 
 SECONDS_MAX = 300.0
 """Enough for a busy machine. On an idle one, each document takes half a minute at most."""
+
+KEYS_AT_STAKE = """
+kvcli put pay:1 10 && kvcli put pay:2 20 && kvcli backup night.backup && kvcli delete pay:2
+kvcli put report holder
+kvcli export > before.jsonl
+"""
 
 
 class DocumentTests(SynchronousTestCase):
@@ -25,60 +42,107 @@ class DocumentTests(SynchronousTestCase):
         """The examples for newcomers work."""
         self.assert_runs("README.md")
 
-    def test_tutorial(self):
-        self.assert_runs("docs/tutorial.md")
+    def test_start_install(self):
+        self.assert_runs("docs/start/install.md")
 
-    def test_runbooks(self):
-        self.assert_runs("docs/runbooks.md")
+    def test_start_tutorial(self):
+        self.assert_runs("docs/start/tutorial.md")
 
-    def test_operations(self) -> None:
-        """The commands for operators work."""
-        self.assert_runs("docs/operations.md")
+    def test_guides_keys(self):
+        self.assert_runs("docs/guides/keys.md")
 
-    def test_backup(self) -> None:
-        """The commands that back up, restore and salvage work."""
-        self.assert_runs("docs/backup.md")
+    def test_guides_transactions(self):
+        self.assert_runs("docs/guides/transactions.md")
 
-    def test_security(self) -> None:
-        """The commands that make certificates work."""
-        self.assert_runs("docs/security.md")
+    def test_guides_watches(self):
+        self.assert_runs("docs/guides/watches.md")
 
-    def test_consistency(self) -> None:
-        """A node in memory refuses writes over its limit."""
-        self.assert_runs("docs/consistency.md")
+    def test_guides_locks(self):
+        self.assert_runs("docs/guides/locks.md")
 
-    def test_recipes(self) -> None:
-        self.assert_runs("docs/recipes.md")
+    def test_guides_queues(self):
+        self.assert_runs("docs/guides/queues.md")
 
-    def test_queues(self) -> None:
-        self.assert_runs("docs/queues.md")
+    def test_guides_typed(self):
+        self.assert_runs("docs/guides/typed.md")
 
-    def test_typed(self) -> None:
-        self.assert_runs("docs/typed.md")
+    def test_guides_common_tasks(self):
+        self.assert_runs("docs/guides/common-tasks.md")
 
-    def test_clients(self) -> None:
-        """The programs with each form of the client work."""
-        self.assert_runs("docs/clients.md")
+    def test_guides_django(self):
+        self.assert_runs("docs/guides/django.md")
 
-    def test_testing(self) -> None:
-        """The test with a simulated cluster works."""
-        self.assert_runs("docs/testing.md")
+    def test_guides_flask(self):
+        self.assert_runs("docs/guides/flask.md")
 
-    def test_redis(self) -> None:
-        """The examples for Redis clients work."""
-        if shutil.which("redis-cli") is None:
-            raise SkipTest("needs redis-cli")
-        self.assert_runs("docs/redis.md")
+    def test_guides_fastapi(self):
+        self.assert_runs("docs/guides/fastapi.md")
 
-    def test_http(self) -> None:
-        self.assert_runs("docs/http.md")
+    def test_guides_testing(self):
+        self.assert_runs("docs/guides/testing.md")
 
-    def test_protocol(self) -> None:
-        """The examples for clients in other languages work."""
-        self.assert_runs("docs/protocol.md")
+    def test_guides_production(self):
+        self.assert_runs("docs/guides/production.md")
 
-    def assert_runs(self, name: str) -> None:
-        """Run every example of the document *name*."""
+    def test_guides_moving_in(self):
+        self.assert_runs("docs/guides/moving-in.md", "redis-server", "redis-cli", "etcd", "etcdctl")
+
+    def test_guides_import_export(self):
+        self.assert_runs("docs/guides/import-export.md")
+
+    def test_guides_redis(self):
+        self.assert_runs("docs/guides/redis.md", "redis-cli")
+
+    def test_guides_consul(self):
+        self.assert_runs("docs/guides/consul.md")
+
+    def test_guides_embedding(self):
+        self.assert_runs("docs/guides/embedding.md")
+
+    def test_operations_cluster(self):
+        self.assert_runs("docs/operations/cluster.md")
+
+    def test_operations_runbooks(self):
+        self.assert_runs("docs/operations/runbooks.md")
+
+    def test_operations_backup(self):
+        self.assert_runs("docs/operations/backup.md")
+
+    def test_operations_security(self):
+        self.assert_runs("docs/operations/security.md")
+
+    def test_reference_guarantees(self):
+        self.assert_runs("docs/reference/guarantees.md")
+
+    def test_reference_queues(self):
+        self.assert_runs("docs/reference/queues.md")
+
+    def test_reference_protocol(self):
+        self.assert_runs("docs/reference/protocol.md")
+
+    def test_no_guide_is_left_out(self):
+        tested = re.findall(r'assert_runs\("docs/guides/(.*?)"', Path(__file__).read_text())
+        self.assertLessEqual({each.name for each in (DOCS / "guides").iterdir()}, {*tested})
+
+    def test_pasting_all_runbooks_changes_nothing(self):
+        """The names in the page's output are real here, but no shell variable is set."""
+        page = (DOCS / "operations/runbooks.md").read_text()
+        typed = [
+            each.command
+            for block in blocks(page)
+            if block.kind != "text"
+            for each in examples(block)
+        ]
+        pasted = "".join(f"(\n{each}\n) > /dev/null 2>&1 || true\n" for each in typed)
+        script = Path(self.mktemp() + ".md").absolute()
+        script.write_text(f"```sh\n{KEYS_AT_STAKE}{pasted}kvcli export | cmp - before.jsonl\n```\n")
+        self.assert_runs(script)
+
+    def assert_runs(self, name: str | Path, *programs: str) -> None:
+        """Run every example of the document *name*, which needs these *programs*."""
+        for program in programs:
+            if shutil.which(program) is None:
+                raise SkipTest(f"needs {program}")
         document = CHECKOUT / name
         processes = Processes(nodes=0)
         self.addCleanup(processes.close)
@@ -92,7 +156,7 @@ class DocumentTests(SynchronousTestCase):
         empty if they are free here."""
         if subprocess.run((*NAMESPACES, "true"), check=False, capture_output=True).returncode == 0:
             return NAMESPACES
-        for port in ports_of(document.read_text()):
+        for port in ports_of(document.read_text() + staging_of(document)):
             try:
                 socket.create_server(("127.0.0.1", port)).close()
             except OSError as error:
@@ -135,6 +199,16 @@ class ReaderTests(SynchronousTestCase):
         self.read("python", "print(__file__[-6:])", before="As `try.py`:")
         self.assert_noticed("python", "def main():", "    print(1)", says="ended with 0")
         self.assert_noticed("python", "print(undefined)", says="NameError")
+
+    def test_staging(self):
+        """It runs around the blocks of its heading, and is no use once that has been renamed."""
+        page = "# Title\n\n## One\n\n```sh\nmv staged done\n```\n"
+        staging = "## After One\n\n```sh\nrm done\n```\n\n## One\n\n```sh\ntouch staged\n```\n"
+        with closing(Reader(page, staging)) as reader:
+            reader.read()
+        with closing(Reader(page, staging.replace("rm done", "false"))) as reader:
+            self.assertIn("staging, line 3", str(self.assertRaises(ExampleError, reader.read)))
+        self.assertRaises(ExampleError, Reader, page.replace("One", "Two"), staging)
 
     def test_servers(self) -> None:
         """A node that does not start is noticed."""

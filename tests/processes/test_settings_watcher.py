@@ -1,4 +1,4 @@
-"""The settings watcher of docs/clients.md, as it is printed."""
+"""The settings watcher of docs/guides/watches.md, as it is printed."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ class SettingsWatcherTests(SynchronousTestCase):
         self.addCleanup(kv.close)
         kv.put("config/old", "1")
         blocks = re.findall(
-            r"```python\n(.*?)```", (CHECKOUT / "docs/clients.md").read_text(), re.S
+            r"```python\n(.*?)```", (CHECKOUT / "docs/guides/watches.md").read_text(), re.S
         )
         (recipe,) = (each for each in blocks if 'kv.mirror("config/"' in each)
-        program = recipe.replace(":8001,:8002,:8003", processes.peers) + REPORTING
+        program = recipe.replace("Client()", f"Client({processes.peers!r})") + REPORTING
         watcher = processes.run((sys.executable, "-c", program), "watcher")
         watcher.wait_for(re.escape("has ['config/old', 'config/theme']"))
 

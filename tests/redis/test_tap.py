@@ -17,7 +17,7 @@ from kvtwist.redis.session import _OWN
 from kvtwist.redis.tap import Options
 from tests.certificates import Certificates
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "redis.md"
+DOCUMENT = Path(__file__).resolve().parents[2] / "docs/reference/redis.md"
 
 
 class OptionTests(SynchronousTestCase):

@@ -20,13 +20,13 @@ NEVER_CONSTRUCTED = (
     *("Stream", "AsyncStream", "StopEvent"),
 )
 OPAQUE = ("ExternalEngine", "Storage", "Asyncio", "Blocking", "Twisted", "HasForm")
-"""Programs only pass these on. Their members are internal (``docs/api.md``)."""
+"""Programs only pass these on. Their members are internal (``docs/reference/api.md``)."""
 INTERNAL_MEMBERS = {
     "RangeCopy": ("position",),
     "Node": ("cluster", "events", "peers", "server"),
     **dict.fromkeys(("Condition", "Delete", "Get", "Increment", "Put", "Touch"), ("checked",)),
 }
-"""Only kvtwist uses these, although their names have no underscore (``docs/api.md``)."""
+"""Only kvtwist uses these, although their names have no underscore (``docs/reference/api.md``)."""
 
 
 @cache

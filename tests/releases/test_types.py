@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.releases import signatures
 from tests.releases.surface import defined_types, public_paths, without_public_path
 
-API = Path(__file__).resolve().parents[2] / "docs/api.md"
+API = Path(__file__).resolve().parents[2] / "docs/reference/api.md"
 
 
 class TypeTests(SynchronousTestCase):

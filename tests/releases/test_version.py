@@ -34,7 +34,9 @@ class VersionTests(SynchronousTestCase):
             )
 
     def test_the_manual_has_each_commit(self):
-        formats = (CHECKOUT / "docs/upgrades.md").read_text().partition("\n## Formats\n")[2]
+        formats = (
+            (CHECKOUT / "docs/operations/upgrades.md").read_text().partition("\n## Formats\n")[2]
+        )
         rows = dict(re.findall(r"(?m)^\| (\d[\d.]+) \| (.*?) \|", formats))
         self.assertEqual(rows, {**RELEASES, __version__: "not released yet"})
 

@@ -24,7 +24,7 @@ class Compose(Part):
         )
 
     def step_build_and_bootstrap(self):
-        self.sh(block("deployment.md", "docker build"))
+        self.sh(block("operations/compose.md", "docker build"))
         self.machine.prelude = "cd cluster"
         self.sh("cp ../contrib/docker/compose.*.yaml .")
         log = self.sh("docker logs cluster-node-1-1")
@@ -34,7 +34,7 @@ class Compose(Part):
     def step_rolling_restart(self):
         """Each node stops only after the new container of the one before is healthy."""
         since = self.sh("date +%s.%N")
-        self.sh(block("deployment.md", "--force-recreate"))
+        self.sh(block("operations/compose.md", "--force-recreate"))
         events = self.sh(
             f"docker events --since {since} --until $(date +%s.%N) --format '{{{{.Action}}}}' "
             "-f event=kill -f event=health_status"
@@ -46,19 +46,19 @@ class Compose(Part):
     def step_proxies_and_sighup(self):
         before = [each["State"]["Pid"] for each in self.nodes()]
         self.sh(f"kill -HUP {' '.join(map(str, before))}")
-        self.sh(block("proxies.md", "openssl req"))
-        self.sh(block("proxies.md", "docker compose"))
+        self.sh(block("operations/proxies.md", "openssl req"))
+        self.sh(block("operations/proxies.md", "docker compose"))
         self.assert_proxies("localhost")
         self.assertEqual([each["State"]["Pid"] for each in self.nodes()], before)
         self.sh("docker rm --force cluster-{kvhttp,kvredis}-1")
 
     def step_back_up(self):
-        self.sh(block("deployment.md", "COMPOSE_FILE"))
+        self.sh(block("operations/compose.md", "COMPOSE_FILE"))
         self.machine.wait_until("ls backups/*.backup")
         self.old_cluster = self.choose_backup()
 
     def step_restore(self):
-        restore = block("deployment.md", "down --volumes")
+        restore = block("operations/compose.md", "down --volumes")
         self.sh(f"{KVCLI} put user/42 after-the-backup")
         self.sh(f"set +e +o pipefail\nDIGEST={'0' * 64}\n{restore}", fails=True)
         self.assertEqual(self.sh(f"{KVCLI} get user/42"), "after-the-backup")

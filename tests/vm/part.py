@@ -25,7 +25,7 @@ class Part(TestCase):
 
     def choose_backup(self):
         """Set the variables of a restore to the oldest file, and return that file's cluster."""
-        shown = self.sh(block("deployment.md", "for file in backups"))
+        shown = self.sh(block("operations/deployment.md", "for file in backups"))
         line = r"(\S+) is sound: [1-9]\d* keys? .* cluster (\w+), .* digest (\w+)"
         self.assertRegex(shown, f"^{line}")
         file, cluster, digest = re.match(line, shown).groups()
@@ -34,7 +34,7 @@ class Part(TestCase):
 
     def assert_proxies(self, host=None):
         """:param host: replaces the proxies' host names."""
-        calls = block("proxies.md", "curl -sS")
+        calls = block("operations/proxies.md", "curl -sS")
         if host:
             calls = re.sub(r"(//|-h )kv(http|redis)", rf"\1{host}", calls)
         self.assertEqual(self.sh(calls), "trueOK")

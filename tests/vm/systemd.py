@@ -44,8 +44,10 @@ class Systemd(Part):
         self.assertNotIn("plugin cache", log)
 
     def step_proxies(self):
-        self.sh(block("proxies.md", "openssl req") + "cp kvhttp* kvredis* /hosts/kv1/root")
-        script = block("proxies.md", "useradd")
+        self.sh(
+            block("operations/proxies.md", "openssl req") + "cp kvhttp* kvredis* /hosts/kv1/root"
+        )
+        script = block("operations/proxies.md", "useradd")
         self.on("kv1", script)
         changes = {"kvhttp": "kvredis", "8500": "6379", "8102": "8103", "token": "password"}
         self.on("kv1", re.sub("|".join(changes), lambda found: changes[found[0]], script))
@@ -141,7 +143,9 @@ class Systemd(Part):
         )
         self.on("kv3", "systemctl start kvtwist", fails=True)
         self.assertIn("ReadWritePaths=", self.on("kv3", "journalctl -u kvtwist -n 10"))
-        self.on("kv3", block("deployment.md", "RequiresMountsFor") + "systemctl restart kvtwist")
+        self.on(
+            "kv3", block("operations/systemd.md", "RequiresMountsFor") + "systemctl restart kvtwist"
+        )
         self.wait_for_probes()
 
     def step_a_second_node_on_a_host_joins_and_leaves(self):

@@ -101,7 +101,9 @@ async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
 async def _members(client: Client) -> Sequence[Member]:
     known = await client.topology()
     if known.engine or not known.settings.durable:
-        raise Refused("only a cluster on disk has revocations: replace the CA (docs/security.md)")
+        raise Refused(
+            "only a cluster on disk has revocations: replace the CA (docs/operations/security.md)"
+        )
     return known.members
 
 

@@ -1,4 +1,4 @@
-"""The cluster version: which formats the members may write (``docs/upgrades.md``).
+"""The cluster version: which formats the members may write (``docs/operations/upgrades.md``).
 
 Rule 1. A cluster bootstraps at version 1, so founders of all releases compute the same map.
 

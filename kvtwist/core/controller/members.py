@@ -268,7 +268,7 @@ def revoke(topology: Topology, serials: Collection[str]) -> Topology:
     if len(revoked) > REVOKED_MAX:
         raise Refused(
             f"{REVOKED_MAX} certificates are revoked, and no more are possible: make a new "
-            "CA (docs/security.md)"
+            "CA (docs/operations/security.md)"
         )
     return _with(topology, revoked=tuple(sorted(revoked)))
 

@@ -11,12 +11,12 @@ from kvtwist.core.words import names
 
 _STOP_THE_COPY = (
     "One side runs from copied data directories. Stop the copies, and delete nothing else: see "
-    "'Clone a cluster' in docs/runbooks.md."
+    "docs/operations/runbooks.md#a-cluster-was-copied"
 )
 _CLONE_OR_ROLLBACK = (
     "If it runs from a copied data directory, stop it. If it is the real member, those that refuse "
     "it were rolled back, and acknowledged writes may be lost. Delete no directory: see "
-    "'Clone a cluster' in docs/runbooks.md."
+    "docs/operations/runbooks.md#a-cluster-was-copied"
 )
 
 
@@ -26,7 +26,7 @@ def other_clusters(votes: Collection[Vote]) -> Iterator[Summary]:
             "bad",
             f"The addresses lead to {clusters}.",
             "A client may use the wrong one. Stop the nodes that do not belong here, or correct "
-            "--peers: see 'The addresses lead to two clusters' in docs/runbooks.md.",
+            "--peers: see docs/operations/runbooks.md#the-addresses-lead-to-two-clusters",
         )
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from kvtwist.core.status.summary import Summary
 from kvtwist.core.words import names
 
-_SEE = "see 'A node was rolled back' in docs/operations.md"
+_SEE = "see docs/operations/runbooks.md#a-node-was-rolled-back"
 
 
 def divergence(answers: Iterable[Mapping[str, Any]]) -> Summary | None:

@@ -38,7 +38,7 @@ class Scan(amp.Command):
     do that.
 
     A page has all writes that were answered before the request, and no key that had expired by then
-    (docs/consistency.md).
+    (docs/reference/guarantees.md).
 
     * ``start`` and ``end`` (optional): the range. ``end`` itself is not in it.
     * ``limit`` (optional): how many records the page may have, 1,000 at most.

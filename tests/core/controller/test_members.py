@@ -335,6 +335,6 @@ class RevokeTests(MembersTestCase):
         full = change(topology(3), "revoke", [f"{at:X}" for at in range(1, 1001)], Seen())
         self.assert_refused(
             "1000 certificates are revoked, and no more are possible: make a new CA "
-            "(docs/security.md)",
+            "(docs/operations/security.md)",
             *(change, full, "revoke", ["FFFF"], Seen()),
         )

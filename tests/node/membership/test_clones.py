@@ -238,7 +238,7 @@ class RealRollbackTests(CloneCase):
 
 
 class JoinLineTests(CloneCase):
-    """Members name node-1 in ``--join``, as docs/deployment.md prescribes."""
+    """Members name node-1 in ``--join``, as docs/operations/deployment.md prescribes."""
 
     def restart_with_join(self, number, *more):
         self.cluster.crash(number)

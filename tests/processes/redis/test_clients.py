@@ -40,7 +40,7 @@ class ClientTests(SynchronousTestCase):
         self.output(
             "redis-cli", "-u", old, stdin="set a 1\nhset h f v\nselect 3\nset b 2 ex 9000\n"
         )
-        script = f"OLD={old} NEW={new}\n{block('redis.md', '--pipe')}test $? = 1"
+        script = f"OLD={old} NEW={new}\n{block('guides/moving-in.md', '--pipe')}test $? = 1"
         self.assertIn("errors: 1,", self.output("bash", "-c", script))
         typed = "get a\nexists h b\nselect 3\nget b\nttl b\n"
         self.assertRegex(

@@ -1,4 +1,4 @@
-"""The promises of docs/recipes.md. Each is a function of `notes` that yields what is wrong."""
+"""The promises of docs/guides/locks.md. Each is a function of `notes` that yields what is wrong."""
 
 from __future__ import annotations
 

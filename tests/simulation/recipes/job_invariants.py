@@ -1,4 +1,4 @@
-"""The promises of docs/queues.md, in the form of `invariants`."""
+"""The promises of docs/guides/queues.md, in the form of `invariants`."""
 
 from __future__ import annotations
 

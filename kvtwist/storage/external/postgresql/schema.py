@@ -24,8 +24,9 @@ its entries are deleted, so no write sees a session that has lost some of its an
 `kvtwist.storage.external.postgresql.sweep` has the rest.
 
 **Tables are locked in the order** writer, expiry, entry, change, confirmed, so that the restore of
-docs/gateways.md cannot deadlock. A statement may deviate only if it first locks ``kvtwist_writer``,
-as a write does, or first changes ``kvtwist_expiry``, as the sweep of older gateways does.
+docs/operations/gateways.md cannot deadlock. A statement may deviate only if it first locks
+``kvtwist_writer``, as a write does, or first changes ``kvtwist_expiry``, as the sweep of older
+gateways does.
 
 **Gateways of format 1** begin each write with an update of ``kvtwist_revision``, where a constraint
 now refuses all rows. Their reads stay right.
