@@ -36,9 +36,11 @@ class FigureTests(SynchronousTestCase):
 
     def test_failover(self):
         [(led, _)] = measured("Failover", "The node is killed with `kill -9`")
-        self.assert_says(f"can be written again after {led} ms")
+        [(frozen, _)] = measured("Failover", "The node is frozen with SIGSTOP")
+        self.assert_says(f"after {led} ms if its process is killed, and after {frozen} ms if it")
 
     def test_jobs(self):
         [(rate, _)] = measured("Queues", "Jobs")
-        self.assert_says(f"finishes {rate} jobs a second")
-        self.assert_says(f"about {round(int(rate), -2)} jobs a second")
+        [(across, _)] = measured("Queues", "Jobs that increment a counter in another partition")
+        self.assert_says(f"finish {rate} jobs a second from one queue, or {across} if")
+        self.assert_says(f"{round(int(across), -2)} to {round(int(rate), -2)} jobs a second")

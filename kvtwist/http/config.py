@@ -21,7 +21,8 @@ class ApiLimits:
     value_bytes_max: int = setting(_API.value_bytes_max, "The largest value.")
     operations_max: int = setting(_API.operations_max, "Operations in one transaction.")
     listing_bytes_max: int = setting(
-        _API.listing_bytes_max, "The largest listing. One of names may be 3 times as large."
+        _API.listing_bytes_max,
+        "The largest listing. A listing of names only (?keys) may be 3 times as large.",
     )
     waiters_max: int = setting(_API.waiters_max, "Blocking queries at the same time.")
 
@@ -33,10 +34,13 @@ class Limits:
     connections_max: int = setting(10_000, "Connections at the same time.")
     held_bytes_max: int = setting(
         128 << 20,
-        "Requests and unread responses of all connections. Over it, the largest are closed.",
+        "Memory for the requests and unread responses of all connections. Over it, the "
+        "connections that use the most are closed.",
     )
     transfer_seconds_max: float = setting(
-        30.0, "Time for a request to arrive, and for a client to read on in a response."
+        30.0,
+        "How long a request may take to arrive, and how long a client may pause while it "
+        "reads a response.",
     )
     idle_seconds_max: float = setting(600.0, "Time between two requests of a connection.")
 

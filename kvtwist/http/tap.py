@@ -72,7 +72,7 @@ Each option can also come from the environment (KVHTTP_ADDR=:8500) or from --con
             f"[default: --timeout if that is set, or else {_DEFAULTS.read_timeout_seconds}]",
             with_unit("read-timeout", parse_duration, SECONDS_MIN),
         ],
-        ["prefix", None, _DEFAULTS.prefix.decode(), "Key K is stored as PREFIX and K."],
+        ["prefix", None, _DEFAULTS.prefix.decode(), "The proxy puts this prefix before every key."],
         [
             "meta-prefix",
             None,

@@ -48,25 +48,28 @@ class Limits:
     )
     tell_bytes_unsent_max: int = _setting(
         4 << 20,
-        "Bytes of Raft messages that a peer has not read. Over it, large entries wait, and other "
-        "messages are dropped.",
+        "Bytes of Raft messages that another node has not read. Over it, large log entries are "
+        "sent later, and other messages are dropped.",
     )
     held_bytes_max: int = _setting(
         0,
-        "Memory for all connections together: unfinished boxes, requests, answers. "
-        "0: 256 MiB, or four of the largest boxes.",
+        "Memory for all connections together: unfinished boxes, requests, answers. 0: 256 MiB, or "
+        "four of the largest boxes if that is more.",
     )
     data_bytes_max: int = _setting(
         1 << 30,
-        "Memory for the data of a cluster in memory: keys, values, and 256 bytes for each key. "
-        "Over it, only deletes and touches are accepted.",
+        "Memory for the data of a --memory node: keys, values, and 256 bytes for each key. Over "
+        "it, only deletes and touches are accepted.",
     )
     watch_bytes_max: int = _setting(
         32 << 20,
-        "Memory for the change history that watches read. 0: refuse watches, and keep 1 MiB.",
+        "Memory for the change history that watches read. With 0, the node refuses watches, but "
+        "still keeps 1 MiB for snapshot scans.",
     )
     backups_max: int = _setting(
-        4, "Partitions that backups read at the same time. Each keeps disk space in use."
+        4,
+        "Partitions that backups read at the same time. While a partition is being read, its "
+        "overwritten data stays on disk.",
     )
     idle_seconds_max: int = _setting(600, "How long a connection may be idle.")
     box_bytes_per_second_min: int = _setting(1024, "How fast a box must arrive once it has begun.")
@@ -81,7 +84,8 @@ class Limits:
     )
     cache_bytes: int = _setting(
         BLOCK_CACHE_BYTES,
-        "Memory for RocksDB's block cache. A get or put that misses it waits for a thread.",
+        "Memory for RocksDB's block cache. A request whose data is not cached is slower, because "
+        "it has to read from disk.",
     )
 
     def __post_init__(self) -> None:

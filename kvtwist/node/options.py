@@ -112,8 +112,8 @@ PARAMETERS: Final[list[list[Any]]] = [
         "peers",
         None,
         None,
-        "The initial members, comma-separated. They bootstrap the cluster; any other node "
-        "joins it.",
+        "The initial members, comma-separated. If this node is in the list, it bootstraps the "
+        "cluster with the others. If not, it joins their cluster.",
     ],
     [
         "join",
@@ -134,8 +134,8 @@ PARAMETERS: Final[list[list[Any]]] = [
         "zone",
         None,
         "",
-        "The node's failure domain, such as its machine or rack. The replicas of a partition "
-        "are placed in different zones. [default: its previous zone, or one of its own]",
+        "The node's failure domain, such as its machine or rack. The replicas of a partition are "
+        "placed in different zones. [default: its previous zone; a new node is alone in its zone]",
         check_zone,
     ],
     [
@@ -157,7 +157,8 @@ PARAMETERS: Final[list[list[Any]]] = [
         None,
         None,
         "The file with the node's certificate: 'kvcli cert node ID' makes it. Then each caller "
-        "needs a certificate, too. Other machines can reach only a node that has one.",
+        "needs a certificate, too. Without a certificate or --insecure, the node serves only this "
+        "machine.",
         read_path,
     ],
     [
@@ -179,16 +180,17 @@ PARAMETERS: Final[list[list[Any]]] = [
         "replicas",
         None,
         REPLICAS_DEFAULT,
-        "The replication factor, the same for every node. A write waits for a majority: 3 "
-        "replicas survive the loss of 1 node, 5 of 2.",
+        "The replication factor of a new cluster. A write waits for a majority: 3 replicas "
+        "survive the loss of 1 node, 5 of 2.",
         whole_number("replicas", 1),
     ],
     [
         "groups",
         None,
         EACH,
-        "The Raft groups of a new cluster: one for each partition, one for all, or auto, which "
-        "has one while the cluster is small. Later, use kvcli cluster set groups.",
+        "The layout of a new cluster: 'each' for a Raft log per partition, 'one' for a shared "
+        "log, or 'auto' for a shared log while the cluster is small. Later, use kvcli cluster set "
+        "groups.",
         str,
     ],
     [
@@ -204,7 +206,7 @@ PARAMETERS: Final[list[list[Any]]] = [
 ]
 
 FLAGS: Final[list[list[Any]]] = [
-    ["memory", None, "Keep data in memory only, the same for every node."],
+    ["memory", None, "Keep data in memory only. Set this on all nodes or on none."],
     [
         "insecure",
         None,
@@ -214,7 +216,7 @@ FLAGS: Final[list[list[Any]]] = [
     [
         "replace",
         None,
-        "Take the place of the member --id, whose disk is lost.",
+        "Rejoin with an empty disk, as the existing member that --id names.",
     ],
 ]
 

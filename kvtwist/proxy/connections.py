@@ -157,7 +157,7 @@ class Connections(Factory, Generic[M]):
     def metrics(self) -> Iterator[Metric]:
         yield gauge("kvtwist_proxy_connections", "Connections of clients.", len(self.hosts))
         yield gauge("kvtwist_proxy_held_bytes", "Requests and unread replies.", self.held_bytes)
-        meaning = "Connections refused or displaced at --connections-max."
+        meaning = "Connections refused at --connections-max, or closed to make room for a new one."
         yield counter("kvtwist_proxy_rejected_connections_total", meaning, self.rejected_total)
         meaning = "Connections closed at --held-bytes-max."
         yield counter("kvtwist_proxy_evicted_connections_total", meaning, self._evicted_total)

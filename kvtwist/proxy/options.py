@@ -41,16 +41,16 @@ def shared_parameters(port: int, timeout_seconds: float) -> list[list[Any]]:
             "cert",
             None,
             None,
-            "The proxy's certificate for the nodes, from 'kvcli cert client'. It limits the keys "
-            "of all clients. [default: KVTWIST_CERT]",
+            "The proxy's certificate for the nodes, from 'kvcli cert client'. The proxy's clients "
+            "can use only the keys that it allows. [default: KVTWIST_CERT]",
             read_path,
         ],
         [
             "timeout",
             None,
             timeout_seconds,
-            "How long a request may take. Keep it below the timeout of the clients, which "
-            "would send the request again.",
+            "How long a request may take. Keep it below the timeout of the clients, or they may "
+            "resend a request that is still running.",
             with_unit("timeout", parse_duration, SECONDS_MIN),
         ],
         [
@@ -85,8 +85,8 @@ class ProxyOptions(ProgramOptions):
         [
             "insecure",
             None,
-            "Serve other machines without TLS or without a login, and reach nodes on other "
-            "machines without --cert.",
+            "Allow clients on other machines even if the proxy has no TLS or no login. Also allow "
+            "nodes on other machines even without --cert.",
         ]
     ]
     checks: ClassVar[Mapping[str, Callable[[str], object]]] = {

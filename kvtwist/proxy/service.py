@@ -93,7 +93,7 @@ class ProxyService(Service):
         return readiness("")
 
     def metrics(self) -> Iterator[Metric]:
-        meaning = "Time until the reply is ready, without blocking queries."
+        meaning = "Time until the reply is ready. Consul's blocking queries are not counted."
         yield Metric("kvtwist_proxy_request_seconds", HISTOGRAM, meaning, {(): self.durations})
         yield from self.connections.metrics()
         yield from process_metrics(self._started_unix_seconds)

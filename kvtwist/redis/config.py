@@ -21,8 +21,8 @@ class Limits:
     connections_max: int = setting(10_000, "Connections at the same time.")
     request_bytes_max: int = setting(
         17 << 20,
-        "The largest request, and all requests of one MULTI. An argument counts 64 bytes more "
-        "than its length.",
+        "The largest size of one request, or of all requests in one MULTI together. An argument "
+        "counts 64 bytes more than its length.",
     )
     pipeline_max: int = setting(
         1000, "Commands read ahead on one connection. The rest of a pipeline waits in the socket."
@@ -34,8 +34,8 @@ class Limits:
     )
     held_bytes_max: int = setting(
         256 << 20,
-        "Requests and unread replies of all connections. Over it, the connection with the most is "
-        "closed. The values of running commands may take as much again.",
+        "Memory for the requests and unread replies of all connections. Over it, the connection "
+        "that uses the most is closed. Running commands can use the same amount in addition.",
     )
     script_seconds_max: float = setting(1.0, "Processor time of one script.")
     script_bytes_max: int = setting(64 << 20, "Lua's memory for one script.")

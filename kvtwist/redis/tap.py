@@ -53,7 +53,7 @@ Each option can also come from the environment (KVREDIS_ADDR=:6379) or from --co
             "prefix",
             None,
             _DEFAULTS.databases.prefix.decode(),
-            "Key K of database N is stored as PREFIX, N, a colon and K.",
+            "The prefix of all keys. By default, foo in database 0 is stored as redis:0:foo.",
         ],
         [
             "databases",

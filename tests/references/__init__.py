@@ -134,8 +134,15 @@ def cluster_settings():
         (code(name), code(defaults[field]), f"{least:,} to {most:,}", BY_HAND)
         for name, (field, least, most) in SETTINGS.items()
     ]
-    rows.append((code("leaders"), code(defaults["leaders"]), "`node:NAME`, `zone:NAME`", BY_HAND))
-    rows.append((code("groups"), code("each"), "`one`, `auto`", BY_HAND))
+    rows.append(
+        (
+            code("leaders"),
+            code(defaults["leaders"]),
+            code("spread", "node:NAME", "zone:NAME"),
+            BY_HAND,
+        )
+    )
+    rows.append((code("groups"), code("each"), code("each", "one", "auto"), BY_HAND))
     return ("name", "default", "range", "meaning"), rows
 
 

@@ -149,7 +149,7 @@ def client(
 @json_too
 @click.pass_obj
 def revoke(invocation: Invocation, names: tuple[str, ...], again: bool) -> None:
-    """Let no node accept the certificates of NAME any more.
+    """Revoke all certificates of NAME.
 
     The nodes close their connections at once. This is for ever, and it concerns all certificates
     that NAME has had until now. So make the new one afterwards. To revoke only one of them, give

@@ -206,7 +206,7 @@ def top(
 @json_too
 @click.pass_obj
 def ring(invocation: Invocation, joining: tuple[str, ...], leaving: tuple[str, ...]) -> None:
-    """Draw the ring, and each member's share of it.
+    """Draw the ring of partitions, and each member's share.
 
     With --with or --without, nothing changes. kvcli only computes what the cluster would do.
     """

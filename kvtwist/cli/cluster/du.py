@@ -82,7 +82,7 @@ class Levels:
 )
 @json_too
 async def du(client: Client, printer: Printer, prefix: bytes, limit: int) -> int:
-    """Show what the keys with PREFIX take, by their next level.
+    """Show the size of the keys with PREFIX, by sub-prefix.
 
     A level ends at the next : or / after PREFIX. BYTES are those of keys and values, once: each
     replica has them, with 64 more for each key. The nodes read all those keys, and send no values.

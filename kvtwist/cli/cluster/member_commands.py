@@ -106,7 +106,7 @@ def decommission(
 @json_too
 @click.pass_obj
 def recommission(invocation: Invocation, names: tuple[str, ...]) -> None:
-    """Let members stay that were leaving."""
+    """Cancel the decommissioning of members."""
     from kvtwist.cli.cluster.members import recommission as work
 
     peers = invocation.peers
@@ -147,7 +147,7 @@ def rebalance() -> None:
 @json_too
 @click.pass_obj
 def rebalance_status(invocation: Invocation) -> None:
-    """Show what moves, what is left, and how long it takes.
+    """Show the moving replicas, and the estimated time left.
 
     The time is an estimate.
     """
@@ -161,7 +161,7 @@ def rebalance_status(invocation: Invocation) -> None:
 @json_too
 @click.pass_obj
 def pause(invocation: Invocation) -> None:
-    """Begin no moves and no repairs.
+    """Stop starting moves and repairs of replicas.
 
     Those under way go on. A node that fails is not replaced until "kvcli rebalance resume".
     """

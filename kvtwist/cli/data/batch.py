@@ -44,7 +44,7 @@ _COMMANDS_MAX = 10_000
 @json_too
 @click.pass_obj
 def batch(invocation: Invocation, line_bytes_max: int) -> None:
-    """Run several operations atomically.
+    """Run operations on keys with one hash tag atomically.
 
     They come from standard input, one on each line:
 

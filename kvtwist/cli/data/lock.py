@@ -43,7 +43,7 @@ async def lock(
     ttl: float,
     wait: float | None = None,
 ) -> int:
-    """Run COMMAND while it has the lock KEY. Exits with the status of COMMAND.
+    """Run COMMAND under the lock KEY. Exits with the status of COMMAND.
 
     Only one COMMAND at a time has the lock, and `kvcli get KEY` says on which machine. Its
     environment has KVTWIST_TOKEN, a fencing token that is higher for each later holder. Signals are

@@ -78,7 +78,7 @@ async def put(
 async def touch(
     client: Client, printer: Printer, key: bytes, time: float | None, version: int | None = None
 ) -> int:
-    """Set after what time KEY expires; exit with 1 if absent.
+    """Set the TTL of KEY; exit with 1 if there is no such key.
 
     A TIME is a duration such as 90 (seconds), 30s or 1h30m. With "never", KEY stays for ever.
     Its value and version stay as they are.

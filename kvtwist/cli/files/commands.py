@@ -180,7 +180,7 @@ def salvage(
     force: bool,
     without_missing: bool,
 ) -> None:
-    """Make a backup of what is left of a cluster.
+    """Make a backup from the surviving data directories.
 
     Use this only if most disks of a partition are lost for good. Stop all nodes first. DIR... are
     the data directories that are left of all nodes. Nothing in them is changed.
@@ -215,7 +215,7 @@ def salvage(
 @json_too
 @click.pass_obj
 def migrate(invocation: Invocation, directories: tuple[Path, ...], lost: tuple[str, ...]) -> None:
-    """Convert a cluster's data directories from format 2.
+    """Convert the data directories of release 0.0.
 
     Stop all nodes first; kill -9 will do. DIR... are the data directories of all nodes. If they are
     on several machines, copy them to one, and back afterwards. Then start the nodes with the same

@@ -121,7 +121,7 @@ async def show(
     limit: int | None,
     prefix: bytes | None,
 ) -> int:
-    """Print the jobs of a queue, or the whole job ID.
+    """Print the jobs of a queue, or all details of one job.
 
     Jobs come in the order of their due times, and then the dead letters. Times are in UTC.
     """

@@ -96,13 +96,15 @@ class DurableReports:
             "1 while the node gives up leadership, because its syncs are much slower than others'."
         )
         yield gauge("kvtwist_slow_disk", meaning, int(self._host.disk_speeds.own.is_slow))
-        meaning = "Unix time of the latest complete backup; 0 if there was none since the start."
+        meaning = (
+            "Unix time of the latest complete backup; 0 if there was none since this node started."
+        )
         yield gauge("kvtwist_backup_timestamp_seconds", meaning, self._backup_seconds)
         if self._disk_use is not None:
             data_bytes, free_bytes = self._disk_use
             yield gauge("kvtwist_data_bytes", "Disk space that the database uses.", data_bytes)
             yield gauge("kvtwist_free_bytes", "Disk space that is free.", free_bytes)
-            meaning = "The reserve: under so much free disk space, growth is refused."
+            meaning = "The reserve. With less free disk space, new values are refused."
             yield gauge("kvtwist_reserve_bytes", meaning, self._store.space.reserve_bytes)
 
     def measure_disk(self) -> None:

@@ -119,11 +119,9 @@ class NodeMetrics:
         )
         ready = not self._trouble()
         yield gauge("kvtwist_ready", "1 if the node is ready, as in /health/ready.", int(ready))
-        meaning = "Whether the data directory is an old copy that is not replaced yet."
+        meaning = "1 if the node has an old copy of its data directory, and is not rebuilt yet."
         yield gauge("kvtwist_rolled_back", meaning, int(bool(self._cluster.rolled_back)))
-        meaning = (
-            "Members that this node refuses, because each may have writes that the other lacks."
-        )
+        meaning = "Members that this node refuses, because their histories of writes have diverged."
         diverged = durable.refused_members() if durable else ()
         yield gauge("kvtwist_diverged_members", meaning, len(diverged))
         meaning = "Unix time by this node's wall clock. Subtract the sample's time to get its skew."
@@ -185,7 +183,8 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_transactions_in_doubt",
             GAUGE,
-            "Transactions open for over 1 s in partitions led here, by the one they wait for.",
+            "Transactions open for over 1 s in partitions led here, by the partition that they "
+            "wait for.",
             {(f"{number}",): count for number, count in sorted(counts.items())} or {("",): 0},
             ("waits_for",),
         )
@@ -253,7 +252,7 @@ class NodeMetrics:
         yield self._counted("kvtwist_leaderships_total", "won", "cause", meaning)
         meaning = "How often a replica here stopped leading its partition."
         yield self._counted("kvtwist_leaderships_lost_total", "lost", "cause", meaning)
-        meaning = "Snapshots that this node has sent."
+        meaning = "Full copies of a partition that this node has sent to another replica."
         yield self._counted("kvtwist_snapshots_total", "snapshot", "result", meaning)
 
     def _request_metrics(self) -> Iterator[Metric]:
@@ -261,7 +260,8 @@ class NodeMetrics:
         yield Metric(
             "kvtwist_requests_total",
             COUNTER,
-            "Requests of clients, by their outcome. Refused: a wrong request, or a redirect.",
+            "Requests of clients, by their outcome. Refused means that the request was invalid, "
+            "or that the client was sent to another node.",
             {
                 (name, outcome): count
                 for name, tally in tallies.items()
