@@ -166,9 +166,8 @@ class KubernetesTests(Properties, SynchronousTestCase):
             and killing == {"/health/live"}
         )
         self.keeps_running = pod.get("restartPolicy", "Always") == "Always"
-        self.bootstrap = re.search(r"The bootstrap takes(.+\n)+", (DOCS / KUBERNETES).read_text())[
-            0
-        ]
+        page = (DOCS / KUBERNETES).read_text()
+        self.bootstrap = re.search(r"The bootstrap takes(.+\n)+", page)[0]
         self.backup = backup["command"]
         variables = {each["name"]: each.get("value") for each in backup["env"]}
         self.backup_peers = variables["KVTWIST_PEERS"]

@@ -36,7 +36,7 @@ def rows():
 def stated(beginning):
     (limit,) = (limit for name, limit, _ in rows() if f"{name}|".startswith(beginning))
     number, unit, *_ = *limit.split(), ""
-    return int(number.strip(";").replace(",", "")) * UNITS.get(unit.strip("."), 1)
+    return int(number.strip(";,").replace(",", "")) * UNITS.get(unit.strip("."), 1)
 
 
 class LimitTests(SynchronousTestCase):

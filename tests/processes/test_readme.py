@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import socket
 import subprocess
@@ -120,9 +119,12 @@ class DocumentTests(SynchronousTestCase):
     def test_reference_protocol(self):
         self.assert_runs("docs/reference/protocol.md")
 
-    def test_no_guide_is_left_out(self):
-        tested = re.findall(r'assert_runs\("docs/guides/(.*?)"', Path(__file__).read_text())
-        self.assertLessEqual({each.name for each in (DOCS / "guides").iterdir()}, {*tested})
+    def test_no_page_with_a_program_is_left_out(self):
+        """The API reference has only signatures."""
+        pages = (each for each in DOCS.rglob("*.md") if "```python" in each.read_text())
+        names = {str(each.relative_to(DOCS)) for each in pages} - {"reference/api.md"}
+        source = Path(__file__).read_text()
+        self.assertEqual({name for name in names if f'"docs/{name}"' not in source}, set())
 
     def test_pasting_all_runbooks_changes_nothing(self):
         """The names in the page's output are real here, but no shell variable is set."""

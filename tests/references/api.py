@@ -140,12 +140,13 @@ def parameters(path):
 def exceptions():
     def rows(cls):
         bases = (each.__name__ for each in cls.__bases__)
-        yield code(cls.__name__), code(*bases), BY_HAND
+        details = [*inspect.signature(cls).parameters][1:] if cls is not errors.QueueEmpty else ()
+        yield code(cls.__name__), code(*bases), code(*details), BY_HAND
         for each in vars(errors).values():
             if inspect.isclass(each) and each.__bases__[0] is cls and each not in INTERNAL_ERRORS:
                 yield from rows(each)
 
-    return ("exception", "subclass of", "meaning"), [
+    return ("exception", "subclass of", "attributes", "meaning"), [
         *rows(errors.KvtwistError),
         *rows(errors.QueueEmpty),
     ]

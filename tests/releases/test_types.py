@@ -26,7 +26,7 @@ class TypeTests(SynchronousTestCase):
         modules = re.findall(r"`(kvtwist[\w.]*)`", page.partition("\n## ")[0])
         modules.remove("kvtwist.errors")
         listed = {f"{where}.{name}" for where in modules for name in import_module(where).__all__}
-        listed |= {f"kvtwist.errors.{name}" for name in re.findall(r"`[· ]*(\w+)[`(]", page)}
+        listed |= {f"kvtwist.errors.{name}" for name in re.findall(r"`(\w+)[`(]", page)}
         found = {signatures.definition(path) for path in listed.intersection(public_paths())}
         self.assertEqual(defined_types().keys() - {each[0] for each in found if each}, set())
 

@@ -84,9 +84,9 @@ class Levels:
 async def du(client: Client, printer: Printer, prefix: bytes, limit: int) -> int:
     """Show the size of the keys with PREFIX, by sub-prefix.
 
-    A level ends at the next : or / after PREFIX. BYTES are those of keys and values, once: each
-    replica has them, with 64 more for each key. The nodes read all those keys, and send no values.
-    It is no snapshot.
+    A sub-prefix is the next level of the name, up to the first : or / after PREFIX. BYTES counts
+    keys and values once. Each replica stores them, with 64 more bytes for each key. The nodes read
+    all those keys, and send no values. The result is not a snapshot.
     """
     levels, unknown, progress = Levels(prefix, limit), 0, ProgressLine(sys.stderr)
     try:

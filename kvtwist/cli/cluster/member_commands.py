@@ -147,7 +147,7 @@ def rebalance() -> None:
 @json_too
 @click.pass_obj
 def rebalance_status(invocation: Invocation) -> None:
-    """Show the moving replicas, and the estimated time left.
+    """Show the moving replicas, and the time left.
 
     The time is an estimate.
     """

@@ -52,7 +52,7 @@ def run_restore(
         printer.error(
             "this backup has no revocations and settings, as none up to 0.3.0 has: the new cluster "
             "accepts revoked certificates. Revoke them by their serial numbers, and repeat kvcli "
-            "cluster set (docs/operations/upgrades.md)"
+            "cluster set (CHANGELOG.md#while-programs-or-nodes-of-030-remain)"
         )
     if printer.as_json:
         printer.object(
