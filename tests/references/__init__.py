@@ -185,6 +185,7 @@ def cli_commands():
                 [path.removeprefix("kvcli "), *command.collect_usage_pieces(context)[1:]]
             )
             flags = [flag.partition("=")[0].strip("`") for flag, _, _ in cli_options(command)[1]]
+            flags += [flag for each in command.params for flag in each.secondary_opts]
             purpose = marked_up(command.help.split("\n\n")[0])
             rows.append((code(usage), code(" ".join(flags)) if flags else "", purpose))
     return ("command", "options", "purpose"), rows
