@@ -115,7 +115,11 @@ def _stop_at_exit(processes: Processes) -> None:
 
 
 class _Session:
-    """The options and the nodes of one run of pytest."""
+    """The options and the nodes of one run of pytest.
+
+    :ivar changed_variables: those that the present test's redirection has set, each with its
+        earlier value and the new one.
+    """
 
     def __init__(self, config: pytest.Config) -> None:
         self.start_seconds = _start_seconds(config.getini("kvtwist_start_seconds"))
@@ -129,6 +133,7 @@ class _Session:
                 self.replaced.update(peer_addresses(peers))
         except ConfigurationError as error:
             raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
+        self.changed_variables: list[tuple[str, str | None, str]] = []
         self._cleanups = ExitStack()
         config.add_cleanup(self._cleanups.close)
         if self.is_autouse:
@@ -208,6 +213,21 @@ def pytest_configure(config: pytest.Config) -> None:
         config.stash[_SESSION] = _Session(config)
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    """Take back the variables of the redirection again, if ``monkeypatch`` has restored them.
+
+    It ends after `kvtwist_cluster` if another plugin, such as pytest-django, has started it first.
+    """
+    changed = item.config.stash[_SESSION].changed_variables
+    while changed:
+        name, earlier, redirected = changed.pop()
+        if os.environ.get(name) == redirected:
+            del os.environ[name]
+            if earlier is not None:
+                os.environ[name] = earlier
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Name the real nodes that were used. A Python warning would fail suites that mean to."""
     dialed = {address for peers in redirects.dialed.copy() for address in peers}
@@ -246,7 +266,10 @@ def kvtwist_cluster(
     session = pytestconfig.stash[_SESSION]
     cluster = RealCluster(_kvtwist_processes, session.start_seconds)
     cluster.restore()
+    before = dict(os.environ)
     with session.redirected(cluster.prefix):
+        for name, value in os.environ.items() - before.items():
+            session.changed_variables.append((name, before.get(name), value))
         yield cluster
 
 

@@ -142,6 +142,7 @@ def test_subprocess(kvtwist_cluster, kvtwist_client):
     assert kvtwist_client.get("n").value == b"3"
 
 def test_own_variable(monkeypatch, kvtwist_cluster, kvtwist_client):
+    # pytest-django starts monkeypatch before our fixtures, so it is undone after them.
     monkeypatch.setenv("KVTWIST_PEERS", kvtwist_cluster.peers)
     with Client() as kv:
         kv.increment(kvtwist_cluster.prefix + "n")
