@@ -65,6 +65,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_4_0(self):
         self.check_with_recipes("0.4.0")
 
+    def test_0_5_0(self):
+        self.check_with_recipes("0.5.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -160,3 +163,7 @@ class GatewayData030Tests(GatewayData020Tests):
 
 class GatewayData040Tests(GatewayData020Tests):
     stored = Stored("0.4.0")
+
+
+class GatewayData050Tests(GatewayData020Tests):
+    stored = Stored("0.5.0")

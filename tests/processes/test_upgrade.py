@@ -203,6 +203,10 @@ class From040Tests(From020Tests):
     cluster_version = 5
 
 
+class From050Tests(From040Tests):
+    release = "0.5.0"
+
+
 class From010Tests(UpgradeCase):
     release = "0.1.0"
 

@@ -20,6 +20,7 @@ RELEASES = {
     "0.2.0": "bdcecf45",
     "0.3.0": "e078201e",
     "0.4.0": "bcdd5f67",
+    "0.5.0": "e666a6cd",
 }
 """The commit of each."""
 REPOSITORY = Path(__file__).resolve().parents[2]

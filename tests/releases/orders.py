@@ -14,6 +14,7 @@ class Orders:
 
     def __init__(self, case, kv, expected):
         self.case, self.kv, self.jobs = case, kv, kv.queue("orders")
+        self.queues = [b"mail", b"orders", *[b"reports"] * ("reports" in expected)]
         self.listed = {
             row["id"]: (*(row | {"value": bytes.fromhex(row["value"])}).values(),)
             for row in expected["orders"]
@@ -30,7 +31,7 @@ class Orders:
         )
         stats = await self.jobs.stats()
         equal((stats.waiting, stats.delayed, stats.running, stats.dead), (3, 2, 1, 1))
-        equal([each.name for each in await self.kv.queues()], [b"mail", b"orders"])
+        equal([each.name for each in await self.kv.queues()], self.queues)
 
     async def work(self, attempts):
         """A worker gets exactly these jobs, in these attempts, and each commits once."""

@@ -67,6 +67,7 @@ EXPORTING_NAMES_ONLY = (
 PROTOCOLS = re.compile(r"__a?(enter|exit|iter|next)__")
 LITERALS = {
     "environment variables": (r"KVTWIST_[A-Z_]+", "**/*.py", "../setup.py"),
+    "pytest options": (r"kvtwist_[a-z_]+", "testing/pytest_plugin.py"),
     "HTTP paths": (r"/([a-z][a-z./]*)?", "service.py", "service/**/*.py", "web/**/*.py"),
     "proxy paths": (r"/[a-z][a-z/]*", "proxy/*.py"),
     "proxy metrics": (r"kvtwist_(proxy|http|redis)_[a-z_]+", "proxy/*.py", "*/server.py"),

@@ -32,6 +32,7 @@ from tests.engines.dictionary import DictionaryEngine
 from tests.redis.simulated import Caller, InlineLua
 from tests.releases.holders import Holders
 from tests.releases.orders import Orders
+from tests.releases.reports import Reports
 from tests.releases.stored import Stored
 from tests.simulated import Network
 
@@ -120,6 +121,8 @@ class StoredCase(SynchronousTestCase):
             users = [Holders(self, self.client, expected)]
             if "orders" in expected:
                 users.append(Orders(self, self.client, expected))
+            if "reports" in expected:
+                users.append(Reports(self, self.client, expected))
             for step in ("at_first", "after_the_delay", "after_the_ttl"):
                 for user in users:
                     self.result(getattr(user, step)())
@@ -413,3 +416,27 @@ class Backup040Tests(Backup020Tests):
 
 class Gateways040Tests(Gateways, StoredCase):
     stored = Stored("0.4.0")
+
+
+class Directories050Tests(Directories040Tests):
+    stored = Stored("0.5.0")
+
+
+class SharedLog050Tests(SharedLog040Tests):
+    stored = Stored("0.5.0")
+
+
+class Sealed050Tests(Sealed040Tests):
+    stored = Stored("0.5.0")
+
+
+class HalfSwitched050Tests(HalfSwitched040Tests):
+    stored = Stored("0.5.0")
+
+
+class Backup050Tests(Backup040Tests):
+    stored = Stored("0.5.0")
+
+
+class Gateways050Tests(Gateways040Tests):
+    stored = Stored("0.5.0")
