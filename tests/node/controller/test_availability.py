@@ -323,6 +323,31 @@ class LargeWritesTests(AvailabilityCase):
         self.outcome(gatherResults(writers))
         self.assertGreaterEqual(min(map(order.count, range(8))), 4)
 
+    def test_smaller_writes_starve_no_large_one(self):
+        """They keep the log long. Neither the large writes nor a later one to their key fail."""
+        log = self.replicas().replica(SHARED).log
+
+        async def write(at, client):
+            while True:
+                await client.put(f"small-{at}", bytes(60_000))
+
+        self.patch(large_writes, "WAIT_ABOVE_BYTES", 150_000)
+        for at in range(14):
+            Deferred.fromCoroutine(write(at, self.clients[1 + at % 7]))
+        self.run_for(1)
+        self.assertGreater(log.raft.uncommitted_bytes, large_writes.WAIT_ABOVE_BYTES)
+        client = self.clients[0]
+        puts = [client.put(f"large-{at}", bytes(70_000)) for at in range(6)]
+        self.until(lambda: any(b"large-0" in keys for keys, *_ in self.waiting), step=0.002)
+        self.outcome(gatherResults([*puts, client.put("large-0", "later")]))
+        self.assertEqual(self.outcome(client.get("large-0")).value, b"later")
+
+    def test_a_flood_of_large_writes_keeps_the_log_short(self):
+        raft, puts, sizes = self.replicas().replica(SHARED).raft, self.crowd(), []
+        self.until(lambda: sizes.append(raft.uncommitted_bytes) or puts.called, step=0.002)
+        self.outcome(puts)
+        self.assertLess(max(sizes), large_writes.WAIT_ABOVE_BYTES + len(VALUE))
+
     def crowd(self):
         puts = [each.put(f"large-{at}", VALUE) for at, each in enumerate(self.clients[1:])]
         self.until(lambda: len(self.waiting) > 3)

@@ -2,6 +2,10 @@
 
 Entries commit in order. So on a slow link, a few large values in the log would delay the renewals
 of all locks beyond their TTL. A small write passes them, unless it uses a key that they change.
+
+Small writes alone can keep the log long. So the waiting ones also go on in rounds: when all that
+was in the log at the last round is committed, the next `WAIT_ABOVE_BYTES` of them follow. That
+bounds their wait, and the log still has only so many bytes of large values, and one value more.
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ class LargeWrites:
         self.waiting: deque[tuple[list[bytes], int, Callable[[None], None]]] = deque()
         self._counts_by_key: dict[bytes, int] = {}
         self._waiting_bytes = 0
+        self._round_end_index = 0  # the later entries have all passed the waiting writes
 
     def must_wait(self, command: Logged) -> bool:
         if not self.waiting and self._has_room():
@@ -58,18 +63,23 @@ class LargeWrites:
             raise dropped_error(self._group, Dropped(Reason.UNCOMMITTED_BYTES))
         size_bytes = _REQUEST_BYTES + stored_bytes(command)
         keys = [key for key, may_change in _uses(command).items() if may_change]
+        if not self.waiting:
+            self._round_end_index = self._raft.last_index
         self.waiting.append((keys, size_bytes, resume))
         for key in keys:
             self._counts_by_key[key] = self._counts_by_key.get(key, 0) + 1
         self._waiting_bytes += size_bytes
 
     def resume(self, has_stopped: bool = False) -> None:
-        """Resume the writes for which the log has room; all of them if the replica has stopped.
+        """Resume the writes that have room or a new round; all of them if the replica has stopped.
 
         A write that the log refuses may be added again at once. It then waits for the next call.
         """
+        is_new_round = self._raft.log.commit_index >= self._round_end_index
+        resumed_bytes = 0
         for _ in range(len(self.waiting)):
-            if not self.waiting or not (has_stopped or self._has_room()):
+            is_in_round = is_new_round and resumed_bytes <= WAIT_ABOVE_BYTES
+            if not self.waiting or not (has_stopped or is_in_round or self._has_room()):
                 return
             keys, size_bytes, resume = self.waiting.popleft()
             self._waiting_bytes -= size_bytes
@@ -77,6 +87,8 @@ class LargeWrites:
                 if others := self._counts_by_key.pop(key) - 1:
                     self._counts_by_key[key] = others
             notify(resume, None)
+            resumed_bytes += size_bytes
+            self._round_end_index = self._raft.last_index
 
     def _has_room(self) -> bool:
         raft = self._raft
