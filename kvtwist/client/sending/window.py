@@ -10,19 +10,22 @@ slow, and allows for their time.
 Rule 1: a waiting request is sent only while it has enough time left for its answer. Otherwise it is
 *shed*: it fails with `Unavailable`.
 
-Rule 2: a waiting request is one entry in a heap, without a timer or a coroutine. A program may
+Rule 2: a waiting request is only an entry in a queue, without a timer or a coroutine. A program may
 start hundreds of thousands at once.
 
 Rule 3: the queue drains in a loop. Admitting a request may end it, which frees its place at once.
+
+Rule 4: every `OLDEST_EVERY`th place goes to the request that has waited longest. Otherwise a steady
+load with a short timeout would pass one with a long timeout until that is shed.
 
 Each partition has its own windows, so an unavailable partition delays no other one.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from itertools import chain
 from typing import Any, Final, Protocol
 
@@ -59,6 +62,7 @@ LATENCIES_TO_ANSWER: Final = 3
 """An answer is expected within so many times the recent latency."""
 IDLE_SECONDS: Final = 1.0
 """After this time without an answer, what a window has learned about the load is out of date."""
+OLDEST_EVERY: Final = 4
 SHED_PER_TURN: Final = 500
 """So many requests are shed in one reactor iteration. Answers must be read in between."""
 
@@ -99,10 +103,12 @@ class Window:
     """
 
     __slots__ = (
+        "_admissions",
         "_answered_at",
         "_arrivals",
         "_base_seconds",
         "_calm_seconds",
+        "_deadlines",
         "_is_congested",
         "_is_draining",
         "_limit_max",
@@ -134,9 +140,10 @@ class Window:
         self._answered_at = self._sampled_at = 0.0
         # The lower latency of two requests that did not overlap, so one stall does not raise it.
         self._usual_seconds = self._sample_seconds = 0.0
-        # Each with its deadline, its number, the middle of its time, and its weight.
-        self._waiting: list[tuple[float, int, float, int, Waiter]] = []
-        self._arrivals = 0
+        # By its number: each with its deadline, the middle of its time, and its weight.
+        self._waiting: OrderedDict[int, tuple[float, float, int, Waiter]] = OrderedDict()
+        self._deadlines: list[tuple[float, int]] = []  # a heap; some numbers have left already
+        self._arrivals = self._admissions = 0
         self._is_congested = False
         self._is_draining = False
 
@@ -159,7 +166,11 @@ class Window:
         if not self._waiting:
             self._windows.timeouts.watch(self)
         self._arrivals += 1
-        heappush(self._waiting, (deadline, self._arrivals, (began + deadline) / 2, weight, waiter))
+        self._waiting[self._arrivals] = deadline, (began + deadline) / 2, weight, waiter
+        heappush(self._deadlines, (deadline, self._arrivals))
+        if len(self._deadlines) > 2 * len(self._waiting):
+            self._deadlines = [each for each in self._deadlines if each[1] in self._waiting]
+            heapify(self._deadlines)
 
     def add(self, weight: int) -> None:
         """A box has entered without a weight, and is filled now."""
@@ -255,9 +266,9 @@ class Window:
 
     def close(self, why: str) -> None:
         """Fail all waiting requests at once."""
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting, self._deadlines = self._waiting, OrderedDict(), []
         self._windows.timeouts.forget(self)
-        for *_, waiter in sorted(waiting):
+        for *_, waiter in sorted(waiting.values(), key=lambda each: each[0]):
             if not waiter.called:
                 waiter.end(Unavailable(why))
 
@@ -278,6 +289,14 @@ class Window:
     def _resize(self, change: float) -> None:
         self.limit = max(START_MIN, min(self._limit_max, self.limit + change))
 
+    def _next(self) -> int:
+        """The number of the waiting request whose turn it is."""
+        if self._admissions % OLDEST_EVERY == OLDEST_EVERY - 1 and self._has_room():
+            return next(iter(self._waiting))
+        while self._deadlines[0][1] not in self._waiting:
+            heappop(self._deadlines)
+        return self._deadlines[0][1]
+
     def _drain(self) -> None:
         if self._is_draining:
             return
@@ -286,18 +305,21 @@ class Window:
             now = self._windows.seconds()
             too_soon = now + self._reserve_seconds()
             while self._waiting:
-                deadline, _, middle, weight, waiter = self._waiting[0]
+                number = self._next()
+                deadline, middle, weight, waiter = self._waiting[number]
                 if waiter.called:
-                    heappop(self._waiting)
+                    del self._waiting[number]
                 elif deadline <= too_soon and middle <= now:
-                    heappop(self._waiting)
+                    del self._waiting[number]
                     self._windows.shed(self, waiter)
                 elif self._has_room():
-                    heappop(self._waiting)
+                    del self._waiting[number]
+                    self._admissions += 1
                     self.in_flight += weight
                     waiter.admitted(self)
                 else:
                     return
+            self._deadlines.clear()
             self._windows.timeouts.forget(self)
         finally:
             self._is_draining = False

@@ -3,6 +3,11 @@
 In: commands to send, answers, time, and the end of the connection. Out: the bytes of each request,
 and its `Call`, which fires exactly once. The number and the total size of requests in flight are
 limited. A single request may have any size.
+
+Large requests that find no room for their bytes wait in a queue of their own, in order. Otherwise
+smaller ones would always take the room first. Only *small* requests pass them, which together fill
+at most a quarter of the room, so that a flood of values delays no lock's renewal. A request that
+needs more than the other three quarters does not wait there: it might hold up the queue in vain.
 """
 
 from __future__ import annotations
@@ -42,6 +47,7 @@ class CallsInFlight:
         self._limit = limits.requests_in_flight_max
         self._calls_max = self._limit  # and one more for each call that may be parked
         self._bytes_max = limits.request_bytes_in_flight_max
+        self._small_bytes_max = self._bytes_max // (4 * self._limit)
         self._calls: dict[bytes, Call] = {}
         self._bytes = 0
         self._earliest = inf  # no call in flight has an earlier deadline
@@ -49,6 +55,8 @@ class CallsInFlight:
         self._has_new_answer = False  # since the last `expire`: a clock for each would cost more
         self._answered_at = -inf
         self._waiting: deque[Call] = deque()
+        self._waiting_large: deque[Call] = deque()
+        self._in_turn: Call | None = None  # the large call that is being given room
         self._is_giving_room = False
         self._is_closed = False
         self._unsent: set[bytes] = set()
@@ -68,6 +76,11 @@ class CallsInFlight:
         fast = write_request(codec.name, tag, arguments)
         data = codec.request(tag, arguments) if fast is None else fast
         size_bytes, calls = len(data), self._calls
+        is_crowded = bool(self._waiting_large) or self._bytes + size_bytes > self._bytes_max
+        if calls and is_crowded and self._waits_as_large(call, size_bytes):
+            call.size_bytes = size_bytes
+            self._waiting_large.append(call)
+            return None
         if not calls:
             self._has_new_answer = False
             self._timeouts.watch(self)
@@ -93,6 +106,12 @@ class CallsInFlight:
 
     def all(self) -> list[Call]:
         return [*self._calls.values()]
+
+    def _waits_as_large(self, call: Call, size_bytes: int) -> bool:
+        """On a full connection it first waits with all others, so that it passes none of them."""
+        is_large = self._small_bytes_max < size_bytes <= self._bytes_max * 3 // 4
+        is_exempt = call is self._in_turn or call.may_be_parked or self._is_full()
+        return is_large and not is_exempt and call.wait_for_room()
 
     def _is_full(self) -> bool:
         """Whether any other request would exceed a limit."""
@@ -150,7 +169,10 @@ class CallsInFlight:
         if self._earliest <= now:  # thousands of parked calls would make each look slow
             self._expire_in_flight(now)
         if self._waiting:
-            self._expire_waiting(now)
+            self._expire_waiting(self._waiting, now)
+        if self._waiting_large:
+            self._expire_waiting(self._waiting_large, now)
+            self._give_room()  # the first one may have left
         return bool(self._calls)
 
     def _expire_in_flight(self, now: float) -> None:
@@ -173,15 +195,15 @@ class CallsInFlight:
                     call.failed(error)
         self._earliest = min([call.deadline for call in self._calls.values()], default=inf)
 
-    def _expire_waiting(self, now: float) -> None:
+    def _expire_waiting(self, queue: deque[Call], now: float) -> None:
         """Fail the calls that waited for room until their time was up."""
-        waiting, self._waiting = self._waiting, deque()
-        overdue = []
+        waiting, overdue = [*queue], []
+        queue.clear()
         for call in waiting:
             if call.deadline <= now:
                 overdue.append(call)
             elif not call.called:  # it is called already if the caller has cancelled it
-                self._waiting.append(call)
+                queue.append(call)
         for call in overdue:
             if not call.called:
                 call.failed(self._overload(self._bytes_max + 1))
@@ -208,7 +230,9 @@ class CallsInFlight:
 
     def lost(self, why: str) -> None:
         """The connection is lost: fail all requests, also those that wait for room."""
-        waiting, self._waiting = self._waiting, deque()
+        waiting = [*self._waiting_large, *self._waiting]
+        self._waiting_large.clear()
+        self._waiting.clear()
         for tag in list(self._calls):
             call = self._end(tag)
             if call is not None:
@@ -231,21 +255,29 @@ class CallsInFlight:
             if call.may_be_parked:
                 self._calls_max -= 1
             self._bytes -= call.size_bytes
-            if self._waiting and not self._is_giving_room:
+            if self._waiting or self._waiting_large:
                 self._give_room()
         return call
 
     def _give_room(self) -> None:
         """Let waiting calls go on. Their callbacks may end other calls: this loop sees that."""
+        if self._is_giving_room:
+            return
         self._is_giving_room = True
         try:
-            while self._waiting and not self._is_full():
+            while not self._is_full() and (waiting := self._take_next()) is not None:
                 # The call may fill the room. If it does not, the next one gets it.
-                waiting = self._waiting.popleft()
                 if not waiting.called:
                     waiting.has_room()
         finally:
-            self._is_giving_room = False
+            self._is_giving_room, self._in_turn = False, None
+
+    def _take_next(self) -> Call | None:
+        large = self._waiting_large
+        if large and (large[0].called or self._bytes + large[0].size_bytes <= self._bytes_max):
+            self._in_turn = large.popleft()
+            return self._in_turn
+        return self._waiting.popleft() if self._waiting else None
 
 
 def overloaded(setting: str, limit: int) -> Overloaded:

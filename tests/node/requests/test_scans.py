@@ -23,3 +23,18 @@ class QueueTests(DurableCase):
         for page in pages[PAGES_AT_ONCE * PAGES_PER_JOB_MAX :]:
             self.failureResultOf(page, NotLeader)
         self.assertEqual(self.result(partitions.scan(1, wanted)).records, [])
+
+    def test_a_page_keeps_its_place(self) -> None:
+        """Each trip to the disk reads one full page. Later pages pass none that are left."""
+        self.result(self.client.put_many({f"{{a}}{at}": bytes(600_000) for at in range(3)}))
+        partitions, order = partitions_of(self.cluster.nodes[1]), []
+        number = self.cluster.nodes[1].cluster.founded().partition_of(b"{a}")
+        self.patch(partitions._store._reader, "takes_seconds", lambda: 0.01)
+        for at in range(200):
+            page = partitions.scan(number, ScanRange(b"", None, 10, 1000))
+            page.addCallback(lambda _, at=at: order.append(at))
+            self.cluster.run(0.003)
+        self.cluster.run(5.0)
+        self.assertEqual(len(order), 200)
+        passed = [place - at for place, at in enumerate(order)]
+        self.assertLessEqual(max(passed), PAGES_AT_ONCE * PAGES_PER_JOB_MAX // 2)

@@ -237,7 +237,7 @@ class PageReader:
 
     def _ended(self, pages: _Results | Failure, reads: list[PageRead]) -> None:
         results: _Results = [pages] * len(reads) if isinstance(pages, Failure) else pages
-        self._waiting.extend(reads[len(results) :])
+        self._waiting.extendleft(reversed(reads[len(results) :]))  # they keep their places
         self._trips -= 1
         if self._waiting:
             self._begin_soon()
