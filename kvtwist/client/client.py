@@ -899,7 +899,7 @@ class Client(Recipes, HasTypedViews):
         return [prefix + each for each in given] if prefix else given
 
     async def _latest(self) -> Client:
-        """This view of the cluster that is at the user's addresses now."""
+        """This view of the cluster that mirrors and registrations follow now."""
         client = await self._successor.find()
         return self if client is None else client._view(self._prefix, self._timeout_seconds)
 

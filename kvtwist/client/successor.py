@@ -1,24 +1,43 @@
 """Finds the cluster that has replaced a client's own, for its mirrors and registrations.
 
 A client never leaves its cluster, and a restored cluster is another one. So after an error they ask
-the user's addresses with a new client, which is kept if it finds another cluster. They fail
-together, and share one question, because each opens connections.
+the user's addresses with a new client. They fail together, and share one question, because each
+opens connections.
+
+Rule 1: the new client takes another cluster only from most of the addresses
+(`kvtwist.client.sending.cluster_choice`).
+
+Rule 2: an earlier cluster wins whenever it serves a linearizable read. The clients of the later
+ones are then closed, so their mirrors and registrations fail, and ask again. A handshake is not
+enough: a node that was forgotten in a restore still has the old id.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.client.sending.links import Links, log_if_bug
+from kvtwist.client.sending.retries import whole_ms
 from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.recipes.renewal import Renewal
+from kvtwist.wire import commands
+
+PROBE_PAUSE_SECONDS: Final = 1.0
+PROBE_SECONDS: Final = 2.0
+PROBE_KEY: Final = b"kvtwist-probe"
+"""It is only read. It follows a prefix that the client may read."""
+CLIENTS_MAX: Final = 3
+"""So many of the latest successors are kept, in case they return. Each goes on connecting."""
+LEFT: Final = "this client has left that cluster for an earlier one"
 
 
 class _Source(Protocol):
     _links: Links
+    _locks: dict[bytes, object]
 
     def topology(self) -> Deferred[PartitionMap]: ...
     def close(self) -> Deferred[None]: ...
@@ -33,27 +52,30 @@ class Successor(Generic[_Client]):
     def __init__(self, links: Links, connect: Callable[[], _Client]) -> None:
         self._links = links
         self._connect = connect
-        self._client: _Client | None = None
-        self._cluster_id = ""
+        self._clients: list[_Client] = []  # the last one is followed
         self._callers: list[Deferred[_Client | None]] = []
         self._asking: Deferred[None] | None = None
+        self._is_probing = False
 
     def find(self) -> Deferred[_Client | None]:
-        """The client of the latest cluster; ``None`` if there has never been another one."""
+        """The client of the cluster to follow; ``None`` for the client's own."""
         if self._links.is_stopped:
             return succeed(None)
         client = None if self._callers else self._connect()  # first, because it may raise
         caller: Deferred[_Client | None] = Deferred(self._forget)
         self._callers.append(caller)
         if client is not None:
-            self._asking = client.topology().addBoth(self._answered, client)
+            self._asking = Deferred.fromCoroutine(self._ask(client)).addBoth(self._answered, client)
         return caller
 
     def close(self) -> Deferred[None]:
         """Call it after *links* has stopped."""
         if self._asking and not (self._links.is_inherited or self._links.has_no_reactor):
             self._asking.cancel()
-        return succeed(None) if self._client is None else self._client.close()
+        return gatherResults([each.close() for each in self._clients]).addCallback(lambda _: None)
+
+    def _all_links(self) -> list[Links]:
+        return [self._links, *(each._links for each in self._clients)]
 
     def _forget(self, caller: Deferred[_Client | None]) -> None:
         if caller in self._callers:
@@ -61,18 +83,68 @@ class Successor(Generic[_Client]):
             if not self._callers and self._asking is not None:
                 self._asking.cancel()
 
-    def _answered(self, result: PartitionMap | Failure, client: _Client) -> None:
-        spare: _Client | None = client
-        if isinstance(result, Failure):
+    async def _ask(self, client: _Client) -> None:
+        client._links.former_id = self._all_links()[-1].cluster_id
+        cluster_id = (await client.topology()).cluster_id
+        is_new = cluster_id not in ("", *(each.cluster_id for each in self._all_links()))
+        if is_new and not await self._return_to_first_serving(self._all_links()):
+            self._move_to(client)
+
+    def _answered(self, result: Failure | None, client: _Client) -> None:
+        if result is not None:
             log_if_bug(result)
-        elif result.cluster_id not in ("", self._cluster_id or self._links.cluster_id):
-            spare, self._client, self._cluster_id = self._client, client, result.cluster_id
-            client._links.log = self._links.log
-            news = "is another one now: only mirrors and registrations follow it"
-            self._links.log_change("the cluster", news)
         callers, self._callers = self._callers, []
-        if spare is not None:
-            spare.close()
+        if client not in self._clients:
+            client.close()
         for caller in callers:
             if not caller.called:  # the callback of another one may have cancelled it
-                caller.callback(self._client)
+                caller.callback(self._clients[-1] if self._clients else None)
+
+    def _move_to(self, client: _Client) -> None:
+        if self._links.is_stopped:
+            return
+        client._links.log = self._links.log
+        self._clients.append(client)
+        if len(self._clients) > CLIENTS_MAX:
+            self._clients.pop(0).close()
+        news = "is another one now: only mirrors and registrations follow it"
+        self._links.log_change("the cluster", news)
+        if not self._is_probing:
+            self._is_probing = True
+            Deferred.fromCoroutine(self._probe_earlier()).addErrback(log_if_bug)
+
+    async def _probe_earlier(self) -> None:
+        while self._clients and not self._links.is_stopped:
+            await self._return_to_first_serving(self._all_links()[:-1])
+            await self._links.pause(PROBE_PAUSE_SECONDS)
+        self._is_probing = False
+
+    async def _return_to_first_serving(self, candidates: list[Links]) -> bool:
+        for links in candidates:
+            if await _serves(links) and links in self._all_links():
+                self._return_to(links)
+                return True
+        return False
+
+    def _return_to(self, links: Links) -> None:
+        kept = self._all_links().index(links)
+        self._clients, later = self._clients[:kept], self._clients[kept:]
+        if later:
+            news = f"{links.cluster_id[:8]} is back: mirrors and registrations return to it"
+            self._links.log_change("the cluster", news)
+        for client in later:
+            client._links.why_stopped = LEFT
+            client.close()
+            for renewal in [*client._locks.values()]:
+                if isinstance(renewal, Renewal):  # or it would count on the rest of its lease
+                    renewal.give_up(LEFT)
+
+
+async def _serves(links: Links) -> bool:
+    """Whether a connected node answers a linearizable read. Each is asked: some may be cut off."""
+    if not links.connected_links():
+        return False
+    key = next(iter(links.readable_prefixes()), b"") + PROBE_KEY
+    arguments = {"key": key, "timeout_ms": whole_ms(PROBE_SECONDS)}
+    reads = [each.call(commands.Get, arguments, PROBE_SECONDS) for each in links.connected_links()]
+    return any(await gatherResults([each.addErrback(log_if_bug) for each in reads]))

@@ -118,7 +118,7 @@ class Context:
     :ivar locks: who holds which of this client's locks, by whole key.
     :ivar read_clock: the lowest and the highest Unix time that it can be now, by a majority of the
         replicas of a key. ``None`` if nodes up to 0.3.0 prevent that. It raises `Unavailable`.
-    :ivar successor: the same view of the cluster that is at the user's addresses now.
+    :ivar successor: the same view of the cluster to follow now (`kvtwist.client.successor`).
     :ivar peek: reads up to *limit* keys with a *prefix*, which has a hash tag, from *start* on. It
         waits for no transaction, except at a node of release 0.3.0.
     :ivar take_turn: waits for some *seconds* until a *prefix* changes. The *cursor* tells all who

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
+from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -15,7 +16,7 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, LockTaken, Unavailable, VersionMismatch
 from kvtwist.recipes.acquisition import Acquisition, add_key
 from kvtwist.recipes.arguments import checked_lease, checked_wait
-from kvtwist.recipes.context import RETRY_SECONDS_MAX, Context
+from kvtwist.recipes.context import RETRY_SECONDS_MAX, Connections, Context
 from kvtwist.recipes.renewal import Renewal, is_in_time
 
 
@@ -60,6 +61,7 @@ class Registering(Acquisition[Registration]):
         self._ttl_seconds = checked_lease(ttl_seconds, "registration")
         self._wait_seconds = checked_wait(wait_seconds)
         self._version: int | None = None
+        self._left_versions: WeakKeyDictionary[Connections, int | None] = WeakKeyDictionary()
         self._keeping: Deferred[None] | None = None
 
     async def _take(self) -> Registration:
@@ -92,7 +94,13 @@ class Registering(Acquisition[Registration]):
                 await self._first.pause_up_to(RETRY_SECONDS_MAX)
                 if isinstance(error, Unavailable):
                     with suppress(KvtwistError):
-                        self._context = await self._first.successor()
+                        self._move(await self._first.successor())
+
+    def _move(self, context: Context) -> None:
+        """A restored cluster may have the key with its version. One that returns has its own."""
+        self._left_versions[self._context.connections] = self._version
+        self._version = self._left_versions.get(context.connections, self._version)
+        self._context = context
 
     async def _write(self, end_seconds: float) -> Renewal:
         context, key, ttl_seconds = self._context, self._key, self._ttl_seconds

@@ -131,6 +131,10 @@ class Renewal:
         self._is_gone = True
         self._halt(reason)
 
+    def give_up(self, reason: str) -> None:
+        """Renew the key no more, and fire `when_lost`, although the lease is not over."""
+        self._lose(reason)
+
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
         """Call *send* with the condition that the key is unchanged, which must be its first.
 

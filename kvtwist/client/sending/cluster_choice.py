@@ -2,6 +2,9 @@
 
 A host that has come back empty may be a cluster of its own, and may answer first. So the client
 waits until the missing answers cannot change the result, but at most `WAIT_SECONDS`.
+
+A client that replaces another one knows more (`Links.former_id`). It takes another cluster than the
+former one only if most of the user's addresses answer for it. A silent address counts against it.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ class ClusterChoice:
             return link
         votes = await self._collect_votes(deadline)
         chosen, clusters = majority(votes), disagreement(votes)
+        if links.former_id:
+            chosen = self._former_or_successor(votes)
         if clusters and not chosen:
             raise NotSent(ambiguous(clusters))
         if clusters and clusters != self._reported:
@@ -52,6 +57,19 @@ class ClusterChoice:
             links.log.report("the addresses", f"lead to {clusters}: this client uses {chosen[:8]}")
         agreeing = [links.to(each.address).direct for each in votes if each.cluster_id == chosen]
         return link if link in agreeing or not agreeing else links.draw(agreeing)
+
+    def _former_or_successor(self, votes: list[Vote]) -> str:
+        """:raises NotSent: when neither answers."""
+        named, former_id = {*self._links.named}, self._links.former_id
+        named_votes = [each for each in votes if each.address in named]
+        if chosen := majority(named_votes, missing=len(named) - len(named_votes)):
+            return chosen
+        if any(each.cluster_id == former_id for each in votes):
+            return former_id
+        raise NotSent(
+            f"no node of cluster {former_id[:8]} answers, and no other cluster answers at most of "
+            "the addresses: check the nodes, or restart this program after a restore"
+        )
 
     async def _collect_votes(self, deadline: float) -> list[Vote]:
         links, ballot = self._links, _Ballot(self._links)

@@ -64,6 +64,7 @@ class Links:
 
     :ivar named: the addresses that the user has named.
     :ivar cluster_id: the cluster that this client works with; empty before the first answer.
+    :ivar former_id: the cluster of the client that this one replaces, if any.
     :ivar followed: the map that says which member is at which address; ``None`` before the first.
     :ivar log: of the client, its mirrors and its recipes.
     :ivar on_ping: called about once a second for each connection.
@@ -83,7 +84,7 @@ class Links:
     ) -> None:
         notice_fork()  # later, these links would count as the parent's
         self._reactor = reactor
-        self.cluster_id = ""
+        self.cluster_id = self.former_id = ""
         self.expected_id = expected_id
         self._random = random
         self.timeouts = timeouts
