@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from random import Random
 from typing import Any
@@ -47,7 +48,7 @@ class Load:
     :param clock: measures the latencies, and limits the time of the run.
 
     :ivar prepared: the number of keys that were found or written before the measurement.
-    :ivar other_sizes: how many of them were found with a value of another size.
+    :ivar read_sizes: how many gets have read a value of each length.
     :ivar interrupted: whether the run was ended early.
     :ivar partition_map: the topology; ``None`` until it is known.
     """
@@ -57,7 +58,7 @@ class Load:
         self.gets = Tally("get", writes=False)
         self.puts = Tally("put", writes=True)
         self.prepared = 0
-        self.other_sizes = 0
+        self.read_sizes: Counter[int] = Counter()
         self.interrupted = False
         self.partition_map: PartitionMap | None = None
         self._client = client
@@ -85,6 +86,11 @@ class Load:
         return sum(tally.not_done + tally.unknown for tally in self.tallies)
 
     @property
+    def used_sizes(self) -> Counter[int]:
+        """How many operations have read or sent a value of each length."""
+        return self.read_sizes + Counter({self.workload.value_bytes: self.puts.started})
+
+    @property
     def has_begun(self) -> bool:
         """Whether the measurement has started."""
         return self.gets.started + self.puts.started > 0
@@ -98,7 +104,7 @@ class Load:
         return (self._clock.seconds() if ended is None else ended) - self._began_seconds
 
     async def run(self) -> None:
-        """Write the missing keys, then measure.
+        """Prepare the keys, then measure.
 
         :raises KvtwistError: there is no cluster, or a key could not be written before the
             measurement.
@@ -129,15 +135,15 @@ class Load:
             end = min(self.prepared + PREPARE_KEYS, keys)
             wanted = [self.workload.key(at) for at in range(self.prepared, end)]
             sizes = await value_sizes(self._client, wanted)
-            self.other_sizes += sum(size != len(value) for size in sizes.values())
-            await self._create([key for key in wanted if key not in sizes], value)
+            if self.workload.has_own_keys:
+                unfit = [key for key in wanted if sizes.get(key) != len(value)]
+                await self._client.put_many(dict.fromkeys(unfit, value))
+            else:
+                await self._create([key for key in wanted if key not in sizes], value)
             self.prepared = end
 
     async def _create(self, keys: list[bytes], value: bytes) -> None:
         """A bulk write is faster, but would replace a key that an application has just created."""
-        if self.workload.has_own_keys:
-            await self._client.put_many(dict.fromkeys(keys, value))
-            return
         left = iter(keys)
 
         async def add_some() -> None:
@@ -169,8 +175,10 @@ class Load:
             try:
                 if not reads:
                     await client.put(key_of(choose()), value)
-                elif await client.get(key_of(choose())) is None:
+                elif (record := await client.get(key_of(choose()))) is None:
                     tally.not_found += 1
+                else:
+                    self.read_sizes[len(record.value)] += 1
             except KvtwistError as error:
                 tally.failed(error)
             else:
@@ -238,12 +246,14 @@ def exit_code(load: Load) -> int:
 
 def report_object(load: Load) -> dict[str, Any]:
     """Return the report as a JSON object."""
-    workload, seconds = load.workload, load.elapsed_seconds
+    workload, seconds, sizes = load.workload, load.elapsed_seconds, load.used_sizes
     return {
         "workload": {
             "read_share": workload.read_share,
             "in_flight": workload.in_flight,
-            "value_bytes": workload.value_bytes,
+            "value_bytes": max(sizes, key=sizes.__getitem__, default=None),
+            "value_bytes_min": min(sizes, default=None),
+            "value_bytes_max": max(sizes, default=None),
             "keys": workload.keys,
             **json_of("prefix", workload.prefix),
             "zipf_exponent": workload.zipf_exponent,
@@ -302,7 +312,7 @@ def report_lines(load: Load, columns_max: int | None = None) -> list[str]:
     seconds = load.elapsed_seconds
     ended = ", interrupted" if load.interrupted else ""
     return [
-        _workload_line(load.workload),
+        _workload_line(load.workload, load.used_sizes),
         *_durability_lines(load.partition_map),
         f"{counted(load.answered, 'operation')} in {seconds:.2f} s{ended}: "
         f"{_rate(load.answered, seconds):,.0f} per second",
@@ -322,13 +332,20 @@ def report_lines(load: Load, columns_max: int | None = None) -> list[str]:
     ]
 
 
-def _workload_line(workload: Workload) -> str:
+def _workload_line(workload: Workload, sizes: Counter[int]) -> str:
     exponent = workload.zipf_exponent
     choice = "uniform" if exponent is None else f"zipf {exponent:g}"
     return (
         f"{workload.read_share:.0%} gets, {workload.in_flight:,} in flight, "
-        f"{counted(workload.keys, 'key')} ({choice}), values of {workload.value_bytes:,} bytes"
+        f"{counted(workload.keys, 'key')} ({choice}), {_values(sizes)}"
     )
+
+
+def _values(sizes: Counter[int]) -> str:
+    if not sizes:
+        return "no values"
+    least = f"{min(sizes):,} to " if len(sizes) > 1 else ""
+    return f"values of {least}{max(sizes):,} bytes"
 
 
 def _replicas(partition_map: PartitionMap) -> int:
@@ -386,10 +403,10 @@ async def bench(load: Load, printer: Printer, clock: IReactorTime, progress: Pro
         return max(map(exit_code_of, error.errors.values()))
     finally:
         end_progress()
-    if load.other_sizes:
+    if others := load.read_sizes.total() - load.read_sizes[load.workload.value_bytes]:
         printer.error(
-            f"warning: {counted(load.other_sizes, 'key')} existed with another size than "
-            "--value-bytes, which distorts the figures of gets: choose an unused --prefix"
+            f"warning: {counted(others, 'get')} read another size than --value-bytes, because "
+            "existing keys were kept: use a --prefix that begins with bench:, without --no-prepare"
         )
     if printer.as_json:
         printer.object(report_object(load))

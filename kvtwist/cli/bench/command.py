@@ -81,7 +81,7 @@ from kvtwist.cli.quantities import DURATION, size_between
     show_default=True,
     help="The same seed sends the same operations in the same order.",
 )
-@click.option("--no-prepare", is_flag=True, help="Do not write missing keys before reading them.")
+@click.option("--no-prepare", is_flag=True, help="Do not write any keys before the measurement.")
 @yes_option
 @json_too
 @click.pass_obj
@@ -113,9 +113,10 @@ def bench(
 
     The keys are bench:0, bench:1, and so on. They stay there afterwards. Their old values are
     OVERWRITTEN by puts; on a terminal, it asks first if such keys exist outside bench:. If the
-    workload has gets, the missing keys are written before the measurement. Failed
-    operations are counted by error, without their latencies. One kvcli uses one processor core. If
-    that core is busy, run several, and add their rates.
+    workload has gets, the missing keys are written before the measurement, and so are keys under
+    bench: that have another size. The report shows the sizes that were really read and written.
+    Failed operations are counted by error, without their latencies. One kvcli uses one processor
+    core. If that core is busy, run several, and add their rates.
 
     Ctrl-C ends the measurement early, with a report. Exits with 0 if every operation was done (also
     a get of a missing key). Exits with 5 if the outcome of a put is unknown, otherwise with 3.

@@ -26,7 +26,8 @@ class Workload:
     :ivar seconds: the time limit, or ``None``.
     :ivar count: the limit of operations, or ``None``.
     :ivar seed: the same seed gives the same value, operations and keys, in the same order.
-    :ivar prepare: whether to write the missing keys first, if the workload has gets.
+    :ivar prepare: whether to write the missing keys first, if the workload has gets. Own keys
+        of another size count as missing.
     """
 
     read_share: float = 0.5

@@ -326,12 +326,46 @@ class LoadTests(ClusterTestCase):
 
     def test_existing_values_stay(self) -> None:
         wait = self.cluster.network.result_of
-        for prefix in (b"user:", b"bench:"):
-            wait(self.client.put(prefix + b"3", b"alice"))
-            self.assertEqual(self.run_to_end(self.load(count=9, read_share=1, prefix=prefix)), 0)
-            self.assertEqual(wait(self.client.get(prefix + b"3")).value, b"alice")
-            self.assertEqual(wait(self.client.count(prefix)), 20)
-        self.assertEqual(self.errors.getvalue().count("1 key existed with another size"), 2)
+        wait(self.client.put(b"user:3", b"alice"))
+        self.assertEqual(self.run_to_end(self.load(count=9, read_share=1, prefix=b"user:")), 0)
+        self.assertEqual(wait(self.client.get(b"user:3")).value, b"alice")
+        self.assertEqual(wait(self.client.count(b"user:")), 20)
+
+    def reported_sizes(self, **changes: Any) -> tuple[Any, ...]:
+        """Run gets. Returns the usual, least and greatest size in JSON, and those in the text."""
+        load = self.load(**{"count": 200, "read_share": 1, **changes})
+        self.assertEqual(self.run_to_end(load), 0)
+        workload = report_object(load)["workload"]
+        sizes = (workload.get(f"value_bytes{end}") for end in ("", "_min", "_max"))
+        return *sizes, report_lines(load)[0].rpartition("), ")[2]
+
+    def test_own_keys_of_another_size_are_rewritten(self) -> None:
+        for size in (10, 500, 0):
+            reported = self.reported_sizes(value_bytes=size)
+            stored = self.cluster.network.result_of(self.client.get(b"bench:0"))
+            self.assertEqual(len(stored.value), size)
+            self.assertEqual(reported, (size, size, size, f"values of {size} bytes"))
+        self.assertEqual(self.errors.getvalue(), "")
+
+    def test_the_report_has_the_size_that_was_read(self) -> None:
+        for prefix, prepare in ((b"user:", True), (b"bench:", False)):
+            self.reported_sizes(prefix=prefix, value_bytes=10)
+            reported = self.reported_sizes(prefix=prefix, value_bytes=500, prepare=prepare)
+            self.assertEqual(reported, (10, 10, 10, "values of 10 bytes"))
+        self.assertEqual(self.errors.getvalue().count("200 gets read another size than"), 2)
+
+    def test_the_report_has_the_range_of_several_sizes(self) -> None:
+        self.cluster.network.result_of(self.client.put(b"user:3", b"alice"))
+        self.assertEqual(
+            self.reported_sizes(prefix=b"user:"), (100, 5, 100, "values of 5 to 100 bytes")
+        )
+        self.assertEqual(
+            self.reported_sizes(prefix=b"user:", read_share=0, value_bytes=7),
+            (7, 7, 7, "values of 7 bytes"),
+        )
+
+    def test_gets_that_find_nothing_have_no_size(self) -> None:
+        self.assertEqual(self.reported_sizes(prepare=False), (None, None, None, "no values"))
 
     def test_a_key_that_appears_during_the_preparation_stays(self) -> None:
         get_many = self.client.get_many
