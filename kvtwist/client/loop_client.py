@@ -101,8 +101,11 @@ class LoopClient:
     def _redirect(self) -> redirects.Redirect | None:
         """Return the redirect of the latest test, if this client was ever redirected.
 
-        It never goes back, because a test can leave a thread or an exit handler behind.
+        It goes back only while a test asks for that, because a test can leave a thread or an exit
+        handler behind.
         """
+        if redirects.is_suspended:
+            return None
         root, active = self._origin or self, redirects.active
         if active is not None and (root._last_redirect or root._is_redirected_by(active)):
             root._last_redirect = active
@@ -146,17 +149,18 @@ class LoopClient:
 
     def _connected(self, redirect: redirects.Redirect | None) -> Client:
         loop, core = asyncio.get_running_loop(), self._made
+        peers = redirect.peers if redirect else self._peers
         if (
             core is None
             or core.is_inherited
             or (self._loop and self._loop.is_closed())
-            or (redirect and loop is self._loop and core._links.named != redirect.peers)
+            or (self._last_redirect and loop is self._loop and core._links.named != peers)
         ):
             if core is not None:
                 core.close()  # at once, without its event loop
             core = Client(
                 LoopReactor(loop),
-                map(str, redirect.peers if redirect else self._peers),
+                map(str, peers),
                 timeout_seconds=self._timeout_seconds,
                 consistency=self._consistency,
                 cert=None if redirect else self._cert,

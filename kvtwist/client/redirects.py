@@ -47,6 +47,9 @@ def _from_text(text: str) -> Redirect:
 
 active: Redirect | None = _from_text(os.environ[VARIABLE]) if os.environ.get(VARIABLE) else None
 
+is_suspended = False
+"""Whether the present test has turned the redirection off, also for clients of earlier tests."""
+
 dialed: Final[deque[tuple[Address, ...]]] = deque(maxlen=64)
 """The latest distinct peers of real clients, for the plugin's warning. A ``conftest.py`` can use a
 client before the plugin is loaded."""
@@ -59,5 +62,5 @@ def redirect_of(peers: Iterable[Address]) -> Redirect | None:
 
 
 def note_dialed(peers: tuple[Address, ...]) -> None:
-    if peers not in dialed.copy():  # another thread may append
+    if not is_suspended and peers not in dialed.copy():  # another thread may append
         dialed.append(peers)

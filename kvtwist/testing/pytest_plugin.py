@@ -16,7 +16,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cached_property
 from itertools import count
 from typing import Any
@@ -36,6 +36,9 @@ __all__ = ["RealCluster", "kvtwist_client", "kvtwist_cluster"]
 _IS_WINDOWS = sys.platform == "win32"
 _NEEDS_UNIX = "kvtwist_cluster needs Linux or macOS: on Windows, use SimulatedCluster"
 _START_SECONDS = 60.0
+_NO_REDIRECT = "kvtwist_no_redirect"
+"""The name of the marker, and of the option in the ini file."""
+_VARIABLES = (redirects.VARIABLE, PEERS_VARIABLE, CERT_VARIABLE, CLUSTER_ID_VARIABLE)
 _numbers = count(1)
 
 
@@ -123,17 +126,25 @@ class _Session:
 
     def __init__(self, config: pytest.Config) -> None:
         self.start_seconds = _start_seconds(config.getini("kvtwist_start_seconds"))
-        try:
-            self.is_autouse: bool = config.getini("kvtwist_autouse")
-        except ValueError:
-            raise pytest.UsageError("kvtwist_autouse is true or false") from None
+        self.is_autouse = _is_true(config, "kvtwist_autouse")
+        # With ``-p``, only the second has been parsed by now. Otherwise only the first has it.
+        parsed = (config.option, config.known_args_namespace)
+        self.is_off = _is_true(config, _NO_REDIRECT) or any(
+            getattr(each, _NO_REDIRECT, False) for each in parsed
+        )
+        if self.is_autouse and self.is_off:
+            raise pytest.UsageError(
+                f"kvtwist_autouse contradicts {_NO_REDIRECT}: add -o kvtwist_autouse=false, or "
+                f"mark single tests with pytest.mark.{_NO_REDIRECT}"
+            )
+        self._exported = {name: os.environ.get(name) for name in _VARIABLES}
         self.replaced = _exported_peers()
         try:
             for peers in config.getini("kvtwist_redirect").split():
                 self.replaced.update(peer_addresses(peers))
         except ConfigurationError as error:
             raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
-        self.changed_variables: list[tuple[str, str | None, str]] = []
+        self.changed_variables: list[tuple[str, str | None, str | None]] = []
         self._cleanups = ExitStack()
         config.add_cleanup(self._cleanups.close)
         if self.is_autouse:
@@ -171,6 +182,40 @@ class _Session:
                 patch.setenv(name, "")  # not deleted: the application may read it
             yield
 
+    @contextmanager
+    def suspended(self) -> Generator[None]:
+        """Let all clients use their own addresses, also those that were redirected before."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(redirects, "active", None)
+            patch.setattr(redirects, "is_suspended", True)
+            for name, value in self._exported.items() if self.is_autouse else ():
+                if value is not None:
+                    patch.setenv(name, value)
+                elif name in (redirects.VARIABLE, PEERS_VARIABLE):
+                    patch.delenv(name, raising=False)
+            yield
+
+    def may_redirect(self, request: pytest.FixtureRequest) -> bool:
+        """Whether neither the option nor the marker turns the redirection off for this test."""
+        return not self.is_off and request.node.get_closest_marker(_NO_REDIRECT) is None
+
+    @contextmanager
+    def noting_variables(self, change: AbstractContextManager[None]) -> Generator[None]:
+        """Enter *change*, and add the variables that it sets to `changed_variables`."""
+        before = [os.environ.get(name) for name in _VARIABLES]
+        with change:
+            for name, earlier in zip(_VARIABLES, before, strict=True):
+                if (value := os.environ.get(name)) != earlier:
+                    self.changed_variables.append((name, earlier, value))
+            yield
+
+
+def _is_true(config: pytest.Config, name: str) -> bool:
+    try:
+        return bool(config.getini(name))
+    except ValueError:
+        raise pytest.UsageError(f"{name} is true or false") from None
+
 
 def _start_seconds(text: str) -> float:
     with suppress(ValueError):
@@ -196,6 +241,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type="bool",
         default=False,
     )
+    off = "Do not redirect any client to the test cluster."
+    parser.addini(_NO_REDIRECT, off, type="bool", default=False)
+    parser.getgroup("kvtwist").addoption("--kvtwist-no-redirect", action="store_true", help=off)
     parser.addini("kvtwist_redirect", "Addresses to redirect, besides those of KVTWIST_PEERS.")
     parser.addini(
         "kvtwist_start_seconds", "How long a node may take to start.", default=str(_START_SECONDS)
@@ -211,6 +259,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if _SESSION not in config.stash:
         config.stash[_SESSION] = _Session(config)
+        config.addinivalue_line("markers", f"{_NO_REDIRECT}: redirect no client in this test.")
 
 
 @pytest.hookimpl(trylast=True)
@@ -223,15 +272,16 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
     while changed:
         name, earlier, redirected = changed.pop()
         if os.environ.get(name) == redirected:
-            del os.environ[name]
+            os.environ.pop(name, None)
             if earlier is not None:
                 os.environ[name] = earlier
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Name the real nodes that were used. A Python warning would fail suites that mean to."""
+    session = config.stash[_SESSION]
     dialed = {address for peers in redirects.dialed.copy() for address in peers}
-    if reached := dialed & config.stash[_SESSION].replaced:
+    if not session.is_off and (reached := dialed & session.replaced):
         terminalreporter.write_line(
             f"kvtwist: a client used {','.join(sorted(map(str, reached)))}, which is not the test "
             "cluster, during an import or without kvtwist_cluster. To prevent that, run pytest "
@@ -249,27 +299,32 @@ def _kvtwist_processes(pytestconfig: pytest.Config) -> Processes:
 
 
 @pytest.fixture(autouse=True)
-def _kvtwist_first(request: pytest.FixtureRequest) -> None:
-    """Redirect clients before the test's other fixtures start, and until they have ended."""
-    if request.config.stash[_SESSION].is_autouse or "kvtwist_cluster" in request.fixturenames:
-        request.getfixturevalue("kvtwist_cluster")
+def _kvtwist_first(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Redirect clients, or stop that, before the test's other fixtures and until they end."""
+    session = request.config.stash[_SESSION]
+    with ExitStack() as stack:
+        if not session.may_redirect(request):
+            stack.enter_context(session.noting_variables(session.suspended()))
+        elif session.is_autouse or "kvtwist_cluster" in request.fixturenames:
+            request.getfixturevalue("kvtwist_cluster")
+        yield
 
 
 @pytest.fixture
 def kvtwist_cluster(
-    _kvtwist_processes: Processes, pytestconfig: pytest.Config
+    _kvtwist_processes: Processes, pytestconfig: pytest.Config, request: pytest.FixtureRequest
 ) -> Iterator[RealCluster]:
     """Three real nodes. All tests share them, and each has its own `prefix` for keys.
 
-    During the test, the application's clients use these nodes and this prefix.
+    During the test, the application's clients use these nodes and this prefix, unless the option
+    or the marker ``kvtwist_no_redirect`` turns that off.
     """
     session = pytestconfig.stash[_SESSION]
     cluster = RealCluster(_kvtwist_processes, session.start_seconds)
     cluster.restore()
-    before = dict(os.environ)
-    with session.redirected(cluster.prefix):
-        for name, value in os.environ.items() - before.items():
-            session.changed_variables.append((name, before.get(name), value))
+    with ExitStack() as stack:
+        if session.may_redirect(request):
+            stack.enter_context(session.noting_variables(session.redirected(cluster.prefix)))
         yield cluster
 
 

@@ -171,6 +171,78 @@ def test_without_fixture(again):
     assert app.kv.add("order:1", "test")
 """
 
+OLD_TESTS = """
+import os, django.conf, pytest
+from django.core.cache import cache
+from django.test import override_settings
+from kvtwist.blocking import Client
+from kvtwist.errors import Unavailable
+
+django.conf.settings.configure(KVTWIST={"timeout_seconds": 1})
+staging = Client()
+
+def test_copy(kvtwist_client):
+    kvtwist_client.put("order:1", staging.get("order:1").value)
+
+def test_after():
+    assert staging.get("order:1")
+
+def test_cache_is_down(kvtwist_cluster):
+    down = {"BACKEND": "kvtwist.django.cache.KvtwistCache", "LOCATION": os.environ["DOWN"]}
+    with override_settings(CACHES={"default": down}), pytest.raises(Unavailable):
+        cache.get("x")
+"""
+
+MARKED_TESTS = """
+import asyncio, os, subprocess, sys, pytest
+from kvtwist import aio
+from kvtwist.blocking import Client
+
+kv, async_kv = Client(os.environ["REAL"]), aio.Client(os.environ["REAL"])
+view = kv.with_prefix("order:")
+CHILD = "from kvtwist.blocking import Client; print(Client().get('order:1').value.decode())"
+
+async def read():
+    return await async_kv.get("order:1")
+
+def values():
+    with Client() as new:
+        records = kv.get("order:1"), view.get("1"), new.get("order:1"), asyncio.run(read())
+    child = subprocess.check_output([sys.executable, "-c", CHILD]).strip()
+    return {child, *(each.value for each in records)}
+
+def test_before(kvtwist_client):
+    kv.put("order:1", "before")
+    assert values() == {b"before"}
+
+@pytest.mark.kvtwist_no_redirect
+def test_marked(kvtwist_client):
+    kvtwist_client.put("order:1", "test")
+    assert values() == {b"real"}
+
+@pytest.mark.kvtwist_no_redirect
+def test_marked_without_fixture():
+    assert values() == {b"real"}
+
+def test_without_marker_or_fixture():
+    kv.put("order:1", "stays redirected")
+
+def test_afterwards(kvtwist_client):
+    kv.put("order:1", "after")
+    assert values() == {b"after"}
+"""
+
+UNUSED_ENQUEUE = """
+import os
+from kvtwist.blocking import Client
+
+def test_value():
+    with Client(os.environ["DOWN"]) as kv:
+        assert kv.queue("mail").enqueue("x").value == b"x"
+"""
+
+PLUGIN = "-p", "kvtwist.testing.pytest_plugin"
+
 
 class FixtureTests(SynchronousTestCase):
     def setUp(self) -> None:
@@ -222,10 +294,45 @@ class FixtureTests(SynchronousTestCase):
 
     def test_autouse_covers_imports(self) -> None:
         self.export_a_cluster()
-        options = "-p", "kvtwist.testing.pytest_plugin", "-o", "kvtwist_autouse=true"
+        options = *PLUGIN, "-o", "kvtwist_autouse=true"
         output = self.run_pytest(AUTOUSE_TESTS, *options, conftest="import app")
         self.assertIn("\n2 passed", output)
         self.assertNotIn("a client used", output)
+
+    def test_the_redirection_can_be_turned_off(self) -> None:
+        """These tests were written for 0.4.0."""
+        self.export_a_cluster()
+        marked = OLD_TESTS + "pytestmark = pytest.mark.kvtwist_no_redirect"
+        for tests, *options in (
+            (OLD_TESTS, "--kvtwist-no-redirect"),
+            (OLD_TESTS, "-o", "kvtwist_no_redirect=true"),
+            (marked, "--strict-markers"),
+        ):
+            output = self.run_pytest(tests, *options)
+            self.assertIn("\n3 passed in ", output)
+            self.assertNotIn("a client used", output)
+
+    def test_the_marker_applies_only_to_its_test(self) -> None:
+        """The order of the tests does not matter, and neither does ``kvtwist_autouse``."""
+        real = self.export_a_cluster()
+        self.exported["REAL"] = real.peers
+        for is_autouse in (False, True):
+            options = *PLUGIN, "--strict-markers", "-o", f"kvtwist_autouse={is_autouse}"
+            output = self.run_pytest(MARKED_TESTS, *options, conftest="")
+            self.assertIn("\n5 passed", output)
+            self.assertNotIn("a client used", output)
+            self.assertEqual(real.kvcli("scan", "").stdout.split(), [b"order:1", b"real"])
+
+    def test_autouse_needs_the_redirection(self) -> None:
+        options = *PLUGIN, "-o", "kvtwist_autouse=true", "--kvtwist-no-redirect"
+        self.assertIn("ERROR: kvtwist_autouse contradicts", self.run_pytest(TESTS, *options))
+
+    def test_the_warning_of_an_unused_enqueue_can_be_ignored(self) -> None:
+        """With the filter that the changelog names."""
+        self.exported["DOWN"] = f":{free_ports(1)[0]}"
+        self.assertRegex(self.run_pytest(UNUSED_ENQUEUE, "-Werror"), "(?s)added no job.*1 failed")
+        options = "-o", "filterwarnings=error\nignore:enqueue:RuntimeWarning"
+        self.assertIn("1 passed in ", self.run_pytest(UNUSED_ENQUEUE, *options))
 
     def test_options(self) -> None:
         for option, text in (
