@@ -13,6 +13,7 @@ from tests.processes.postgresql import PostgresqlServer
 
 START = """
 import asyncio, queue, sys, threading, time
+from ast import literal_eval
 import django
 from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
@@ -22,7 +23,7 @@ from kvtwist import aio, blocking
 peers, port, name, age = sys.argv[1:]
 settings.configure(DATABASES={"default": {
     "ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": port, "USER": "kv",
-    "NAME": "postgres", "CONN_MAX_AGE": int(age), "CONN_HEALTH_CHECKS": age != "0",
+    "NAME": "postgres", "CONN_MAX_AGE": literal_eval(age), "CONN_HEALTH_CHECKS": age != "0",
 }})
 django.setup()
 kv = blocking.Client(peers)
@@ -120,6 +121,21 @@ async def main():
 jobs.put("")
 asyncio.run(main())
 """
+TEMPORARY_TABLE = """
+def count_calls(_):
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TEMPORARY TABLE IF NOT EXISTS calls ()")
+        cursor.execute("INSERT INTO calls DEFAULT VALUES")
+        backends.put(cursor.execute("SELECT count(*) FROM calls").fetchone()[0])
+
+in_background(jobs.work, count_calls)
+mirror = kv.mirror("changed:" + name, on_change=count_calls)
+for _ in range(2):
+    time.sleep(1.5)  # the mirror's thread becomes idle
+    for cause in (lambda: jobs.put(""), lambda: kv.increment("changed:" + name)):
+        cause()
+        print(backends.get(timeout=15))
+"""
 
 
 class DjangoWorkTests(SynchronousTestCase):
@@ -158,6 +174,9 @@ class DjangoWorkTests(SynchronousTestCase):
 
     def test_idle_threads_keep_no_old_connection(self):
         self.assert_prints(self.start(IDLE), "closed\n")
+
+    def test_connections_without_a_maximum_age_keep_temporary_tables(self):
+        self.assert_prints(self.start(TEMPORARY_TABLE, age=None), "1\n1\n2\n2\n")
 
     def test_atomic_block_of_the_caller(self):
         self.assert_prints(self.start(ATOMIC), "3 1\n")

@@ -45,6 +45,13 @@ class OtherFormatTests(RefusalTestCase):
         self.assert_refused('{"error":"Sorry","message":"Try again"}', "--format=flat")
         self.assert_refused("COLUMNS=id,name,value\nA=1\n", "--format=env")
 
+    def test_a_table_that_is_named_env_and_begins_like_one(self):
+        """The changelog names ``--format=csv`` as the way to read it as 0.4.0 did."""
+        for delimiter in ",;":
+            text = "a=b,key,value\n1,fig,ripe\n".replace(",", delimiter)
+            self.assertRaises(ConfigurationError, self.read, text, "a.env")
+            self.assertEqual(self.read(text, "a.env", "csv")[0], {b"fig": b"ripe"})
+
     def test_the_extension_decides_only_in_doubt(self):
         for name in ("a.env", "dir/.env", ".env.local"):
             right = {b"COLUMNS": b"id,name,value", b"A": b"1"}
