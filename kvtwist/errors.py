@@ -88,17 +88,21 @@ class HelloRefused(KvtwistError):
     :ivar reason: what differs: ``"version"`` (of the protocol), ``"cluster"``, ``"name"`` or
         ``"identity"``. ``"later"``: another node with the same name started earlier.
         ``"elsewhere"``: the same member is alive at another address. ``"clone"``: one of the two
-        belongs to a copy of the cluster.
+        belongs to a copy of the cluster. ``"accused"``: this node may be an old copy.
     :ivar epoch: of the map that names another identity; 0 after other reasons.
+    :ivar lineages: the evidence for ``"clone"``, in base64; empty after other reasons.
     """
 
     code = "HELLO_REFUSED"
-    detail_names = ("reason", "epoch")
+    detail_names = ("reason", "epoch", "lineages")
 
-    def __init__(self, message: str = "", *, reason: str = "", epoch: int = 0) -> None:
+    def __init__(
+        self, message: str = "", *, reason: str = "", epoch: int = 0, lineages: str = ""
+    ) -> None:
         super().__init__(message)
         self.reason = reason
         self.epoch = epoch
+        self.lineages = lineages
 
 
 class NotDone(KvtwistError):

@@ -18,6 +18,8 @@ from random import SystemRandom
 
 RUNS = {"raft": 600, "nodes": 120, "transactions": 160, "recipes": 40}
 """Of each simulator, at size 1."""
+COPIES = 400
+"""So many of the cases of `tests.simulation.copies`, at size 1."""
 SEED_MAX = 10**9
 
 
@@ -29,6 +31,8 @@ def parts(seed: int, size: float) -> dict[str, tuple[str, ...]]:
     for name, runs in RUNS.items():
         seeds = f"--seeds={seed}:{seed + math.ceil(runs * size)}"
         commands[name] = (*python, "tests.simulation", name, seeds, "--cover")
+    sample = f"--seed={seed}", f"--count={math.ceil(COPIES * size)}"
+    commands["copies"] = (*python, "tests.simulation.copies", *sample)
     commands["tests"] = ("env", *variables, *python, "tests.run", "quick,slow", "--random")
     commands["mutants"] = (*python, "tests.simulation.hunt")
     commands["promises"] = (*python, "tests.releases.promises", "--on-release")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass, field
 from functools import wraps
@@ -81,6 +82,8 @@ class NodeConfig:
     :ivar bootstrap_wait_seconds: how long an initial member listens for members of an existing
         cluster before it bootstraps.
     :ivar groups: ``each``, ``one`` or ``auto``: the Raft groups of a cluster that it bootstraps.
+    :ivar dismiss: the ids of accusations that come from copies of this cluster, as ``kvcli status``
+        prints them. They do not keep the node from voting.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
     :raises ConfigurationError: when a value is invalid, or two values contradict each other.
 
@@ -108,6 +111,7 @@ class NodeConfig:
     tokens_per_member: int = field(default=TOKENS_PER_MEMBER_DEFAULT, kw_only=True)
     bootstrap_wait_seconds: float = field(default=0.0, kw_only=True)
     groups: str = field(default=EACH, kw_only=True)
+    dismiss: tuple[str, ...] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
         check_name(self.name)
@@ -116,6 +120,12 @@ class NodeConfig:
             raise ConfigurationError(f"--http={self.http} is --addr, too: choose another port")
         self._check_join()
         self._check_security()
+        for each in self.dismiss:
+            if not re.fullmatch("[0-9a-f]{8}", each):
+                raise ConfigurationError(
+                    f"--dismiss={each} names no accusation: use the 8 hexadecimal digits that "
+                    "kvcli status prints"
+                )
         if self.zone and self.memory:
             raise ConfigurationError(
                 "a cluster in memory has one replica of each key: leave out --zone or --memory"
@@ -168,6 +178,9 @@ class NodeConfig:
                 object.__setattr__(self, name, parse_address(address))
         if self.cert is not None:
             object.__setattr__(self, "cert", Path(self.cert))
+        ids: Iterable[str] = self.dismiss
+        texts = ids.split(",") if isinstance(ids, str) else ids
+        object.__setattr__(self, "dismiss", tuple(each.strip() for each in texts if each.strip()))
         for name in ("founders", "join"):
             addresses: Iterable[object] = getattr(self, name)
             if addresses:

@@ -201,6 +201,13 @@ PARAMETERS: Final[list[list[Any]]] = [
         "back. See docs/operations/upgrades.md.",
         whole_number("cluster-version-max", 1),
     ],
+    [
+        "dismiss",
+        None,
+        None,
+        "Vote in spite of these accusations of a rollback, because they come from a copy of the "
+        "cluster. Use the ids that kvcli status prints, comma-separated.",
+    ],
     LOG_PARAMETER,
     *limit_parameters(Limits),
 ]
@@ -258,6 +265,7 @@ def node_config(values: Mapping[str, Any]) -> NodeConfig:
         limits=Limits(**limit_values(Limits, values)),
         cluster_version_max=values["cluster-version-max"] or 0,
         bootstrap_wait_seconds=_wait_seconds(values["bootstrap-wait"], founders),
+        dismiss=values["dismiss"] or (),
     )
     if config.data_dir is None or not config.data_dir.exists():
         _check_founders(config)  # a node that returns may have moved

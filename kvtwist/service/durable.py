@@ -75,14 +75,17 @@ def assemble(
         handshakes,
         None if cluster.rolled_back else directory,
         int(_another_identity(environment)[:16], 16),
+        config.dismiss,
         on_rolled_back,
         lambda: peers.check(),
+        lambda is_numbered: host.sync(is_numbered),
         seconds,
     )
     peers: Peers = shared.peers(
         lambda: revocations.added_to(witness.handshake()), witness.check_peer
     )
     peers.on_handshake = revocations.greeted
+    peers.on_change(witness.clones.link_changed)
     versions = MemberVersions(cluster, peers, handshakes.support)
     start_count = directory.record.start_count
     liveness = NodeLiveness(
@@ -91,7 +94,7 @@ def assemble(
     transport = RaftTransport(config.name, peers, events, liveness, witness, seconds)
 
     # The replicas, and the control plane.
-    host = ReplicaHost(
+    host: ReplicaHost = ReplicaHost(
         reactor,
         config.name,
         storage=storage,

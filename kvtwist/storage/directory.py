@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.accusations import Peer
 from kvtwist.core.cluster.bootstrap import POLICY_TAG
 from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.core.cluster.meta import decode, encode
@@ -29,7 +30,16 @@ from kvtwist.core.raft import Restored
 from kvtwist.errors import ConfigurationError, StoreDamaged
 from kvtwist.storage.engine import Batch, Engine, EngineView
 from kvtwist.storage.frames import decode_frame, encode_frame
-from kvtwist.storage.layout import DIVERGED, FORMAT, LINEAGE, MAP, NODE, ROLLED_BACK, STORE
+from kvtwist.storage.layout import (
+    ACCUSATION,
+    DIVERGED,
+    FORMAT,
+    LINEAGE,
+    MAP,
+    NODE,
+    ROLLED_BACK,
+    STORE,
+)
 from kvtwist.storage.revocations import RevocationFile
 from kvtwist.storage.states import remove_group
 from kvtwist.storage.watermarks import Watermark, Watermarks, groups_behind
@@ -119,6 +129,7 @@ class DataDirectory:
         not belong to one.
     :ivar lineages: those that the node knew then, by identity.
     :ivar diverged: the members that it refused then, by identity, each with the reason.
+    :ivar accusers: the peers whose accusations were undecided then.
     :ivar rolled_back: ``None`` unless the directory is known to be an old copy.
     """
 
@@ -142,6 +153,7 @@ class DataDirectory:
             self.lineages = read_lineages(self.engine)
             diverged = _by_identity(self.engine, DIVERGED)
             self.diverged = {identity: why.decode() for identity, why in diverged.items()}
+            self.accusers = read_accusers(self.engine)
             self.rolled_back = read_rolled_back(self.engine)
             self.watermarks = open_watermarks(path / "marks")
         except BaseException:
@@ -392,10 +404,15 @@ def read_lineages(engine: Engine) -> dict[str, Lineage]:
     return lineage.decode(b"".join(_by_identity(engine, LINEAGE).values()))
 
 
+def read_accusers(engine: Engine) -> list[Peer]:
+    """:raises StoreDamaged: a record is damaged."""
+    return [Peer.decode(each.decode()) for each in _by_identity(engine, ACCUSATION).values()]
+
+
 def _by_identity(engine: Engine, kind: bytes) -> dict[str, bytes]:
     return {
         key.removeprefix(kind).decode(): decode_frame(key, frame)
-        for key, frame in engine.scan(kind, kind + b"\xff")
+        for key, frame in engine.scan(kind + b"0", kind + b"\xff")  # identities are hexadecimal
     }
 
 
@@ -407,6 +424,13 @@ def put_lineage(batch: Batch, identity: str, table: bytes) -> None:
 def put_diverged(batch: Batch, identity: str, why: str) -> None:
     """:param why: empty if the member has not diverged."""
     _put_or_delete(batch, DIVERGED + identity.encode(), why.encode())
+
+
+def put_accusation(batch: Batch, identity: str, accuser: Peer | None) -> None:
+    """:param accuser: ``None`` if the accusation of that member has ended."""
+    _put_or_delete(
+        batch, ACCUSATION + identity.encode(), accuser.encode().encode() if accuser else b""
+    )
 
 
 def _put_or_delete(batch: Batch, key: bytes, payload: bytes) -> None:

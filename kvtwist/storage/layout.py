@@ -19,6 +19,8 @@ bytes, big-endian::
     0xFF L identity                      the lineage of a data directory
                                          (`kvtwist.core.cluster.lineage`)
     0xFF M identity                      that member has diverged from this node, and why
+    0xFF M ! identity                    that member's accusation keeps this node from voting.
+                                         Releases up to 0.5.0 take it for a former member's key
     0xFF R                               the directory is an old copy, and waits to be replaced
 
 If the partitions share a log, only the first of them has ``h``, ``b`` and ``l``. Each keeps the
@@ -56,6 +58,7 @@ DUE: Final = b"x"
 TRANSACTION: Final = b"t"
 LINEAGE: Final = b"\xffL"
 DIVERGED: Final = b"\xffM"
+ACCUSATION: Final = DIVERGED + b"!"
 ROLLED_BACK: Final = b"\xffR"
 END: Final = b"\xff\xff"
 """All keys come before this one."""

@@ -15,6 +15,7 @@ VALUES = {
     "peers": ":8001,:8002",
     "join": ":8002",
     "bootstrap-wait": "1m",
+    "dismiss": "0123abcd",
     "zone": "rack",
     "data-dir": "/data",
     "engine": "etcd://127.0.0.1:2379",

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import shutil
 import socket
+import subprocess
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Client
 from kvtwist.testing.processes import node_command
+from tests import releases
 from tests.processes.nodes import SECONDS_MAX, TWISTD, Processes, free_ports
 
 
@@ -76,3 +78,32 @@ class IdentityTests(SynchronousTestCase):
         copy.kill()
         processes.start(3)
         self.kvcli("status", "--wait")
+
+    def test_a_moved_witness(self) -> None:
+        """node-3 misses a write. node-1 returns from an older copy, and node-2 at a new address."""
+        processes = self.processes
+        directory, copy = processes.directory / "node-1.kvtwist", processes.directory / "copy"
+        processes.nodes[3].kill()
+        processes.nodes[1].kill()
+        shutil.copytree(directory, copy)
+        processes.start(1).wait_for("is back in cluster")
+        self.kvcli("put", "k", "acknowledged", f"--timeout={SECONDS_MAX}")
+        for number in (1, 2):
+            processes.nodes[number].stop()
+        shutil.rmtree(directory)
+        copy.rename(directory)
+        old = processes.start(1)
+        (port,) = free_ports(1)
+        moved = node_command("node-2", f"127.0.0.1:{port}", f"--peers={processes.peers}")
+        witness = processes.run(moved, "moved")
+        old.wait_for("node-1 does not vote")
+        self.assertIn("restart node-1 with --dismiss=", self.kvcli("status", status=3))
+        witness.kill()
+        old.kill()
+        earlier = (*releases.command(releases.RELEASES["0.5.0"], "kvcli"), "check", directory)
+        self.assertEqual(subprocess.run(earlier, capture_output=True).returncode, 0)
+        for node in [processes.start(number) for number in (1, 3)]:
+            node.wait_for("is back in cluster")
+        self.kvcli("get", "k", status=3)
+        processes.run(moved, "moved again")
+        self.assertEqual(self.kvcli("get", "k", f"--timeout={SECONDS_MAX}"), "acknowledged\n")

@@ -100,9 +100,8 @@ class Writer:
             NAME, IDENTITY, directory.record.start_count, events, time.monotonic, random.random
         )
         nonce = random.getrandbits(64)
-        witness = Witness(
-            self._cluster, handshakes, directory, nonce, say, peers.check, time.monotonic
-        )
+        callbacks = say, peers.check, lambda _: None, time.monotonic
+        witness = Witness(self._cluster, handshakes, directory, nonce, (), *callbacks)
         shared = {
             "storage": Storage(directory, store),
             "liveness": liveness,

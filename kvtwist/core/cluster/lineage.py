@@ -12,6 +12,10 @@ a nonce, and its syncs are one `Run`. Members remember each other's runs. After 
 
 Lineages travel and are stored as a *table*: for each directory its identity (16 bytes), the number
 of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 bytes, big-endian.
+
+Under `served_id`, a table also has the runs in which a directory has *served*: it has applied a
+write that a client made during that run. Releases up to 0.5.0 store such an entry and pass it on,
+as the lineage of a former member.
 """
 
 from __future__ import annotations
@@ -43,6 +47,11 @@ Lineage: TypeAlias = tuple[Run, ...]
 """Oldest first. Runs may be missing."""
 
 
+def served_id(identity: str) -> str:
+    """The key of the runs in which a directory has served: its identity, with all bits inverted."""
+    return bytes(byte ^ 0xFF for byte in bytes.fromhex(identity)).hex()
+
+
 def last_sync(lineage: Lineage) -> int:
     return lineage[-1].last if lineage else 0
 
@@ -66,6 +75,15 @@ def is_cut_short(own: Lineage, seen: Lineage) -> bool:
     return any(
         (a.nonce, a.first) == (b.nonce, b.first) and a.last < b.last for a in own for b in seen
     )
+
+
+def has_worked_since_fork(own: Lineage, served: Lineage, other: Lineage) -> bool:
+    """Whether a directory has served since *other* began to contradict it, or whether *other* comes
+    from a copy that was made while this directory's process ran on."""
+    fork = next((run for run in own if contradicts((run,), other)), None)
+    if fork is None:
+        return False
+    return fork[:2] in [run[:2] for run in other] or last_sync(served) >= fork.first
 
 
 def merged(one: Lineage, other: Lineage) -> Lineage:

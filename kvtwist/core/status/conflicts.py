@@ -52,8 +52,27 @@ def refusers(answers: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], set[
     found: dict[tuple[str, str], set[str]] = {}
     for each in answers:
         for clone in each.get("clones") or ():
-            found.setdefault((clone["name"], clone["address"]), set()).add(each["name"])
+            if not clone.get("accusation"):
+                found.setdefault((clone["name"], clone["address"]), set()).add(each["name"])
     return found
+
+
+def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
+    """The members that do not vote, because they cannot refute an accusation of a rollback."""
+    for each in sorted(answers, key=lambda answer: answer["name"]):
+        accusers = [clone for clone in each.get("clones") or () if clone.get("accusation")]
+        if accusers:
+            name, ids = each["name"], sorted({clone["accusation"] for clone in accusers})
+            who = names(f"{clone['name']} at {clone['address']}" for clone in accusers)
+            yield Summary(
+                "bad",
+                f"{name} does not vote: a later state of its data directory is known to {who} "
+                f"(accusation {','.join(ids)}).",
+                f"If that is the real member, {name} runs from an old copy, and acknowledged "
+                "writes may be lost: start the other members, and delete no directory. If you are "
+                f"sure that it is a copy, stop it, and restart {name} with "
+                f"--dismiss={','.join(ids)}. See docs/operations/runbooks.md#a-node-does-not-vote",
+            )
 
 
 def refused_clones(answers: Collection[Mapping[str, Any]]) -> Iterator[Summary]:

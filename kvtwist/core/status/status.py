@@ -17,6 +17,7 @@ from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ACTIVE
 from kvtwist.core.status.clocks import Skew, with_skews
 from kvtwist.core.status.conflicts import (
+    abstentions,
     duplicate_members,
     duplicates,
     other_clusters,
@@ -145,6 +146,7 @@ class ClusterStatus:
         return [
             *other_clusters([*self.votes(), *self.foreign.values()]),
             *refused_clones(self.by_name().values()),
+            *abstentions(self.by_name().values()),
             *duplicate_members(self.answered().values()),
         ]
 

@@ -1,50 +1,49 @@
-"""Refuses the nodes of a cloned cluster before their lineages count as evidence of a rollback.
+"""Decides which peers' lineages count as evidence of a rollback, and whether this node may vote.
 
-A *clone* runs from a copy of a member's data directory, and has run with copies of other members.
-It has the member's name and identity, and has seen syncs of those other copies. So it *accuses*
-the sound members: to each it looks like the witness of a rollback, and that verdict is final
-(`kvtwist.node.membership.witness`). A node therefore refuses a peer in these cases:
+`kvtwist.core.cluster.accusations` judges each peer that accuses this node of a rollback:
 
-1. The peer accuses this node, and is itself behind what this node has seen of it. The witness of a
-   real rollback has an intact directory, and an old copy cannot know more of it than it does.
-2. The peer accuses this node, and contradicts the syncs of a majority of the members. That majority
-   has worked since the histories split, so stopping it would save no write.
-3. The peer accuses this node from another address than the map has. It may be a member that has
-   moved, so it is believed once such peers are a majority of the members. A peer does not count for
-   that if its member has been here without an accusation. Until then, true evidence also arrives
-   through any intact member, which the peer does not accuse.
-4. The peer is at another address, and contradicts both its own lineage and another one. This
-   protects a member that joined after the copies were made, and that no clone accuses.
+* If the accusation is refuted, the peer is refused as a clone. To Raft that is a network partition.
+  Nothing is stored, so the member is welcome as soon as it returns.
+* If it is believed, `kvtwist.node.membership.witness` applies its rules. An accuser is credible at
+  the address that the map has. Accusers elsewhere are credible once they are a majority, without
+  the members that have been here and have not accused.
+* If it is undecided, the peer is refused, and this node *abstains*: it takes no part in Raft, and
+  keeps its data. The accusation is stored, so it outlasts the accuser and a restart. It ends when
+  lineages from other members decide it, or when the operator names it in ``--dismiss``.
 
-Cases 2 and 3 cover a member that has made no sync since it was copied. They do not apply if the
-peer knows more syncs of one of this directory's own runs. Clones draw other nonces, so that proves
-that this directory is the copy.
+A member that joined after the copies were made is accused by no clone. It refuses a peer that has
+moved, if that contradicts both its own lineage and another one.
 
-A refusal is safe, because to Raft it is a network partition. Neither side changes the other's logs,
-map or lineages, and nothing is stored, so the member is welcome as soon as it returns. A wrong
-refusal can leave an old copy serving, as if its witness were down, but not silently: status fails
-and names the peer, and the alert ``WritesMayBeLost`` fires. The rollback of one directory, with a
-witness at its usual address, meets none of the cases.
+A refused peer may be the old copy, and this node the witness that does not know its address. So a
+refusal carries the lineages that the peer needs for its own verdict.
 
-The check needs only the `Hello` of release 0.2.0, so it also refuses clones of older releases. A
-member of release 0.4.0 or older still believes a clone. It stops before it adopts a lineage, so it
-does not pass the accusation on.
-
-Lineages cannot tell a clone from a moved cluster if the originals have not run since the copy.
+Members of release 0.5.0 or older never abstain.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
-from kvtwist.core.cluster.lineage import Lineage, contradicts, is_behind, is_cut_short
+from twisted.logger import Logger
+
+from kvtwist.core.cluster import lineage
+from kvtwist.core.cluster.accusations import History, Peer, Verdict
+from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.errors import HelloRefused
 from kvtwist.node.membership.cluster import Cluster
-from kvtwist.wire.handshake import Handshake, shown
+from kvtwist.storage.directory import put_accusation
+from kvtwist.storage.engine import Batch
+from kvtwist.wire.connection.link import Link
+from kvtwist.wire.handshake import shown
 
 REPORT_SECONDS: Final = 3.0
 """A refused peer is reported for so long. While it runs, there is a handshake about each second."""
+REFUSAL_LINEAGES_MAX: Final = 40
+"""So many lineages fit into the description of an error."""
+
+_log = Logger(namespace="kvtwist.node")
 
 
 class _Refusal(NamedTuple):
@@ -53,82 +52,145 @@ class _Refusal(NamedTuple):
 
 
 class CloneCheck:
-    """Decides at each handshake of a member whether it may be a clone.
+    """The peers that may be clones, and their undecided accusations.
 
+    :param known: returns the lineages that this node has, with its own.
+    :param stored: the accusers in the data directory.
+    :param dismissed: ``--dismiss``.
+    :param on_accused: called with the accuser when an accusation is undecided. Sync the directory.
     :param seconds: a monotonic clock.
+
+    :ivar undecided: the accusers, by identity. The node abstains while there is one.
     """
 
-    def __init__(self, cluster: Cluster, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        known: Callable[[], Mapping[str, Lineage]],
+        stored: Collection[Peer],
+        dismissed: Collection[str],
+        on_accused: Callable[[Peer], None],
+        seconds: Callable[[], float],
+    ) -> None:
         self._cluster = cluster
+        self._known = known
+        self._dismissed = dismissed
+        self._on_accused = on_accused
         self._seconds = seconds
+        self.undecided = {each.identity: each for each in stored}
+        self._unsaved: set[str] = set()
         self._refusals: dict[str, _Refusal] = {}  # the latest, by the member's name
-        self._moved_accusers: set[str] = set()  # identities
-        self._agreeing: set[str] = set()
+        self._agreeing: set[str] = set()  # identities
 
-    def refusal(
-        self, theirs: Handshake, known: Mapping[str, Lineage], told: Mapping[str, Lineage]
-    ) -> HelloRefused | None:
-        """:param known: the lineages that this node has, with its own.
-        :param told: those of the peer.
-        """
-        name, address = theirs.name, shown(theirs.address)
-        if not self._is_clone(theirs, known, told):
-            if name in self._refusals and self._refusals[name].address == address:
-                del self._refusals[name]
+    def refusal(self, peer: Peer) -> HelloRefused | None:
+        """Judge a member's handshake. Returns ``None`` if its lineages count."""
+        history = self._history()
+        if history.is_accused_by(peer):
+            verdict = self._verdict(history, peer, self._is_credible(history, peer))
+            if verdict == Verdict.UNDECIDED:
+                self._abstain(peer)
+            is_refused = verdict != Verdict.BELIEVED
+        else:
+            self._agreeing.add(peer.identity)
+            is_refused = self._has_moved(peer) and history.forked(peer) > {peer.identity}
+        if not is_refused:
+            if peer.name in self._refusals and self._refusals[peer.name].address == peer.address:
+                del self._refusals[peer.name]
             return None
-        self._refusals[name] = _Refusal(address, self._seconds())
+        self._refusals[peer.name] = _Refusal(peer.address, self._seconds())
         return HelloRefused(
-            f"{theirs.display_name} has another history than {self._cluster.me.name}, so one of "
-            "them runs from a copy of a data directory: stop the copy",
+            f"{_shown(peer)} has another history than {self._cluster.me.name}, so "
+            "one of them runs from a copy of a data directory: see kvcli status",
             reason="clone",
+            lineages=_evidence(history, peer),
         )
 
-    def refused(self) -> list[dict[str, str]]:
-        """The peers that were refused just now, for `kvtwist.wire.commands.Status`."""
-        since = self._seconds() - REPORT_SECONDS
+    def link_changed(self, link: Link) -> None:
+        """A member that refuses this node may accuse it. That is never believed for good, because
+        a refusal has only a part of the evidence."""
+        if link.refused is None or self._cluster.topology is None:
+            return
+        try:
+            told = lineage.decode(b64decode(link.refused.lineages))
+        except ValueError:
+            return
+        sender = next(iter(told), "")
+        for member in self._cluster.topology.members:
+            if member.identity == sender != self._cluster.me.identity:
+                history, peer = self._history(), Peer(member.name, sender, str(link.address), told)
+                if history.is_accused_by(peer) and self._verdict(history, peer) != Verdict.REFUTED:
+                    self._abstain(peer)
+
+    def collect(self, batch: Batch) -> None:
+        """End the accusations that are refuted by now, and put all changes into *batch*."""
+        for peer in [*self.undecided.values()]:
+            if self._verdict(self._history(), peer) == Verdict.REFUTED:
+                _log.info("{peer} is a copy: its accusation has ended", peer=_shown(peer))
+                del self.undecided[peer.identity]
+                self._unsaved.add(peer.identity)
+        while self._unsaved:
+            identity = self._unsaved.pop()
+            put_accusation(batch, identity, self.undecided.get(identity))
+
+    def save_again(self) -> None:
+        self._unsaved |= self.undecided.keys()
+
+    def refused(self) -> list[dict[str, str | None]]:
+        """The undecided accusers, and the peers that were refused just now, for
+        `kvtwist.wire.commands.Status`."""
+        since, me = self._seconds() - REPORT_SECONDS, self._cluster.me.identity
+        recent = ((name, at) for name, (at, seconds) in self._refusals.items() if seconds > since)
+        found: dict[tuple[str, str], str | None] = dict.fromkeys(recent)
+        for each in self.undecided.values():
+            found[each.name, each.address] = each.accusation_id(me)
         return [
-            {"name": name, "address": each.address}
-            for name, each in sorted(self._refusals.items())
-            if each.at_seconds > since
+            {"name": name, "address": shown(address), "accusation": found[name, address]}
+            for name, address in sorted(found)
         ]
 
-    def _is_clone(
-        self, theirs: Handshake, known: Mapping[str, Lineage], told: Mapping[str, Lineage]
-    ) -> bool:
-        me, peer = self._cluster.me.identity, theirs.identity
-        own, seen = known[me], told.get(me, ())
-        forked = {each for each in told if contradicts(known.get(each, ()), told[each])}
-        if not is_behind(own, seen):
-            self._agreeing.add(peer)
-            return self._has_forked_with_others(theirs, forked)
-        if self._is_old_copy(told.get(peer, ()), known.get(peer, ())):
-            return True
-        if is_cut_short(own, seen):
-            return False
-        return self._contradicts_majority(forked) or self._lacks_support(theirs)
+    def trouble(self) -> str:
+        """Why this node abstains; empty if it does not."""
+        if (peer := next(iter(self.undecided.values()), None)) is None:
+            return ""
+        return (
+            f"{self._cluster.me.name} does not vote, because {_shown(peer)} has "
+            "seen a later state of its data directory"
+        )
 
-    def _is_old_copy(self, told: Lineage, known: Lineage) -> bool:
-        """Case 1."""
-        return is_behind(told, known)
+    def _verdict(self, history: History, accuser: Peer, is_credible: bool = False) -> Verdict:
+        if accuser.accusation_id(history.me) in self._dismissed:
+            return Verdict.REFUTED
+        return history.judge(accuser, is_credible)
 
-    def _contradicts_majority(self, forked: set[str]) -> bool:
-        """Case 2."""
-        return self._are_majority(forked)
+    def _abstain(self, accuser: Peer) -> None:
+        """The first accusation in a member's name stays. A later one may come from its clone."""
+        if accuser.identity not in self.undecided:
+            self.undecided[accuser.identity] = accuser
+            self._unsaved.add(accuser.identity)
+            _log.warn(
+                "{why}. One of the two runs from a copy: see kvcli status", why=self.trouble()
+            )
+            self._on_accused(accuser)
 
-    def _lacks_support(self, theirs: Handshake) -> bool:
-        """Case 3."""
-        if not self._has_moved(theirs):
-            return False
-        self._moved_accusers.add(theirs.identity)
-        return not self._are_majority(self._moved_accusers - self._agreeing)
+    def _is_credible(self, history: History, accuser: Peer) -> bool:
+        accusers = (accuser, *self.undecided.values())
+        undisputed = {each.identity for each in accusers if not history.disputes(each)}
+        return not self._has_moved(accuser) or history.is_majority(undisputed - self._agreeing)
 
-    def _has_forked_with_others(self, theirs: Handshake, forked: set[str]) -> bool:
-        """Case 4."""
-        return self._has_moved(theirs) and forked > {theirs.identity}
+    def _has_moved(self, peer: Peer) -> bool:
+        return peer.address != str(self._cluster.founded().member(peer.name).address)
 
-    def _has_moved(self, theirs: Handshake) -> bool:
-        return theirs.address != str(self._cluster.founded().member(theirs.name).address)
+    def _history(self) -> History:
+        members = {each.identity for each in self._cluster.founded().members}
+        return History(self._cluster.me.identity, members, self._known())
 
-    def _are_majority(self, identities: set[str]) -> bool:
-        members = self._cluster.founded().members
-        return 2 * sum(each.identity in identities for each in members) > len(members)
+
+def _shown(peer: Peer) -> str:
+    return f"{peer.name} at {shown(peer.address)}"
+
+
+def _evidence(history: History, peer: Peer) -> str:
+    """The table for a refusal. It begins with the lineage of the node that refuses."""
+    identities = [*dict.fromkeys((history.me, peer.identity, *sorted(history.forked(peer))))]
+    table = {each: history.known.get(each, ()) for each in identities[:REFUSAL_LINEAGES_MAX]}
+    return b64encode(lineage.encode(table)).decode() if table[history.me] else ""

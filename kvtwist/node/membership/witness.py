@@ -22,7 +22,7 @@ Members of release 0.1.0 send no lineages and keep none.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -30,7 +30,8 @@ from twisted.logger import Logger
 
 from kvtwist.core.address import Address
 from kvtwist.core.cluster import lineage
-from kvtwist.core.cluster.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run
+from kvtwist.core.cluster.accusations import Peer
+from kvtwist.core.cluster.lineage import LINEAGES_MAX, NUMBER_BYTES, Lineage, Run, served_id
 from kvtwist.errors import HelloRefused, MalformedRequest
 from kvtwist.node.membership.clones import CloneCheck
 from kvtwist.node.membership.cluster import Cluster
@@ -57,8 +58,10 @@ class Witness:
 
     :param directory: of this node; ``None`` if it is an old copy.
     :param nonce: a random number of at most 64 bits, new for each process.
+    :param dismissed: ``--dismiss``.
     :param on_rolled_back: called once, with the evidence.
-    :param on_diverged: called when the node begins to refuse a member.
+    :param on_refusing: called when the node begins to refuse a member, or all of them.
+    :param sync: syncs the directory. Its argument says whether that sync gets a number.
     :param seconds: a monotonic clock.
 
     :ivar own: the table with the latest durable run of this node; empty if there is none.
@@ -73,15 +76,19 @@ class Witness:
         handshakes: Handshakes,
         directory: DataDirectory | None,
         nonce: int,
+        dismissed: Collection[str],
         on_rolled_back: Callable[[str], None],
-        on_diverged: Callable[[], None],
+        on_refusing: Callable[[], None],
+        sync: Callable[[bool], None],
         seconds: Callable[[], float],
     ) -> None:
-        self.clones = CloneCheck(cluster, seconds)
+        accusers = directory.accusers if directory else ()
+        self.clones = CloneCheck(cluster, self._known, accusers, dismissed, self._accused, seconds)
         self._cluster = cluster
         self._handshakes = handshakes
         self._on_rolled_back = on_rolled_back
-        self._on_diverged = on_diverged
+        self._on_refusing = on_refusing
+        self._sync = sync
         self._me = cluster.me.identity
         self._others = {**directory.lineages} if directory else {}
         self._earlier_runs = self._others.pop(self._me, ())
@@ -95,6 +102,7 @@ class Witness:
         self._unread: dict[str, bytes] = {}  # later tables with these heads
         self._unsaved: dict[str, None] = {}
         self._news: dict[str, None] = {}
+        self._has_served = False
         self.own = b""
         self.is_rolled_back = False
         stored = directory.diverged if directory else {}
@@ -114,9 +122,16 @@ class Witness:
         self._durable = number
         self.own = self._own_head + number.to_bytes(NUMBER_BYTES)
 
+    def served(self) -> None:
+        """This node has applied a write that a client made during this run."""
+        if self._durable >= self._first and not self._has_served:
+            self._has_served = True
+            self._adopt(served_id(self._me), (Run(self._nonce, self._first, self._first),))
+
     def collect(self, batch: Batch) -> None:
         """Put into *batch* what has changed in the lineages of other directories."""
         self._read_unread()
+        self.clones.collect(batch)
         unsaved, self._unsaved = self._unsaved, {}
         for identity in unsaved:
             table = lineage.encode({identity: self._others.get(identity, ())})
@@ -130,6 +145,7 @@ class Witness:
         """Batches may have been lost, because the disk was full."""
         self._unsaved |= dict.fromkeys(self._others)
         self._unsaved_verdicts |= dict.fromkeys(self.diverged)
+        self.clones.save_again()
 
     def _own_lineage(self) -> Lineage:
         if self._durable < self._first:
@@ -153,7 +169,17 @@ class Witness:
         """
         if not self._cluster.has_member(theirs):
             return None
-        return self.clones.refusal(theirs, self._known(), _decoded(theirs.lineages))
+        told = _decoded(theirs.lineages)
+        return self.clones.refusal(Peer(theirs.name, theirs.identity, theirs.address, told))
+
+    def _accused(self, accuser: Peer) -> None:
+        """Abstain, and make the accusation durable.
+
+        If the copy was made while this process ran, one more sync of this run proves that. Any
+        other run must get no number, because an old copy's would make intact members diverge.
+        """
+        self._sync(any(run.nonce == self._nonce for run in accuser.told[self._me]))
+        self._on_refusing()
 
     def greeted(self, theirs: Handshake) -> None:
         """A program has just sent `Hello`.
@@ -168,7 +194,8 @@ class Witness:
             self._compare(theirs, theirs.lineages)
 
     def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
-        """As `Handshakes.check_peer`. Clones and diverged members are refused, too."""
+        """As `Handshakes.check_peer`. Clones and diverged members are refused, too. A node that
+        abstains refuses all members, after it has compared their lineages."""
         if self._cluster.has_member(theirs):
             try:
                 if refusal := self.clone_refusal(theirs):
@@ -178,6 +205,8 @@ class Witness:
                 return HelloRefused(str(error), reason="version")
             if divergence := self.diverged.get(theirs.identity):
                 return HelloRefused(divergence.why, reason="diverged")
+            if why := self.clones.trouble():
+                return HelloRefused(why, reason="accused")
         return self._handshakes.check_peer(address, theirs)
 
     def diverged_members(self) -> list[str]:
@@ -209,7 +238,7 @@ class Witness:
                 self._compare(theirs, table)
             elif table > self._unread.get(identity, b""):
                 self._unread[identity] = table  # the usual case, and much faster
-        return not self.is_rolled_back and identity not in self.diverged
+        return not (self.is_rolled_back or identity in self.diverged or self.clones.undecided)
 
     def rolled_back(self, evidence: str) -> None:
         """This node has forgotten something that it had acknowledged."""
@@ -255,20 +284,26 @@ class Witness:
 
     def _make_room(self, identity: str) -> bool:
         """Former members are remembered as long as possible: a node that returns may have relied on
-        another version of their directories."""
+        another version of their directories. The members' own lineages always have room."""
         if len(self._others) < LINEAGES_MAX - 1:
             return True
         members = {each.identity for each in self._cluster.founded().members}
-        if identity not in members:
+        served = {*map(served_id, members)}
+
+        def rank(each: str) -> tuple[bool, bool]:
+            return each in members, each in served
+
+        least = min(self._others, key=rank)
+        if rank(least) >= rank(identity):
             return False
-        former = next(each for each in self._others if each not in members)
-        del self._others[former]
-        self._unsaved[former] = None
+        del self._others[least]
+        self._unsaved[least] = None
         return True
 
     def _diverge(self, theirs: Handshake, identity: str) -> None:
         members = self._cluster.founded().members
-        name = next((each.name for each in members if each.identity == identity), "a former member")
+        names = (each.name for each in members if each.identity in (identity, served_id(identity)))
+        name = next(names, "a former member")
         why = (
             f"{self._cluster.me.name} and {theirs.name} have diverged, because {name} ran from an "
             "old copy of its data directory"
@@ -276,7 +311,7 @@ class Witness:
         self.diverged[theirs.identity] = Divergence(theirs.started_ms, why)
         self._unsaved_verdicts[theirs.identity] = None
         _log.error("{why}. Acknowledged writes may be lost: see kvcli status", why=why)
-        self._on_diverged()
+        self._on_refusing()
 
 
 def _decoded(table: bytes) -> dict[str, Lineage]:

@@ -74,7 +74,7 @@ class DurableReports:
 
         A supposed clone counts, because it may be the only witness of a real rollback.
         """
-        clones = (each["name"] for each in self._witness.clones.refused())
+        clones = (str(each["name"]) for each in self._witness.clones.refused())
         return {*self._witness.diverged_members(), *clones}
 
     def syncs(self) -> list[int]:

@@ -70,6 +70,7 @@ class ReplicaHost:
     :param history: gets the changes of all partitions.
 
     :ivar topology: the map that the disk has.
+    :ivar clones: knows whether this node abstains from Raft.
     :ivar groups: those of that map.
     :ivar on_tick: called with the number of each tick of the replicas.
     :ivar after_tick: likewise, after *on_tick*.
@@ -94,6 +95,7 @@ class ReplicaHost:
         history: NodeHistory,
     ) -> None:
         self.history = history
+        self.clones = witness.clones
         self.on_tick: Callable[[int], None] = lambda number: None
         self.after_tick: Callable[[int], None] = lambda number: None
         self.on_transactions: Callable[[Partition], None] = lambda _: None
@@ -175,6 +177,10 @@ class ReplicaHost:
             self.replicas.stop(why)
         return self._store.close()
 
+    def sync(self, is_numbered: bool) -> None:
+        """Begin `MultiRaft.sync`. The store reports its own failures."""
+        self.replicas.sync(is_numbered).addErrback(lambda failure: failure.trap(KvtwistError))
+
     def _tick(self, number: int) -> None:
         self.on_tick(number)
         self.after_tick(number)
@@ -238,6 +244,8 @@ class ReplicaHost:
         have replicas."""
         if self._store.condition is not _OPEN:
             return f"{self._name} cannot write: {self._store.trouble}"
+        if why := self.clones.trouble():
+            return f"{why}: see kvcli status"
         members = {name for group in self.groups.values() for name in group.members}
         others = members - {self._name}
         heard, total = 1 + sum(map(self._liveness.has_heard, others)), 1 + len(others)
@@ -498,6 +506,8 @@ class ReplicaHost:
             self.replicas.catch_up_logs_bytes,
             partial(self._refusal, id),
         )
+        if id != META:
+            replica.applier.on_new_write = self._witness.served
         for partition in replica.partitions:
             partition.on_transactions = self.on_transactions
             if id != META and partition.history is None:  # an heir keeps it

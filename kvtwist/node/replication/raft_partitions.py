@@ -61,6 +61,7 @@ class RaftPartitions:
         self.replicas = host.replicas
         self._name = name
         self._host = host
+        self._clones = host.clones
         self._store = store
         self._transport = transport
         self._pages = PageReader(reactor, store)
@@ -165,6 +166,8 @@ class RaftPartitions:
         if replica is not None and (replica.leads or (or_voter and replica.is_voter)):
             if not self._transport.has_tried_all:  # a member may know that this is an old copy
                 raise NotLeader(f"{self._name} is starting")
+            if self._clones.undecided:  # the only voter of a group needs no message
+                raise NotLeader(self._clones.trouble())
             return replica
         group = self._host.topology.row_of(number).id
         if group in self.replicas.stopped() or not self.replicas.all():

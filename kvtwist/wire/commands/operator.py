@@ -31,7 +31,11 @@ _SEEN: Pairs = [
     (b"for_ms", Natural()),
     (b"accusers", amp.ListOf(amp.Unicode())),
 ]
-_CLONE: Pairs = [(b"name", amp.Unicode()), (b"address", amp.Unicode())]
+_CLONE: Pairs = [
+    (b"name", amp.Unicode()),
+    (b"address", amp.Unicode()),
+    (b"accusation", amp.Unicode(optional=True)),
+]
 _IN_DOUBT: Pairs = [
     (b"partition", Natural()),
     (b"home", Natural()),
@@ -107,6 +111,7 @@ class Status(amp.Command):
     * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
     * ``diverged``: the members that it refuses, because each may have writes that the other lacks.
     * ``clones``: the nodes that it has just refused, because they seem to be of a cloned cluster.
+      One with the id of an undecided ``accusation`` keeps this node from voting.
     * ``in_doubt``: the 256 oldest transactions that do not end in a ``partition`` that it leads:
       their ``home`` and ``index``, up to 8 partitions that each ``waits_for``, and its locked keys.
 

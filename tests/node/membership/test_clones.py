@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 from twisted.internet.defer import Deferred
 
+from kvtwist.api.operations import Put
 from kvtwist.cli.files.backup_source import require_one_cluster
 from kvtwist.core.address import Address
 from kvtwist.core.status.status import status_object
-from kvtwist.errors import Unavailable
-from kvtwist.storage.directory import read_rolled_back
+from kvtwist.errors import ConfigurationError, Unavailable, VersionMismatch
+from kvtwist.storage.directory import read_accusers, read_rolled_back
+from kvtwist.storage.offline.check import check_view
 from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, DurableCluster, SteadyDisk
@@ -64,10 +68,28 @@ class CloneCase(DurableCase):
     def demoted(self):
         return [each for each in ALL if read_rolled_back(self.cluster.disks[each].synced)]
 
+    def restart_all(self):
+        for number in ALL:
+            self.cluster.crash(number, kept=1000)
+        self.cluster.start(*ALL)
+        self.cluster.run(3.0)
+
+    def copies_at_rest(self, *numbers):
+        for number in numbers:
+            self.cluster.crash(number)
+        copies = {number: self.cluster.disks[number].copy() for number in numbers}
+        self.cluster.start(*numbers)
+        self.cluster.run(2.0)
+        return copies
+
+    def assert_nothing_is_served(self):
+        self.assertRaises(Unavailable, self.get, "k")
+
     def assert_refused(self, address):
         """The majority serves, status names the clone, and all is well once node-3 is back."""
         self.cluster.run(2.0)
         self.assertEqual(self.demoted(), [])
+        self.assertEqual([each.trouble() for each in map(self.cluster.nodes.get, (1, 2))], ["", ""])
         self.assertEqual(self.get("k"), b"original")
         self.assertIn(f"node-3 at {address} has another history", self.said()["conflicts"][0])
         self.cluster.network.crash(address.host)
@@ -97,6 +119,7 @@ class CloneTests(CloneCase):
         self.start_clone(3, listen=at(3))
         self.cluster.run(1.0)
         self.assertEqual(self.demoted(), [])
+        self.assertEqual(read_accusers(self.cluster.disks[1].synced), [])
 
     def test_its_namesake_has_not_run_since(self):
         self.cluster.crash(3)
@@ -106,11 +129,66 @@ class CloneTests(CloneCase):
         self.assert_refused(at(3))
 
     def test_no_member_has_run_since(self):
+        """The members might be old copies, and the clone their witness. So they keep their data,
+        and wait for the operator."""
         for number in ALL:
             self.cluster.crash(number)
         self.rehearse()
         self.start_clone(3)
         self.restart(1)
+        self.restart(2)
+        self.assertEqual(self.demoted(), [])
+        self.assert_nothing_is_served()
+        said = self.said()
+        self.assertIn("node-1 does not vote", said["summary"]["text"])
+        self.assertIn(f"node-3 at {at(13)}", self.cluster.nodes[2].trouble())
+        ids = [re.search(r"accusation (\w+)", each)[1] for each in said["conflicts"]]
+        self.assertIn(f"restart node-1 with --dismiss={ids[0]}", said["summary"]["more"])
+        for number in (1, 2):
+            self.cluster.crash(number)
+            self.cluster.start_node(number, dismiss=",".join(ids))
+        self.assert_refused(at(13))
+        self.restart_all()
+        self.assertEqual(self.said()["summary"]["level"], "good")
+
+    def assert_work_is_remembered(self, work):
+        """The copies are made at rest. The clone calls when all members have just restarted."""
+        for number in ALL:
+            self.cluster.crash(number)
+        self.rehearse()
+        self.cluster.start(*ALL)
+        self.cluster.run(2.0)
+        work()
+        self.cluster.run(1.0)
+        for number in ALL:
+            self.cluster.crash(number, kept=1000)
+        self.start_clone(3)
+        self.cluster.start(1, 2)
+        self.assert_refused(at(13))
+
+    def test_a_write_is_remembered(self):
+        self.assert_work_is_remembered(self.work)
+
+    def test_a_transaction_is_remembered(self):
+        puts = [Put(f"key-{number}", "value") for number in range(8)]
+        self.assert_work_is_remembered(lambda: self.result(self.client.transaction(*puts)))
+
+    def test_an_idle_cluster_that_has_run_on(self):
+        """Its processes are older than the copies."""
+        self.rehearse()
+        self.cluster.crash(3)
+        self.start_clone(3)
+        self.assert_refused(at(13))
+
+    def test_a_member_that_was_down_learns_from_the_others(self):
+        self.cluster.crash(1)
+        self.rehearse()
+        self.work()
+        self.cluster.crash(2, kept=1000)
+        self.cluster.crash(3, kept=1000)
+        self.start_clone(3)
+        self.restart(1)
+        self.assertIn("does not vote", self.cluster.nodes[1].trouble())
         self.restart(2)
         self.assert_refused(at(13))
 
@@ -169,14 +247,6 @@ class CloneTests(CloneCase):
 class RealRollbackTests(CloneCase):
     """Witnesses that resemble clones are still believed."""
 
-    def copies_at_rest(self, *numbers):
-        for number in numbers:
-            self.cluster.crash(number)
-        copies = {number: self.cluster.disks[number].copy() for number in numbers}
-        self.cluster.start(*numbers)
-        self.cluster.run(2.0)
-        return copies
-
     def assert_found_by_moved(self, copies, witnesses):
         self.work()
         identity = self.cluster.nodes[1].cluster.me.identity
@@ -208,17 +278,31 @@ class RealRollbackTests(CloneCase):
         self.cluster.run(1.0)
         self.assertEqual(self.demoted(), [1, 2])
 
-    def test_a_majority_that_has_worked(self):
-        """It serves on, and status says that writes may be lost."""
+    def start_old_majority(self):
+        self.result(self.client.put("lease", "expires", ttl_seconds=8))
         copies = self.copies_at_rest(1, 2)
         self.work()
         for number in ALL:
             self.cluster.crash(number, kept=1000)
         self.cluster.disks |= copies
         self.cluster.start(1, 2)
-        self.cluster.run(3.0)
+        self.cluster.run(10.0)
+
+    def test_a_majority_without_a_write(self):
+        """Its elections, its expiries, and a write whose condition fails do not count."""
+        self.start_old_majority()
+        self.assertIsNone(self.get("lease"))
+        self.assertRaises(VersionMismatch, self.result, self.client.compare_and_set("k", "no", 0))
+        self.restart(3)
+        self.assert_nothing_is_served()
+
+    def test_a_majority_that_has_worked(self):
+        """It serves on, and status says that writes may be lost."""
+        self.start_old_majority()
+        self.work()
         self.restart(3)
         self.assertEqual(self.demoted(), [])
+        self.assertEqual(self.get("k"), b"original")
         self.assertIn("Acknowledged writes may be lost", self.said()["summary"]["text"])
 
     def test_a_refused_witness_raises_the_alert(self):
@@ -235,6 +319,73 @@ class RealRollbackTests(CloneCase):
             self.cluster.run(1.0)
             self.assertIn("\nkvtwist_diverged_members 1\n", get(self.cluster, 1, "/metrics")[1])
         self.assertIn("writes may be lost", self.said()["summary"]["more"])
+
+
+class MovedWitnessTests(CloneCase):
+    """node-3 has missed a write. node-1 starts from an older copy, and node-2 at a new address."""
+
+    def setUp(self):
+        super().setUp()
+        self.cluster.crash(3)
+        copies = self.copies_at_rest(1)
+        self.put("k", "acknowledged")
+        self.cluster.run(1.0)
+        for number in (1, 2):
+            self.cluster.crash(number, kept=1000)
+        self.cluster.disks |= copies
+        self.cluster.start_node(1, http=Address(ip_of(1), HTTP_PORT))
+        self.cluster.start_node(2, listen=at(22))
+        self.cluster.run(3.0)
+
+    def test_the_third_member_decides(self):
+        identity = self.cluster.nodes[1].cluster.me.identity
+        self.restart(3)
+        self.assertEqual(self.get("k"), b"acknowledged")
+        self.cluster.run(15.0)
+        self.assertNotEqual(self.cluster.nodes[1].cluster.me.identity, identity)
+        self.assertEqual(self.said()["summary"]["level"], "good")
+        self.assertEqual(read_accusers(self.cluster.disks[1].synced), [])
+
+    def test_the_accusation_outlasts_the_witness_and_a_power_cut(self):
+        self.cluster.network.crash(ip_of(22))
+        self.cluster.run(5.0)
+        self.assertIn("\nkvtwist_diverged_members 1\n", get(self.cluster, 1, "/metrics")[1])
+        self.cluster.crash(1)
+        self.assertEqual(check_view(self.cluster.disks[1].synced).problems, [])
+        self.cluster.start_node(1, dismiss="0123abcd")
+        self.restart(3)
+        self.assert_nothing_is_served()
+        self.assertIn("node-1 does not vote", self.said()["summary"]["text"])
+
+    def test_a_wrong_id(self):
+        error = self.assertRaises(ConfigurationError, self.cluster.start_node, 1, dismiss="node-2")
+        self.assertIn("--dismiss=node-2 names no accusation", str(error))
+
+
+class SharedLogTests(CloneCase):
+    groups = "one"
+    assert_work_is_remembered = CloneTests.assert_work_is_remembered
+    test_a_write_is_remembered = CloneTests.test_a_write_is_remembered
+    test_a_transaction_is_remembered = CloneTests.test_a_transaction_is_remembered
+
+
+class OnlyVoterTests(CloneCase):
+    copies = 1
+    partitions = 16
+
+    def test_it_serves_nothing(self):
+        """It needs no message to lead its partitions."""
+        key = self.cluster.key_of(1)
+        copies = self.copies_at_rest(1)
+        self.put(key, "acknowledged")
+        self.cluster.run(1.0)
+        for number in ALL:
+            self.cluster.crash(number, kept=1000)
+        self.cluster.disks |= copies
+        self.cluster.start_node(1)
+        self.cluster.start_node(2, listen=at(22))
+        self.cluster.run(2.0)
+        self.assertRaises(Unavailable, self.get, key)
 
 
 class JoinLineTests(CloneCase):

@@ -139,9 +139,8 @@ def lone_witness(number: int) -> Witness:
     """The witness of a node that belongs to no cluster, and so compares no lineages."""
     me = Member(f"node-{number}", f"{number:032x}", Address("127.0.0.1", 1))
     cluster = Cluster(me, (), BootstrapRules(me, (), ClusterSettings(durable=True)))
-    return Witness(
-        cluster, Handshakes(cluster, 0), None, number, _unexpected, lambda: None, lambda: 0.0
-    )
+    callbacks = _unexpected, lambda: None, lambda _: None, lambda: 0.0
+    return Witness(cluster, Handshakes(cluster, 0), None, number, (), *callbacks)
 
 
 class GroupNode:

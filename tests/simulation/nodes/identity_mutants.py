@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from kvtwist.client.sending import cluster_choice
 from kvtwist.client.sending.links import Links
+from kvtwist.core.cluster import accusations
+from kvtwist.core.cluster.accusations import History
 from kvtwist.node.membership import clones
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.clones import CloneCheck
@@ -14,6 +16,7 @@ mutant = MUTANTS.add
 _NEVER = instead(lambda *_: False)
 _SIMULATED = "simulation.nodes.test_accidents.AccidentTests"
 _CLONES = "node.membership.test_clones"
+_COPIES = "simulation.test_copies.CopiesTests"
 
 FOUND_BY = {
     "first_answer_decides": f"{_SIMULATED}.test_a_lone_host",
@@ -25,6 +28,10 @@ FOUND_BY = {
     "new_member_admits_a_clone": f"{_CLONES}.CloneTests.test_a_member_that_has_joined_since",
     "moved_witnesses_never_count": f"{_CLONES}.RealRollbackTests.test_all_witnesses_have_moved",
     "longer_run_is_no_proof": f"{_CLONES}.RealRollbackTests.test_one_moved_witness_of_a_snapshot",
+    "accused_node_votes": f"{_COPIES}.test_a_moved_witness",
+    "accusation_is_forgotten": f"{_COPIES}.test_an_old_majority",
+    "own_syncs_are_work": f"{_COPIES}.test_an_old_majority",
+    "refusal_is_no_evidence": f"{_COPIES}.test_old_copies_that_have_moved",
     "join_address_decides": f"{_CLONES}.JoinLineTests.test_it_returns_as_a_cluster_of_its_own",
 }
 
@@ -48,43 +55,67 @@ def expected_id_ignored(patch: Patch) -> None:
 @mutant
 def clone_is_believed(patch: Patch) -> None:
     """Any node with a member's identity is a witness."""
-    patch.replace(CloneCheck, "_is_clone", _NEVER)
+    patch.replace(CloneCheck, "refusal", instead(lambda *_: None))
 
 
 @mutant
 def old_copy_is_a_witness(patch: Patch) -> None:
     """An accuser is believed although its own directory is an old copy."""
-    patch.replace(CloneCheck, "_is_old_copy", _NEVER)
+    patch.replace(History, "disputes", instead(lambda self, by: self.is_majority(self.forked(by))))
 
 
 @mutant
 def one_witness_stops_a_majority(patch: Patch) -> None:
-    """An accuser is believed against a majority that has worked since."""
-    patch.replace(CloneCheck, "_contradicts_majority", _NEVER)
+    """An accuser stops a majority that has worked since."""
+    patch.replace(History, "is_majority", _NEVER)
 
 
 @mutant
 def one_moved_witness_suffices(patch: Patch) -> None:
     """A single accuser at an unknown address is believed."""
-    patch.replace(CloneCheck, "_lacks_support", _NEVER)
+    patch.replace(CloneCheck, "_is_credible", instead(lambda *_: True))
 
 
 @mutant
 def new_member_admits_a_clone(patch: Patch) -> None:
     """A member that a clone does not accuse takes it for its namesake."""
-    patch.replace(CloneCheck, "_has_forked_with_others", _NEVER)
+    patch.replace(CloneCheck, "_has_moved", _NEVER)
 
 
 @mutant
 def moved_witnesses_never_count(patch: Patch) -> None:
     """A rollback is not found after the other members have moved."""
-    patch.replace(CloneCheck, "_lacks_support", instead(CloneCheck._has_moved))
+    patch.replace(CloneCheck, "_is_credible", instead(lambda self, _, by: not self._has_moved(by)))
 
 
 @mutant
 def longer_run_is_no_proof(patch: Patch) -> None:
     """A snapshot of a running node takes its witness for a clone."""
-    patch.replace(clones, "is_cut_short", _NEVER)
+    patch.replace(accusations, "is_cut_short", _NEVER)
+
+
+@mutant
+def accused_node_votes(patch: Patch) -> None:
+    """A node refuses a witness that it cannot refute, and goes on."""
+    patch.replace(CloneCheck, "_abstain", _NEVER)
+
+
+@mutant
+def accusation_is_forgotten(patch: Patch) -> None:
+    """A restart ends an accusation."""
+    patch.replace(clones, "put_accusation", _NEVER)
+
+
+@mutant
+def own_syncs_are_work(patch: Patch) -> None:
+    """A majority of old copies refuses its witness, although no client has written."""
+    patch.replace(accusations, "has_worked_since_fork", instead(lambda *_: True))
+
+
+@mutant
+def refusal_is_no_evidence(patch: Patch) -> None:
+    """Old copies at new addresses learn nothing from the witness that refuses them."""
+    patch.replace(CloneCheck, "link_changed", _NEVER)
 
 
 @mutant

@@ -10,14 +10,14 @@ All partitions are saved in one batch, at one index. So no disk has half of an e
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, TypeAlias
 
 from kvtwist.core.raft import Entry, EntryKind
 from kvtwist.core.raft.log import ENTRY_OVERHEAD_BYTES
 from kvtwist.core.state import entries
-from kvtwist.core.state.answers import Answer
+from kvtwist.core.state.answers import Answer, Written
 from kvtwist.core.state.commands import Logged, SetGeneration, SinglePut
 from kvtwist.core.state.steps import Decide, Resolve
 from kvtwist.node.replication.driving.batches import BatchReceipt, FetchedRecords, MissingRecords
@@ -43,6 +43,8 @@ class Applier:
 
     :ivar uncommitted: by index, the entries that were decoded before their commit.
     :ivar unsaved_bytes: the size of the applied entries whose changes are in no batch yet.
+    :ivar on_new_write: called once, at the first successful write that was proposed while this
+        replica ran. A write of an earlier term may be older, even if it is new to this log.
     """
 
     def __init__(
@@ -56,6 +58,8 @@ class Applier:
         self.uncommitted: dict[int, DecodedEntry] = {}
         self._to_apply: deque[DecodedEntry] = deque()
         self.unsaved_bytes = 0
+        self.on_new_write: Callable[[], None] | None = None
+        self._loaded_index = log.raft.last_index
 
     def decode(self, entry: Entry) -> DecodedEntry:
         """It raises as `kvtwist.core.state.entries.route` does."""
@@ -163,6 +167,8 @@ class Applier:
         log.applied_index = index
         self.unsaved_bytes += ENTRY_OVERHEAD_BYTES + len(entry.data)
         log.raft.applied(index)
+        if self.on_new_write is not None and isinstance(answer, Written):
+            self._note_write(entry, self.on_new_write)
         if first.lock_waits.waiting and isinstance(command, (Decide, Resolve)):
             first.lock_waits.wake(first.transactions.intents)
         if log.proposals.waiting:
@@ -171,6 +177,11 @@ class Applier:
             partition.parked_reads.wake(keys, partition.machine, partition.stamp_ms)
         if log.large_writes.waiting:
             log.large_writes.resume()
+
+    def _note_write(self, entry: Entry, notify: Callable[[], None]) -> None:
+        if entry.index > self._loaded_index and entry.term == self._log.raft.term:
+            self.on_new_write = None
+            notify()
 
     def _touch(self, command: Logged, first: Partition) -> list[tuple[Partition, list[bytes]]]:
         """Call it before *command* is applied. Returns the keys with parked reads that it may

@@ -224,12 +224,17 @@ class MultiRaft:
                 self._remove(replica)
                 replica.give_up(Unavailable("the replica has moved to another node or group"))
 
-    def sync(self) -> Deferred[None]:
+    def sync(self, is_numbered: bool = True) -> Deferred[None]:
         """Fires when all that the running replicas have applied is durable. Errors are those of
-        `Store.write`."""
+        `Store.write`.
+
+        :param is_numbered: whether the sync extends the lineage of the directory.
+        """
         self._is_save_due = True
         self._commit()
         batch = Batch()
+        if not is_numbered:
+            return self._store.write(batch)
         number = self._lineages.number_sync(batch)
         return self._store.write(batch).addCallback(lambda _: self._lineages.synced(number))
 
