@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 import socket
 import subprocess
 
@@ -68,6 +69,7 @@ class IdentityTests(SynchronousTestCase):
             self.assertEqual(each.kvcli("status", "--wait").returncode, 0)
             for node in clone.nodes.values():
                 node.kill()
+        self.kvcli("put", "work", "done")  # without a write, the members could be the old copies
         processes.nodes[3].kill()
         address = clone.peers.split(",")[2]
         copy = clone.run(node_command("node-3", address, f"--peers={processes.peers}"), "copy")
@@ -89,7 +91,8 @@ class IdentityTests(SynchronousTestCase):
         processes.start(1).wait_for("is back in cluster")
         self.kvcli("put", "k", "acknowledged", f"--timeout={SECONDS_MAX}")
         for number in (1, 2):
-            processes.nodes[number].stop()
+            processes.nodes[number].signal(signal.SIGTERM)
+            processes.nodes[number].wait()
         shutil.rmtree(directory)
         copy.rename(directory)
         old = processes.start(1)

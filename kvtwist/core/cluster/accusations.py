@@ -3,7 +3,7 @@
 There are two explanations. This node was rolled back, and the peer is its witness. Or the peer is a
 *clone*: it runs from a copy of a member's directory, and has run with a copy of this one. Lineages
 (`kvtwist.core.cluster.lineage`) show that two histories have forked, but not which one is the copy.
-So a verdict depends on what each history has to lose.
+So a ruling depends on what each history has to lose.
 
 An accusation is *disputed* if the accuser lacks syncs of its own directory, too, or if it
 contradicts those of a majority of the members. The rollback of one directory causes neither. A
@@ -38,7 +38,9 @@ from kvtwist.core.cluster.lineage import (
 )
 
 
-class Verdict(Enum):
+class Ruling(Enum):
+    """What a node concludes from an accusation."""
+
     REFUTED = auto()
     BELIEVED = auto()
     UNDECIDED = auto()
@@ -99,7 +101,7 @@ class History(NamedTuple):
         own, seen = accuser.told.get(accuser.identity, ()), self.known.get(accuser.identity, ())
         return is_behind(own, seen) or self.is_majority(self.forked(accuser))
 
-    def judge(self, accuser: Peer, is_credible: bool) -> Verdict:
+    def judge(self, accuser: Peer, is_credible: bool) -> Ruling:
         known, told = self.known, accuser.told
         is_copy = is_cut_short(known[self.me], told[self.me])
         has_worked = not is_copy and any(
@@ -107,6 +109,6 @@ class History(NamedTuple):
             for each in self.forked(accuser)
         )
         if self.disputes(accuser):
-            return Verdict.REFUTED if has_worked else Verdict.UNDECIDED
+            return Ruling.REFUTED if has_worked else Ruling.UNDECIDED
         is_believed = is_copy or (is_credible and not has_worked)
-        return Verdict.BELIEVED if is_believed else Verdict.UNDECIDED
+        return Ruling.BELIEVED if is_believed else Ruling.UNDECIDED

@@ -15,7 +15,7 @@ A member that joined after the copies were made is accused by no clone. It refus
 moved, if that contradicts both its own lineage and another one.
 
 A refused peer may be the old copy, and this node the witness that does not know its address. So a
-refusal carries the lineages that the peer needs for its own verdict.
+refusal carries the lineages that the peer needs for its own ruling.
 
 Members of release 0.5.0 or older never abstain.
 """
@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 from twisted.logger import Logger
 
 from kvtwist.core.cluster import lineage
-from kvtwist.core.cluster.accusations import History, Peer, Verdict
+from kvtwist.core.cluster.accusations import History, Peer, Ruling
 from kvtwist.core.cluster.lineage import Lineage
 from kvtwist.errors import HelloRefused
 from kvtwist.node.membership.cluster import Cluster
@@ -86,10 +86,10 @@ class CloneCheck:
         """Judge a member's handshake. Returns ``None`` if its lineages count."""
         history = self._history()
         if history.is_accused_by(peer):
-            verdict = self._verdict(history, peer, self._is_credible(history, peer))
-            if verdict == Verdict.UNDECIDED:
+            ruling = self._ruling(history, peer, self._is_credible(history, peer))
+            if ruling == Ruling.UNDECIDED:
                 self._abstain(peer)
-            is_refused = verdict != Verdict.BELIEVED
+            is_refused = ruling != Ruling.BELIEVED
         else:
             self._agreeing.add(peer.identity)
             is_refused = self._has_moved(peer) and history.forked(peer) > {peer.identity}
@@ -118,13 +118,13 @@ class CloneCheck:
         for member in self._cluster.topology.members:
             if member.identity == sender != self._cluster.me.identity:
                 history, peer = self._history(), Peer(member.name, sender, str(link.address), told)
-                if history.is_accused_by(peer) and self._verdict(history, peer) != Verdict.REFUTED:
+                if history.is_accused_by(peer) and self._ruling(history, peer) != Ruling.REFUTED:
                     self._abstain(peer)
 
     def collect(self, batch: Batch) -> None:
         """End the accusations that are refuted by now, and put all changes into *batch*."""
         for peer in [*self.undecided.values()]:
-            if self._verdict(self._history(), peer) == Verdict.REFUTED:
+            if self._ruling(self._history(), peer) == Ruling.REFUTED:
                 _log.info("{peer} is a copy: its accusation has ended", peer=_shown(peer))
                 del self.undecided[peer.identity]
                 self._unsaved.add(peer.identity)
@@ -157,9 +157,9 @@ class CloneCheck:
             "seen a later state of its data directory"
         )
 
-    def _verdict(self, history: History, accuser: Peer, is_credible: bool = False) -> Verdict:
+    def _ruling(self, history: History, accuser: Peer, is_credible: bool = False) -> Ruling:
         if accuser.accusation_id(history.me) in self._dismissed:
-            return Verdict.REFUTED
+            return Ruling.REFUTED
         return history.judge(accuser, is_credible)
 
     def _abstain(self, accuser: Peer) -> None:
