@@ -1,7 +1,8 @@
 """A fault: copies of all disks run as a cluster apart, and then one of its nodes calls the members.
 
 The copies are real nodes in another network, which no invariant watches. The caller only sends the
-`Hello` of one of them. So it checks nothing itself, like a node of an older release.
+`Hello` of one of them. So it checks nothing itself, like a node of an older release. A member that
+cannot refute it abstains, until the operator dismisses the accusation.
 """
 
 from __future__ import annotations
@@ -21,12 +22,16 @@ from kvtwist.testing.machine import Machine
 from kvtwist.testing.network import Network, NetworkQuality
 from kvtwist.wire.commands import Hello
 from kvtwist.wire.handshake import Handshake
+from tests.inside import partitions_of
 from tests.simulation.nodes.invariants import Inspector
 from tests.simulation.nodes.supervised import PORT, SupervisedMachine
 from tests.simulation.nodes.world import World
 
 CLONE_IP = "10.0.8.200"
 REHEARSAL_SECONDS = 2.5
+OPERATOR_SECONDS = 1.5
+"""The operator looks so often for members that abstain, and dismisses an accusation at its second
+sight. Most are refuted before that."""
 
 
 def rehearse(members: Sequence[SupervisedMachine], random: Random) -> list[Handshake]:
@@ -79,6 +84,25 @@ class Clone:
         self._inspector = inspector
         self._note = note
         self._later = later
+        self._clock = network.clock
+        self._clock.after(OPERATOR_SECONDS, self._dismiss, set())
+
+    def _dismiss(self, seen_before: set[str]) -> None:
+        """Follow the runbook, also after the faults have ended. Only this clone is dismissed."""
+        seen = set()
+        for machine in self._machines:
+            if machine.is_up and not machine.host.is_frozen:
+                me = machine.node.cluster.me.identity
+                accuser = partitions_of(machine.node)._clones.undecided.get(self._hello.identity)
+                if accuser is None or accuser.told[me] != self._told.get(me):
+                    continue
+                seen.add(machine.name)
+                if machine.name in seen_before:
+                    self._note("clone: dismissed", machine.name)
+                    machine.config = replace(machine.config, dismiss=(accuser.accusation_id(me),))
+                    machine.crash("killed")
+                    machine.start()
+        self._clock.after(OPERATOR_SECONDS, self._dismiss, seen)
 
     def call_all(self) -> None:
         for machine in self._machines:
