@@ -303,12 +303,26 @@ class LargeWritesTests(AvailabilityCase):
 
     def setUp(self):
         super().setUp()
-        self.patch(large_writes, "WAIT_ABOVE_BYTES", len(VALUE) * 3 // 2)
+        self.limit_log(len(VALUE) * 3 // 2)
         self.clients = [self.cluster.client() for _ in range(8)]
         for each in self.clients:
             self.result(each.put_many(dict.fromkeys(KEYS, "0")))
         self.cluster.network.bytes_per_second = 2 * MIB
         self.waiting = self.replicas().replica(SHARED).log.large_writes.waiting
+
+    def limit_log(self, size_bytes):
+        self.patch(large_writes, "WAIT_ABOVE_BYTES", size_bytes)
+        self.patch(large_writes, "ROUND_BYTES", size_bytes)
+
+    def test_a_distant_leader_commits_many_in_a_round_trip(self):
+        """The log never has room. One write for each round trip would take 3 s (seed 261231015)."""
+        self.limit_log(8 * MIB)
+        self.patch(large_writes, "WAIT_ABOVE_BYTES", 0)
+        self.patch(large_writes, "LARGE_BYTES", 0)
+        for disk in self.cluster.disks.values():
+            disk.slow_seconds = 0.15
+        client = self.clients[0].with_timeout(1.5)
+        self.outcome(gatherResults([client.put(f"key-{at}", "") for at in range(20)]))
 
     def test_no_writer_starves(self):
         order = []
@@ -331,7 +345,7 @@ class LargeWritesTests(AvailabilityCase):
             while True:
                 await client.put(f"small-{at}", bytes(60_000))
 
-        self.patch(large_writes, "WAIT_ABOVE_BYTES", 150_000)
+        self.limit_log(150_000)
         for at in range(14):
             Deferred.fromCoroutine(write(at, self.clients[1 + at % 7]))
         self.run_for(1)

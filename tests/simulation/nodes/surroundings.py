@@ -86,6 +86,7 @@ def lowered(plan: Plan) -> Iterator[None]:
         if plan.seed % 4 == 3:  # most writes then wait in front of a shared log
             patch.replace(large_writes, "WAIT_ABOVE_BYTES", instead(0))
             patch.replace(large_writes, "LARGE_BYTES", instead(0))
+            patch.replace(large_writes, "ROUND_BYTES", instead(2000))  # a few writes, or a long one
         settings = replace(recovery.SETTINGS, quiesce_after_ticks=plan.quiesce_ticks)
         patch.replace(recovery, "SETTINGS", instead(settings))
         yield

@@ -4,7 +4,7 @@ Entries commit in order. So on a slow link, a few large values in the log would 
 of all locks beyond their TTL. A small write passes them, unless it uses a key that they change.
 
 Small writes alone can keep the log long. So the waiting ones also go on in rounds: when all that
-was in the log at the last round is committed, the next `WAIT_ABOVE_BYTES` of them follow. That
+was in the log at the last round is committed, the next `ROUND_BYTES` of them follow. That
 bounds their wait, and the log still has only so many bytes of large values, and one value more.
 """
 
@@ -22,6 +22,9 @@ from kvtwist.node.replication.messaging.bulk_lane import LARGE_BYTES
 
 WAIT_ABOVE_BYTES = 8 << 20
 """Large writes wait while the log has more uncommitted bytes."""
+ROUND_BYTES = 8 << 20
+"""So much goes on in each round, however long the log is. A round takes a round trip, so this is
+the least that a distant leader commits in one."""
 WAITING_BYTES_MAX = 56 << 20
 """With the bytes in the log, this is Raft's ``uncommitted_bytes_max``."""
 _REQUEST_BYTES = 256
@@ -78,7 +81,7 @@ class LargeWrites:
         is_new_round = self._raft.log.commit_index >= self._round_end_index
         resumed_bytes = 0
         for _ in range(len(self.waiting)):
-            is_in_round = is_new_round and resumed_bytes <= WAIT_ABOVE_BYTES
+            is_in_round = is_new_round and resumed_bytes <= ROUND_BYTES
             if not self.waiting or not (has_stopped or is_in_round or self._has_room()):
                 return
             keys, size_bytes, resume = self.waiting.popleft()
