@@ -29,11 +29,6 @@ def report(event, _):
         print(event, file=sys.stderr)
 sys.addaudithook(report)
 """
-IMPATIENT_KVCLI: Final = f"""#!{sys.executable}
-from kvtwist.cli import confirmation
-confirmation.ANSWER_SECONDS = 0.1
-{KVCLI[-1]}
-"""
 
 
 class Terminal:
@@ -126,7 +121,7 @@ class ShellTests(SynchronousTestCase):
         )
 
     def test_questions(self) -> None:
-        """No, Ctrl-D and Ctrl-C destroy nothing. Scripts and pipes are not stopped."""
+        """No, Ctrl-D and Ctrl-C destroy nothing. Pipes are not stopped."""
         kvcli = self.processes.kvcli
         kvcli("import", stdin=b"u0=old\nu1=old\nu01=old")
         (self.processes.directory / "a.env").write_text("u0=new\nother=new\n")
@@ -150,29 +145,10 @@ class ShellTests(SynchronousTestCase):
             terminal.type("n\n")
         terminal.type(CTRL_D, "\n")
         self.assertEqual(terminal.close(), 0)
-        script = '"$@" import a.env; "$@" import a.env --yes; echo | "$@" delete --prefix=u'
+        script = '"$@" import a.env --yes; echo | "$@" delete --prefix=u'
         terminal = self.start(script=script)
         said = terminal.wait_for("3 keys deleted")
-        self.assertEqual((said.count("about to overwrite 2 existing"), terminal.close()), (1, 0))
-
-    def test_only_a_typed_command_waits_for_ever(self) -> None:
-        home = self.processes.directory
-        line = f"{home}/kvcli --peers={self.processes.peers} import {home}/a.env"
-        for name, text in (("kvcli", IMPATIENT_KVCLI), ("a.env", "a=1"), ("run", f"exec {line}")):
-            (home / name).write_text(text)
-            (home / name).chmod(0o700)
-        self.processes.kvcli("put", "a", "0")
-        terminal = Terminal(("bash", "-c", line), str(home))  # as sshd starts it
-        terminal.type(CTRL_D, "no answer")  # as `script` sends it at the end of its input
-        self.assertEqual(terminal.close(), 0)
-        self.assertEqual(self.processes.kvcli("get", "a").stdout, b"1\n")
-        terminal = Terminal(("bash", "--norc"), str(home))
-        for shell in ("sh", "bash"):
-            self.assertIn("no answer", terminal.type(f"{shell} ~/run; echo end$?\n", "end0"))
-        terminal.type(f"{line}; exit\n", "? [y/N]: ")
-        self.assertFalse(terminal.has_output())
-        terminal.type("n\n", "")
-        self.assertEqual(terminal.close(), 1)
+        self.assertEqual((said.count("verwrite"), terminal.close()), (0, 0))
 
     def test_questions_with_redirected_errors(self) -> None:
         home = self.processes.directory
@@ -186,8 +162,8 @@ class ShellTests(SynchronousTestCase):
             self.assertIn("\nend1", terminal.type(CTRL_D, "end1"))
         self.assertEqual(self.processes.kvcli("get", "a").stdout, b"0\n")
         line = f"{kvcli} import ~/a.env 2>>~/log"
-        said = terminal.type(f"({line}; :); {line} & wait $!; echo end$?; exit\n", "end0")
-        self.assertEqual((said.count("1 key written"), terminal.close()), (2, 0))
+        said = terminal.type(f"{line} & wait $!; echo end$?; exit\n", "end0")
+        self.assertEqual((said.count("1 key written"), terminal.close()), (1, 0))
         self.assertEqual((home / "log").read_text(), "")
 
     def test_ctrl_c_that_interrupts_no_system_call(self) -> None:

@@ -137,7 +137,7 @@ def _confirm_deletion(
         from kvtwist.cli.data.delete_preview import amount
 
         count = partial(amount, prefix=os.fsencode(prefix), helper_keys=not no_helper_keys)
-        confirm_in_cluster(invocation, "delete", count, asks_scripts=True)
+        confirm_in_cluster(invocation, "delete", count, always_waits=True)
 
 
 @data_command(is_write=True, confirm=_confirm_deletion)
