@@ -22,7 +22,7 @@ from kvtwist.client.updating.user_functions import result_of_call
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.core.text import quoted
-from kvtwist.errors import KvtwistError, ManyFailed, Refused, TooLarge
+from kvtwist.errors import KvtwistError, ManyFailed, Refused, TooLarge, VersionMismatch
 from kvtwist.recipes.held import HeldLock
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
@@ -158,7 +158,10 @@ class UpdateOne(Update):
         """The same as a batch of one, but cheaper."""
         key, ttl_ms = self.key, checked_ttl(write.ttl_seconds) or KEEP_TTL
         if write.value is None:
-            await self._request(commands.Delete, key, deadline, version=version)
+            if not await self._request(commands.Delete, key, deadline, version=version):
+                raise VersionMismatch(
+                    f"the key was not changed: expected version {version}, but it does not exist"
+                )
             return 0
         if ttl_ms == KEEP_TTL and self.sender.prefix + key in self.sender.locks:
             raise endless_lock(key)
