@@ -222,7 +222,8 @@ class Client(Recipes, HasTypedViews):
             self._locks,
             prefix=self._prefix,
         )
-        self._updates = UpdateBatches(self._links.timeouts)
+        links = self._links  # its log may be replaced, and a cycle would keep this client alive
+        self._updates = UpdateBatches(links.timeouts, lambda *line: links.log.report(*line))
         self._waits = KeyWaits(self._runner, self._calls)
         self._origin: Client | None = None  # of a view: it must not count as dropped
         self._followers: list[Follower] = []

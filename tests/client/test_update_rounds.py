@@ -18,6 +18,7 @@ from kvtwist.client.updating import batches
 from kvtwist.client.updating.updates import UpdateOne
 from kvtwist.client.updating.user_functions import Elsewhere
 from kvtwist.concurrency import group_commit
+from kvtwist.core.key_queues import KeyQueues
 from kvtwist.core.state.steps import Commit
 from kvtwist.errors import (
     ConditionsFailed,
@@ -86,6 +87,18 @@ class RoundTests(RoundCase):
     async def test_rivals_in_other_clients(self):
         numbers = await gatherResults([self.count(kv) for kv in (self.kv, self.other) * 100])
         self.assertEqual(sorted(numbers), [*range(1, 201)])
+
+    @simulated
+    async def test_only_one_of_several_clients_deletes_a_value(self):
+        """The others call their function again, so a token is used only once."""
+
+        def consume(record):
+            return None if record else 1 / 0
+
+        clients = [self.new_client() for _ in range(8)]
+        await gatherResults([kv.get("n") for kv in clients])
+        ended = await outcomes([kv.update("n", consume) for kv in clients])
+        self.assertEqual((ended.count(None), ended.count(ZeroDivisionError)), (1, 7))
 
     @simulated
     async def test_ttls_deletions_and_exceptions(self):
@@ -362,6 +375,59 @@ class VersionTests(RoundCase):
         self.assertEqual(len({each.version for each in kept} - {0}), 8)
         calls = [self.kv.compare_and_set("n", "", each.version) for each in kept]
         self.assertEqual(await outcomes(calls), [VersionMismatch] * 8)
+
+
+def add_unpacked(record):
+    value, _, _ = record
+    return str(int(value) + 1)
+
+
+class SerialCommitTests(RoundCase):
+    def setUp(self):
+        super().setUp()
+        self.warnings = []
+        self.patch(self.kv._links.log, "report", lambda *line: self.warnings.append(" ".join(line)))
+
+    async def errors(self, calls):
+        ended = await DeferredList(calls, consumeErrors=True)
+        return [each.value for is_done, each in ended if not is_done]
+
+    @simulated
+    async def test_the_errors_and_one_warning_name_cause_and_cure(self):
+        kv, advice = self.kv.with_timeout(0.5), "of 'n' .*unpacks.* Use only record.value"
+        for update in (
+            lambda: kv.update("n", add_unpacked),
+            lambda: kv.update_many(["n", "{n}m"], lambda found: {"n": add_unpacked(found["n"])}),
+        ):
+            await kv.put("n", "0")
+            errors = await self.errors([update() for _ in range(400)])
+            self.assertEqual(int((await kv.get("n")).value), 400 - len(errors))
+            self.assertEqual({*map(type, errors)}, {Unavailable})
+            for each in errors:
+                self.assertRegex(str(each), f"^nothing was changed: .*{advice}")
+        (warning,) = self.warnings
+        self.assertRegex(warning, advice)
+
+    @simulated
+    async def test_a_few_calls_cause_no_warning_and_are_not_blamed_for_an_outage(self):
+        calls = [self.kv.update("n", add_unpacked) for _ in range(32)]
+        await calls[8]
+        with self.cut_off(self.kv):
+            errors = await self.errors(calls)
+        self.assertGreater(len(errors), 16)
+        self.assertEqual(([e for e in errors if "unpacks" in str(e)], self.warnings), ([], []))
+
+    @simulated
+    async def test_the_work_for_a_commit_does_not_grow_with_the_queue(self):
+        added, before = [], KeyQueues.add
+        self.patch(KeyQueues, "add", lambda *a: added.append(a) or before(*a))
+        await gatherResults([self.kv.update("n", add_unpacked) for _ in range(128)])
+        self.assertLess(len(added), 4 * 128)
+
+    @simulated
+    async def test_later_calls_share_commits_again(self):
+        await gatherResults([self.kv.update("n", f) for f in [add_unpacked] * 4 + [add] * 100])
+        self.assertLessEqual(len(self.entries), 5)
 
 
 class ManyClientsTests(RecipeCase):

@@ -15,7 +15,7 @@ changes together, on the versions read. After a conflict, its calls wait again.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextvars import copy_context
 from functools import partial
 from operator import attrgetter
@@ -25,6 +25,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.client.updating.pending_records import PendingRecord, PendingVersion, VersionUse
+from kvtwist.client.updating.serial_commits import SerialCommits
 from kvtwist.client.updating.updates import Changes, Records, Update, Write
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit, Timer
 from kvtwist.core.backoff import backoff
@@ -56,11 +57,12 @@ class _Call(Call):
     )
     conflicts = 0
 
-    def __init__(self, update: Update, now: float) -> None:
+    def __init__(self, update: Update, now: float, serial: SerialCommits) -> None:
         prefix = update.sender.prefix
         keys = frozenset([prefix + each for each in update.keys])
         super().__init__(keys, now, update.sender.timeout_seconds)
         self.update = update
+        self.serial = serial
         self.variables = copy_context()
         self.kind = type(update), id(update.held), prefix
         self.share = max(1 / OPERATIONS_MAX, len(keys) / PARTS_MAX)
@@ -68,6 +70,17 @@ class _Call(Call):
     async def probe(self) -> None:
         await self.update.read(self.update.keys, self.deadline, False)
         await self.update.commit({}, (), False, self.deadline)  # only checks its lock, if any
+
+    def give_up(self, is_sent: bool = False) -> None:
+        self.error = self.error or self.serial.error_of(self)
+        super().give_up(is_sent)
+
+    def wait_for_versions(self, steps: list[_Step]) -> None:
+        """The *steps* before it in its batch commit without it (rule 4)."""
+        prefix = self.update.sender.prefix
+        self.serial.note(self, [prefix + write.key for step in steps for write in step.writes])
+        if len(steps) == 1:  # its own batch will likely end as soon, so take only one more call
+            self.share = max(self.share, 1 - 1 / OPERATIONS_MAX)
 
 
 class _Step(NamedTuple):
@@ -134,6 +147,7 @@ class _Batch(Batch[_Call]):
                 self.calls = [each for each in self.calls if each is not call]
                 continue
             if use.is_seen:  # rule 4
+                call.wait_for_versions(steps)
                 break
             steps.append(_step_of(call, answer))
             for write in steps[-1].writes:
@@ -191,15 +205,19 @@ def _results(steps: list[_Step], records: Records, versions: Sequence[int]) -> I
 
 
 class UpdateBatches(GroupCommit[_Call]):
-    """The updates that one client has pending."""
+    """The updates that one client has pending.
 
-    def __init__(self, timer: Timer) -> None:
+    :param warn: writes a subject and news to the client's log.
+    """
+
+    def __init__(self, timer: Timer, warn: Callable[[str, str], None]) -> None:
         super().__init__(timer, self._attempt, _Call.probe, BATCH_KEYS_MAX, _Batch)
+        self._serial = SerialCommits(self.seconds, warn)
         self._committing: set[bytes] = set()
         self._contended_until: dict[bytes, float] = {}
 
     def update(self, update: Update) -> Deferred[Any]:
-        return self.run(_Call(update, self.seconds()))
+        return self.run(_Call(update, self.seconds(), self._serial))
 
     def enter(self, call: _Call) -> None:
         keys: Any = call.all_keys  # as a whole, they name the queue of the calls with the same keys
