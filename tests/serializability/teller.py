@@ -34,6 +34,7 @@ ACTIONS: Final = {
     "write_skew": 2,
     "overwrite": 3,
     "update_many": 2,
+    "updates": 1,
     "hold": 3,
     "shuttle": 1,
     "audit": 2,
@@ -50,6 +51,10 @@ EARLY: Final = 0.9
 """A key can expire after this share of its TTL, because clocks drift."""
 
 Seen = Mapping[bytes, Record | None]
+
+
+class Declined(Exception):
+    """A function of an update raises it. Its caller then believes what that function has seen."""
 
 
 class Teller:
@@ -130,18 +135,39 @@ class Teller:
         await self._send(bank, "transaction", operations)
 
     async def _update_many(self, bank: Bank, lock: Record | None = None) -> None:
-        """A transfer, which also creates, deletes or only checks registers. Some change nothing.
+        """A transfer, which also creates, deletes or only checks registers. Some change nothing."""
+        deltas = self._deltas(self._some(bank.accounts, 2, 2))
+        await self._update(bank, "update_many", deltas, self._some(bank.registers, 0, 2), lock)
+
+    async def _updates(self, bank: Bank) -> None:
+        """Calls of ``update`` on one account or register, which queue and share commits."""
+        (key,) = self._some(self._random.choice((bank.accounts, bank.registers)), 1, 1)
+        await together(*(self._update_one(bank, key) for _ in range(4)))
+
+    async def _update_one(self, bank: Bank, key: bytes, lock: Record | None = None) -> None:
+        if key in bank.accounts:
+            await self._update(bank, "update", {key: self._stamp()}, [], lock)
+        else:
+            await self._update(bank, "update", {}, [key], lock)
+
+    async def _update(
+        self,
+        bank: Bank,
+        kind: str,
+        deltas: dict[bytes, int],
+        registers: list[bytes],
+        lock: Record | None,
+    ) -> None:
+        """Call the method *kind*. A function that raises counts as a transaction that only reads.
 
         Half of the functions read every version, and so must get only stored records. The others
         can share a commit, and only that commit says that the values which they got have existed.
         """
-        history, who = bank.history, f"{self._name} update_many"
-        deltas = self._deltas(self._some(bank.accounts, 2, 2))
-        registers = self._some(bank.registers, 0, 2)
+        history, who = bank.history, f"{self._name} {kind}"
         fence = {bank.lock: lock.value} if lock else {}
         invoked = history.now()
         attempt: Any = None
-        may_share, is_shared = max(deltas.values()) % 2 == 0, False
+        may_share, is_shared = self._random.random() < 0.5, False
 
         def change(seen: Seen) -> dict[bytes, Any]:
             nonlocal attempt, is_shared
@@ -157,21 +183,27 @@ class Teller:
             _note_reads(bank, who, invoked, stored if is_shared else known)
             found = {key: record and record.value for key, record in seen.items()}
             writes: dict[bytes, Any] = {key: _plus(seen[key], by) for key, by in deltas.items()}
-            for key in registers[:1]:
-                writes[key] = None if seen[key] else self._put(bank, key).value
-            writes = writes if self._random.random() < 0.8 else {}
+            writes |= {k: None if seen[k] else self._put(bank, k).value for k in registers[:1]}
+            drawn = self._random.random()
+            if drawn < 0.25:
+                attempt = history.begin(who, found, {}), found, {}
+                raise Declined(attempt[0])
+            writes = {} if drawn < 0.4 and kind == "update_many" else writes
             attempt = history.begin(who, found | fence, writes), found | fence, writes
             self._planned[change] = writes
             return writes
 
         try:
             held = self._believing(bank, lock)
-            call = self._client.update_many([*deltas, *registers], change, held=held)
-            values = await self._timed(call)
+            values = await self._call_update(bank, kind, [*deltas, *registers], change, held)
+        except Declined as error:
+            assert error.args == attempt[:1], "it is the exception of an earlier attempt"
+            _note_exception(bank, who, invoked, attempt)
+            outcome = "shared and raised" if is_shared else "raised"
         except LockLost:
             _note_lost_lock(bank, who, invoked, attempt, fence[bank.lock])
             outcome = "lock lost"
-        except (ConditionsFailed, NotDone):
+        except (VersionMismatch, NotDone):
             if attempt:
                 history.not_done(attempt[0])
             outcome = "not done"
@@ -180,11 +212,26 @@ class Teller:
         else:
             assert values | fence == attempt[1] | attempt[2], (values, attempt)
             history.answered(*attempt)
-            if is_shared:
-                self._count("update_many", lock, "shared")
+            self._count(kind, lock, "shared" if is_shared else "stored")
             outcome = "done"
         self._planned.pop(change, None)
-        self._count("update_many", lock, outcome)
+        self._count(kind, lock, outcome)
+
+    async def _call_update(
+        self, bank: Bank, kind: str, keys: list[bytes], change: Any, held: HeldLock | None
+    ) -> Mapping[bytes, bytes | None]:
+        """Returns the values after it. *change* takes and returns dicts."""
+        if kind == "update_many":
+            return await self._timed(self._client.update_many(keys, change, held=held))
+        (key,) = keys
+        call = self._client.update(key, lambda record: change({key: record})[key], held=held)
+        record = await self._timed(call)
+        if record and self._client._runner.leaders.maps.current.engine:
+            # If a gateway has reserved too few versions, an overwritten result has the one read.
+            known = bank.history.versions.items()
+            if record.version in [version for (each, _), version in known if each == key]:
+                return {key: record.value}
+        return {key: _value(bank, key, record)}
 
     async def _overlapping_updates(self, bank: Bank) -> None:
         """Calls of one client with different keys, which queue and share commits."""
@@ -209,8 +256,11 @@ class Teller:
         await together(*(self._write_held(bank, key, lock) for key in keys), rival)
 
     async def _write_held(self, bank: Bank, key: bytes, lock: Record) -> None:
-        kind = self._random.choice(("put", "put", "delete", "batch", "transaction", "update_many"))
-        if kind == "update_many":
+        kinds = "put", "put", "delete", "batch", "transaction", "update_many", "update"
+        kind = self._random.choice(kinds)
+        if kind == "update":
+            await self._update_one(bank, key, lock)
+        elif kind == "update_many":
             await self._update_many(bank, lock)
         elif key in bank.accounts:
             await self._send(bank, "increment", [Increment(key, self._stamp())], lock=lock)
@@ -504,6 +554,15 @@ def _value(bank: Bank, key: bytes, record: Record | None) -> bytes | None:
         return None
     bank.history.has_version(key, record.value, record.version)
     return record.value
+
+
+def _note_exception(bank, who, invoked, attempt):
+    ticket, found, _ = attempt
+    if len(found) == 1:  # one read, before the function ran, may be all that was sent
+        bank.history.not_done(ticket)
+        bank.history.read(who, invoked, *found.popitem())
+    else:
+        bank.history.answered(*attempt)
 
 
 def _note_lost_lock(bank, who, invoked, attempt, value):

@@ -1,8 +1,8 @@
-"""Histories in which concurrent calls of ``update_many`` share their commits."""
+"""Histories in which concurrent calls of ``update`` and ``update_many`` share their commits."""
 
 from functools import partial
 
-from kvtwist.client.updating import updates
+from kvtwist.client.updating import batches, updates
 from kvtwist.testing.garbage import uncollected
 from tests.serializability.runs import HistoryCase
 from tests.serializability.teller import Teller, together
@@ -28,6 +28,23 @@ class HotKeyRun(Run):
         return self.new_teller(f"via {numbers}", client, self.banks, self._random)
 
 
+def exception_before_commit(patch):
+    """A function's exception reaches its caller although the value that it saw may never exist."""
+
+    def made(before):
+        async def call_functions(batch, records):
+            steps, versions = await before(batch, records)
+            early = [each for each in steps if each.raised]
+            batch.calls = [each for each in batch.calls if each not in [e.call for e in early]]
+            for each in early:
+                each.call.end(each.raised)
+            return [each for each in steps if not each.raised], versions
+
+        return call_functions
+
+    patch.replace(batches._Batch, "call_functions", made)
+
+
 class SharedCommitTests(HistoryCase):
     def banks_of(self, seed):
         with uncollected():
@@ -39,9 +56,23 @@ class SharedCommitTests(HistoryCase):
     def test_seeds(self):
         self.assert_serializable(2, {"update_many: done": 100, "update_many: shared": 20})
 
+    def only(self, action):
+        self.patch(HotKeyRun, "new_teller", staticmethod(partial(Teller, actions=[action])))
+
+    def test_update(self):
+        self.only("updates")
+        least = {"update: done": 100, "update: shared": 20, "update: shared and raised": 10}
+        self.assert_serializable(2, least)
+
+    def test_an_early_exception_of_update_is_found(self):
+        self.only("updates")
+        self.assert_found(exception_before_commit)
+
+    def test_an_early_exception_of_update_many_is_found(self):
+        self.assert_found(exception_before_commit)
+
     def test_overlapping_keys(self):
-        teller = partial(Teller, actions=["overlapping_updates"])
-        self.patch(HotKeyRun, "new_teller", staticmethod(teller))
+        self.only("overlapping_updates")
         self.assert_serializable(2, {"update_many: done": 100, "update_many: shared": 20})
 
     def test_a_lost_update_is_found(self):

@@ -21,7 +21,7 @@ THEMES = (
     ("hold",),
     ("hold", "write_skew"),
     ("shuttle", "audit"),
-    ("update_many", "overlapping_updates", "transfer"),
+    ("update_many", "overlapping_updates", "updates", "transfer"),
     ("snapshot", "shuttle", "file"),
     ("snapshot", "outlive", "hold"),
 )

@@ -18,6 +18,8 @@ MINIMUM_PER_RUN = {
     "request: held: done": 1.5,
     "request: held: lock lost": 1.0,
     "request: update_many: done": 0.7,
+    "request: update: done": 0.7,
+    "request: update: raised": 0.1,
     "request: snapshot: done": 2.0,
     "log: Commit committed": 6.0,
     "log: JointCommit": 3.0,
