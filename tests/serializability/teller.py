@@ -226,7 +226,8 @@ class Teller:
         (key,) = keys
         call = self._client.update(key, lambda record: change({key: record})[key], held=held)
         record = await self._timed(call)
-        if record and self._client._runner.leaders.maps.current.engine:
+        topology = self._client._runner.leaders.maps.current
+        if record and topology and topology.engine:
             # If a gateway has reserved too few versions, an overwritten result has the one read.
             known = bank.history.versions.items()
             if record.version in [version for (each, _), version in known if each == key]:
