@@ -169,7 +169,7 @@ class LoopClient:
                 random=Random().random,  # a fork in C does not reseed the global generator
             )
             core._links.log = self._log
-            if self._made is not None and redirect is None:
+            if self._made is not None and redirect is None and self._made._links.named == peers:
                 core._links.former_id = self._made._links.cluster_id or self._made._links.former_id
             self._loop, self._made = loop, core
         elif loop is not self._loop:

@@ -315,7 +315,7 @@ class FixtureTests(SynchronousTestCase):
     def test_the_marker_applies_only_to_its_test(self) -> None:
         """The order of the tests does not matter, and neither does ``kvtwist_autouse``."""
         real = self.export_a_cluster()
-        self.exported["REAL"] = real.peers
+        self.exported["REAL"] = f"{real.peers},{self.exported['DOWN']}"  # as if a node were down
         for is_autouse in (False, True):
             options = *PLUGIN, "--strict-markers", "-o", f"kvtwist_autouse={is_autouse}"
             output = self.run_pytest(MARKED_TESTS, *options, conftest="")
