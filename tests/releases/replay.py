@@ -37,27 +37,6 @@ PARTS = {
     "tests.web": 0.5,
 }
 """The most seconds that a test of each part may have in the release's ``slow.txt``."""
-REGROUPED = (
-    "client/updating",
-    "client/watching",
-    "node/replication/driving",
-    "node/replication/log",
-    "node/replication/messaging",
-    "node/replication/serving",
-)
-"""The release had the modules of these folders one level higher, and its tests look inside them."""
-EDITS = {
-    "client/test_update_rounds.py": {
-        "import update_rounds": "import batches\nfrom kvtwist.concurrency import group_commit",
-        'update_rounds, "ROUND_': 'batches, "BATCH_',
-        'update_rounds, "PATIENCE': 'group_commit, "PATIENCE',
-        "_updates._lines": "_updates._batches",
-    },
-    "client/test_transactions.py": {"_updates._lines": "_updates._batches"},
-    "engines/test_merging.py": {"from kvtwist.node.external.lines import": "#"},
-    "redis/test_lanes.py": {"from kvtwist.redis.lanes import": "#"},
-}
-"""Replacements for private names in the release's tests, so that those of behaviour still run."""
 EXPECTED = Path(__file__).with_name("replay_failures.toml")
 WORKER = Path(__file__).with_name("replay_worker.py")
 
@@ -71,20 +50,6 @@ def expected_failures(text: str) -> dict[str, str]:
     return {pattern: each["reason"] for each in entries for pattern in each["tests"]}
 
 
-def alias_moved_modules(package: Path) -> None:
-    for folder in REGROUPED:
-        for file in (package / folder).glob("[a-z]*.py"):
-            name = f"kvtwist.{folder.replace('/', '.')}.{file.stem}"
-            text = f"import sys, {name} as moved\nsys.modules[__name__] = moved\n"
-            (file.parent.parent / file.name).write_text(text)
-
-
-def edit_private_names(tests: Path) -> None:
-    for name, replacements in EDITS.items():
-        for old, new in replacements.items():
-            (tests / name).write_text((tests / name).read_text().replace(old, new))
-
-
 def replay(commit: str, parts: Mapping[str, float]) -> dict[str, str]:
     """The traceback of each test that has run; empty if it has passed."""
     with tempfile.TemporaryDirectory(prefix="kvtwist-replay-") as name:
@@ -93,8 +58,6 @@ def replay(commit: str, parts: Mapping[str, float]) -> dict[str, str]:
         for package in ("kvtwist", "twisted"):
             shutil.rmtree(directory / package)
             shutil.copytree(REPOSITORY / package, directory / package)
-        alias_moved_modules(directory / "kvtwist")
-        edit_private_names(directory / "tests")
         entries = tomllib.loads(EXPECTED.read_text()).get("failure", ())
         hanging = [test for each in entries if each.get("hangs") for test in each["tests"]]
         results = directory / "results.json"
