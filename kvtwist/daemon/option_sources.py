@@ -19,7 +19,8 @@ from kvtwist.errors import ConfigurationError
 
 FILE_BYTES_MAX: Final = 1 << 20
 
-_LISTS: Final = ("peers", "join")
+_ADDRESS_LISTS: Final = ("peers", "join")
+_LISTS: Final = (*_ADDRESS_LISTS, "dismiss")
 _TRUTH: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
@@ -179,7 +180,7 @@ def _given(table: OptionTable, option: str, text: str, source: str) -> Given:
     try:
         if "\0" in text:
             raise ValueError("it has a NUL character")
-        if option in _LISTS and not text.strip():
+        if option in _ADDRESS_LISTS and not text.strip():
             raise ValueError("the list is empty: give HOST:PORT of each node, or leave it out")
         if not table.is_flag(option):
             return Given(table.read_value(option, text), source)

@@ -180,7 +180,9 @@ class NodeConfig:
             object.__setattr__(self, "cert", Path(self.cert))
         ids: Iterable[str] = self.dismiss
         texts = ids.split(",") if isinstance(ids, str) else ids
-        object.__setattr__(self, "dismiss", tuple(each.strip() for each in texts if each.strip()))
+        object.__setattr__(
+            self, "dismiss", tuple(each.strip().lower() for each in texts if each.strip())
+        )
         for name in ("founders", "join"):
             addresses: Iterable[object] = getattr(self, name)
             if addresses:

@@ -79,6 +79,8 @@ class SourcesTests(TapTestCase):
         for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
             self.assertEqual(self.parse(file=text.encode(encoding)).config, expected, encoding)
         self.assertEqual(self.parse(KVNODE_CONFIG=str(self.file)).config, expected)
+        listed = self.parse(file='dismiss = ["0123abcd", "4567abcd"]').config
+        self.assertEqual(listed.dismiss, ("0123abcd", "4567abcd"))
 
     def test_empty_file_creates_no_cluster(self):
         data = Path(self.mktemp())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 
 from kvtwist.core.cluster.cluster_ids import Vote, disagreement
@@ -59,20 +60,27 @@ def refusers(answers: Iterable[Mapping[str, Any]]) -> dict[tuple[str, str], set[
 
 def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
     """The members that do not vote, because they cannot refute an accusation of a rollback."""
-    for each in sorted(answers, key=lambda answer: answer["name"]):
-        accusers = [clone for clone in each.get("clones") or () if clone.get("accusation")]
-        if accusers:
-            name, ids = each["name"], sorted({clone["accusation"] for clone in accusers})
-            who = names(f"{clone['name']} at {clone['address']}" for clone in accusers)
-            yield Summary(
-                "bad",
-                f"{name} does not vote: a later state of its data directory is known to {who} "
-                f"(accusation {','.join(ids)}).",
-                f"If that is the real member, {name} runs from an old copy, and acknowledged "
-                "writes may be lost: start the other members, and delete no directory. If you are "
-                f"sure that it is a copy, stop it, and restart {name} with "
-                f"--dismiss={','.join(ids)}. See docs/operations/runbooks.md#a-node-does-not-vote",
-            )
+    accusers = {
+        each["name"]: found
+        for each in answers
+        if (found := [clone for clone in each.get("clones") or () if clone.get("accusation")])
+    }
+
+    def ids(clones: Iterable[Mapping[str, Any]]) -> str:
+        return ",".join(sorted({clone["accusation"] for clone in clones}))
+
+    for name, clones in sorted(accusers.items()):
+        who = names(f"{clone['name']} at {clone['address']}" for clone in clones)
+        yield Summary(
+            "bad",
+            f"{name} does not vote: a later state of its data directory is known to {who} "
+            f"(accusation {ids(clones)}).",
+            f"If that is the real member, {name} runs from an old copy, and acknowledged writes "
+            "may be lost: start the other members, and delete no directory. If you are sure that "
+            f"it is a copy, stop it, and restart {names(accusers)} with "
+            f"--dismiss={ids(chain(*accusers.values()))}. See "
+            "docs/operations/runbooks.md#a-node-does-not-vote",
+        )
 
 
 def refused_clones(answers: Collection[Mapping[str, Any]]) -> Iterator[Summary]:

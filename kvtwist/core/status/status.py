@@ -368,7 +368,8 @@ class ClusterStatus:
         about_rollbacks += [each.text for each in self.conflicts() if each != alarm]
         if has_diverged:  # all other advice would destroy data, or be in vain
             return [*filter(None, about_security), *about_rollbacks]
-        _, faults = self._links()
+        abstains = any(abstentions(self.by_name().values()))  # such a node closes its links itself
+        faults = [] if abstains else self._links()[1]
         groups = [*verdicts, *filter(None, [self.verdict_of_meta()])]
         return [
             *filter(None, about_security),

@@ -81,6 +81,9 @@ class CloneCheck:
         self._unsaved: set[str] = set()
         self._refusals: dict[str, _Refusal] = {}  # the latest, by the member's name
         self._agreeing: set[str] = set()  # identities
+        for accuser in stored:
+            if accuser.accusation_id(cluster.me.identity) not in dismissed:
+                self._warn(accuser)
 
     def refusal(self, peer: Peer) -> HelloRefused | None:
         """Judge a member's handshake. Returns ``None`` if its lineages count."""
@@ -150,12 +153,7 @@ class CloneCheck:
 
     def trouble(self) -> str:
         """Why this node abstains; empty if it does not."""
-        if (peer := next(iter(self.undecided.values()), None)) is None:
-            return ""
-        return (
-            f"{self._cluster.me.name} does not vote, because {_shown(peer)} has "
-            "seen a later state of its data directory"
-        )
+        return next(map(self._why, self.undecided.values()), "")
 
     def _ruling(self, history: History, accuser: Peer, is_credible: bool = False) -> Ruling:
         if accuser.accusation_id(history.me) in self._dismissed:
@@ -167,10 +165,22 @@ class CloneCheck:
         if accuser.identity not in self.undecided:
             self.undecided[accuser.identity] = accuser
             self._unsaved.add(accuser.identity)
-            _log.warn(
-                "{why}. One of the two runs from a copy: see kvcli status", why=self.trouble()
-            )
+            self._warn(accuser)
             self._on_accused(accuser)
+
+    def _warn(self, accuser: Peer) -> None:
+        _log.warn(
+            "{why} (accusation {id}{unnamed}). One of the two runs from a copy: see kvcli status",
+            why=self._why(accuser),
+            id=accuser.accusation_id(self._cluster.me.identity),
+            unnamed=", which --dismiss does not name" if self._dismissed else "",
+        )
+
+    def _why(self, accuser: Peer) -> str:
+        return (
+            f"{self._cluster.me.name} does not vote, because {_shown(accuser)} has seen a later "
+            "state of its data directory"
+        )
 
     def _is_credible(self, history: History, accuser: Peer) -> bool:
         accusers = (accuser, *self.undecided.values())

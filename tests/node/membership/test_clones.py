@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from twisted.internet.defer import Deferred
+from twisted.logger import LogLevel
 
 from kvtwist.api.operations import Put
 from kvtwist.cli.files.backup_source import require_one_cluster
@@ -16,6 +17,7 @@ from kvtwist.storage.offline.check import check_view
 from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase, DurableCluster, SteadyDisk
+from tests.node.monitoring.test_story_log import logged
 from tests.web.test_node import HTTP_PORT, get
 
 ALL = (1, 2, 3)
@@ -143,10 +145,12 @@ class CloneTests(CloneCase):
         self.assertIn("node-1 does not vote", said["summary"]["text"])
         self.assertIn(f"node-3 at {at(13)}", self.cluster.nodes[2].trouble())
         ids = [re.search(r"accusation (\w+)", each)[1] for each in said["conflicts"]]
-        self.assertIn(f"restart node-1 with --dismiss={ids[0]}", said["summary"]["more"])
+        advice = f"restart node-1 and node-2 with --dismiss={','.join(sorted(ids))}."
+        self.assertIn(advice, said["summary"]["more"])
+        self.assertNotIn("check the network", str(said["notes"]))
         for number in (1, 2):
             self.cluster.crash(number)
-            self.cluster.start_node(number, dismiss=",".join(ids))
+            self.cluster.start_node(number, dismiss=",".join(ids).upper())
         self.assert_refused(at(13))
         self.restart_all()
         self.assertEqual(self.said()["summary"]["level"], "good")
@@ -352,7 +356,9 @@ class MovedWitnessTests(CloneCase):
         self.assertIn("\nkvtwist_diverged_members 1\n", get(self.cluster, 1, "/metrics")[1])
         self.cluster.crash(1)
         self.assertEqual(check_view(self.cluster.disks[1].synced).problems, [])
-        self.cluster.start_node(1, dismiss="0123abcd")
+        with logged(LogLevel.warn) as lines:
+            self.cluster.start_node(1, dismiss="0123abcd")
+        self.assertIn("which --dismiss does not name", str(lines))
         self.restart(3)
         self.assert_nothing_is_served()
         self.assertIn("node-1 does not vote", self.said()["summary"]["text"])
