@@ -90,7 +90,7 @@ class HelloRefused(KvtwistError):
         ``"elsewhere"``: the same member is alive at another address. ``"clone"``: one of the two
         belongs to a copy of the cluster. ``"accused"``: this node may be an old copy.
     :ivar epoch: of the map that names another identity; 0 after other reasons.
-    :ivar lineages: the evidence for ``"clone"``, in base64; empty after other reasons.
+    :ivar lineages: for a node of the same cluster, the evidence of a rollback, in base64.
     """
 
     code = "HELLO_REFUSED"

@@ -221,7 +221,7 @@ class Run:
                 self.cluster.run(0.3)
         self.start(3, MEETING_SECONDS)
         found = self.read()
-        if found != {b"new"}:
+        if not found or (b"old" in found and past.witnesses & self.running):
             assert self._status()["summary"]["level"] == "bad", "status reports no problem"
         self._restart_without_witnesses()
         assert any(self._value_on(each) == b"new" for each in ALL), "no disk has the write"

@@ -52,6 +52,12 @@ class CopiesTests(SynchronousTestCase):
         past = Past((CLONED, INTACT, ROLLED_BACK), stopped=(), away=1, rehearsal=(1, 2))
         self.assertEqual(self.end_of(Case(past, moved=(3,))), "waits")
 
+    def test_a_clone_of_a_member_that_was_away(self):
+        """It has forgotten nothing, but has run with a copy of another member."""
+        for third, rehearsal in ((ROLLED_BACK, (1, 2)), (CLONED, (2, 3))):
+            past = Past((INTACT, CLONED, third), stopped=(), away=2, rehearsal=rehearsal)
+            self.assertEqual(self.end_of(Case(past, moved=(), between=WITNESS_STOPS)), "waits")
+
     def test_a_sample(self):
         for seed in seeds(8):
             self.end_of(Random(seed).choice(cases()))

@@ -1,20 +1,22 @@
-"""Judges an accusation: a peer has seen a sync of this node's directory that the directory lacks.
+"""Judges an accusation: a peer's evidence that this node is an old copy, or has relied on one.
 
-There are two explanations. This node was rolled back, and the peer is its witness. Or the peer is a
-*clone*: it runs from a copy of a member's directory, and has run with a copy of this one. Lineages
-(`kvtwist.core.cluster.lineage`) show that two histories have forked, but not which one is the copy.
-So a ruling depends on what each history has to lose.
+The peer has seen a sync that this directory lacks, or it knows another version of some member's
+directory. It may be the witness of a rollback. Or it is a *clone*: it runs from a copy of a
+member's directory, and has run with copies of others. Lineages (`kvtwist.core.cluster.lineage`)
+show that two histories have forked, but not which one is the copy. So a ruling depends on what each
+history has to lose.
 
-An accusation is *disputed* if the accuser lacks syncs of its own directory, too, or if it
-contradicts those of a majority of the members. The rollback of one directory causes neither. A
-history has *worked* if it has applied a client's write since the fork, or if the other one began
-with a copy of its running processes.
+An accusation is *undisputed* if the rollback of this one directory explains it. So the accuser must
+not lack syncs of its own directory, or contradict those of a majority of the members. A history has
+*worked* if it has applied a client's write since the fork, or if the other one began with a copy of
+its running processes.
 
 ============  ===========================================================================
 `REFUTED`     It is disputed, and this node's history has worked. To stop that history
               would save no write.
-`BELIEVED`    It is not disputed, this history has not worked, and the accuser is credible.
-              Any accuser is credible against a copy of a running process. This is final.
+`BELIEVED`    It is undisputed, and the accuser has seen more of a run of this directory.
+              Or the accuser is credible, this history has not worked, and this process
+              has started since the fork. This is final.
 `UNDECIDED`   In all other cases. The node must not vote, and later evidence may decide.
 ============  ===========================================================================
 """
@@ -29,11 +31,14 @@ from typing import NamedTuple
 
 from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.lineage import (
+    RUNS_MAX,
     Lineage,
     contradicts,
     has_worked_since_fork,
     is_behind,
     is_cut_short,
+    is_known,
+    last_sync,
     served_id,
 )
 
@@ -50,26 +55,23 @@ class Peer(NamedTuple):
     """A node that claims to be a member.
 
     :ivar told: the lineages that it knows, by identity.
+    :ivar accusation: the id of its undecided accusation, if it has one.
     """
 
     name: str
     identity: str
     address: str
     told: Mapping[str, Lineage]
-
-    def accusation_id(self, accused: str) -> str:
-        """The name of its accusation, for operators. It identifies the last process that this peer
-        has seen with the identity *accused*, so it does not fit a later rollback."""
-        return f"{self.told[accused][-1].nonce:016x}"[:8]
+    accusation: str = ""
 
     def encode(self) -> str:
         table = b64encode(lineage.encode(self.told)).decode()
-        return json.dumps([self.name, self.identity, self.address, table])
+        return json.dumps([self.name, self.identity, self.address, table, self.accusation])
 
     @classmethod
     def decode(cls, text: str) -> Peer:
-        name, identity, address, table = json.loads(text)
-        return cls(name, identity, address, lineage.decode(b64decode(table)))
+        name, identity, address, table, accusation = json.loads(text)
+        return cls(name, identity, address, lineage.decode(b64decode(table)), accusation)
 
 
 class History(NamedTuple):
@@ -78,37 +80,57 @@ class History(NamedTuple):
     :ivar me: the identity of that node.
     :ivar members: the identities of all members.
     :ivar known: the lineages, by identity.
+    :ivar running: the directories whose last known run has not ended.
     """
 
     me: str
     members: Collection[str]
     known: Mapping[str, Lineage]
+    running: Collection[str]
 
-    def is_accused_by(self, peer: Peer) -> bool:
+    def is_behind(self, peer: Peer) -> bool:
+        """Whether *peer* has seen a sync that this node's own directory lacks."""
         return is_behind(self.known[self.me], peer.told.get(self.me, ()))
+
+    def accusation_id(self, peer: Peer) -> str:
+        """The name of the accusation of *peer*, for operators; empty if it makes none. It
+        identifies a process of the other history, so it does not fit a later rollback."""
+        accused = [self.me] if self.is_behind(peer) else sorted(self.forked(peer))
+        return f"{peer.told[accused[0]][-1].nonce:016x}"[:8] if accused else ""
 
     def forked(self, peer: Peer) -> set[str]:
         """The members of which *peer* knows another version."""
-        known, told = self.known, peer.told
-        return {
-            each for each in self.members if contradicts(known.get(each, ()), told.get(each, ()))
-        }
+        pairs = ((each, peer.told.get(each, ())) for each in self.members)
+        return {each for each, told in pairs if contradicts(self._compared(each, peer), told)}
+
+    def _compared(self, identity: str, peer: Peer) -> Lineage:
+        """A lineage has only the latest runs, so all that *peer* knows may come after ours. Our
+        last run is then no predecessor of those if it still goes on."""
+        own, told = self.known.get(identity, ()), peer.told.get(identity, ())
+        goes_on = identity in self.running and identity != peer.identity
+        if goes_on and len(told) == RUNS_MAX and told[0].first > last_sync(own):
+            return (*own[:-1], own[-1]._replace(last=told[0].first))
+        return own
 
     def is_majority(self, identities: Collection[str]) -> bool:
         return 2 * sum(each in identities for each in self.members) > len(self.members)
 
     def disputes(self, accuser: Peer) -> bool:
         own, seen = accuser.told.get(accuser.identity, ()), self.known.get(accuser.identity, ())
-        return is_behind(own, seen) or self.is_majority(self.forked(accuser))
+        has_other_cause = is_behind(own, seen) or not self.is_behind(accuser)
+        return has_other_cause or self.is_majority(self.forked(accuser))
 
     def judge(self, accuser: Peer, is_credible: bool) -> Ruling:
         known, told = self.known, accuser.told
-        is_copy = is_cut_short(known[self.me], told[self.me])
+        is_copy = is_cut_short(known[self.me], told.get(self.me, ()))
         has_worked = not is_copy and any(
-            has_worked_since_fork(known[each], known.get(served_id(each), ()), told[each])
+            has_worked_since_fork(
+                self._compared(each, accuser), known.get(served_id(each), ()), told[each]
+            )
             for each in self.forked(accuser)
         )
         if self.disputes(accuser):
             return Ruling.REFUTED if has_worked else Ruling.UNDECIDED
-        is_believed = is_copy or (is_credible and not has_worked)
+        predates_fork = self.me in self.running and is_known(known[self.me][-1], told[self.me])
+        is_believed = is_copy or (is_credible and not has_worked and not predates_fork)
         return Ruling.BELIEVED if is_believed else Ruling.UNDECIDED

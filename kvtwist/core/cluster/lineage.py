@@ -77,13 +77,18 @@ def is_cut_short(own: Lineage, seen: Lineage) -> bool:
     )
 
 
+def is_known(run: Run, lineage: Lineage) -> bool:
+    """Whether *lineage* has a run of the same process, however long."""
+    return any((run.nonce, run.first) == (each.nonce, each.first) for each in lineage)
+
+
 def has_worked_since_fork(own: Lineage, served: Lineage, other: Lineage) -> bool:
     """Whether a directory has served since *other* began to contradict it, or whether *other* comes
     from a copy that was made while this directory's process ran on."""
     fork = next((run for run in own if contradicts((run,), other)), None)
     if fork is None:
         return False
-    return fork[:2] in [run[:2] for run in other] or last_sync(served) >= fork.first
+    return is_known(fork, other) or last_sync(served) >= fork.first
 
 
 def merged(one: Lineage, other: Lineage) -> Lineage:

@@ -73,10 +73,11 @@ def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
         who = names(f"{clone['name']} at {clone['address']}" for clone in clones)
         yield Summary(
             "bad",
-            f"{name} does not vote: a later state of its data directory is known to {who} "
-            f"(accusation {ids(clones)}).",
-            f"If that is the real member, {name} runs from an old copy, and acknowledged writes "
-            "may be lost: start the other members, and delete no directory. If you are sure that "
+            f"{name} does not vote: {who} may have writes that it lacks (accusation "
+            f"{ids(clones)}).",
+            f"If that is a real member, {name} runs from an old copy or has relied on one, and "
+            "acknowledged writes may be lost: start the other members, and delete no directory. "
+            "If you are sure that "
             f"it is a copy, stop it, and restart {names(accusers)} with "
             f"--dismiss={ids(chain(*accusers.values()))}. See "
             "docs/operations/runbooks.md#a-node-does-not-vote",

@@ -1,6 +1,6 @@
 """Decides which peers' lineages count as evidence of a rollback, and whether this node may vote.
 
-`kvtwist.core.cluster.accusations` judges each peer that accuses this node of a rollback:
+`kvtwist.core.cluster.accusations` judges each peer that accuses this node:
 
 * If the accusation is refuted, the peer is refused as a clone. To Raft that is a network partition.
   Nothing is stored, so the member is welcome as soon as it returns.
@@ -11,11 +11,13 @@
   keeps its data. The accusation is stored, so it outlasts the accuser and a restart. It ends when
   lineages from other members decide it, or when the operator names it in ``--dismiss``.
 
-A member that joined after the copies were made is accused by no clone. It refuses a peer that has
-moved, if that contradicts both its own lineage and another one.
+An accusation that is only about other members' directories is never believed, and leaves the peer
+to the witness's rule on diverged members. But a peer that has moved, and contradicts both its own
+lineage and another one, is refused. That protects a member that joined after the copies were made.
 
-A refused peer may be the old copy, and this node the witness that does not know its address. So a
-refusal carries the lineages that the peer needs for its own ruling.
+Two nodes of one cluster id always exchange evidence, even if they do not accept each other: an old
+copy's map may lack its witness, and the witness may not know the copy's address. So every refusal
+carries lineages. Such evidence can make a node abstain, but is never believed for good.
 
 Members of release 0.5.0 or older never abstain.
 """
@@ -31,6 +33,7 @@ from twisted.logger import Logger
 from kvtwist.core.cluster import lineage
 from kvtwist.core.cluster.accusations import History, Peer, Ruling
 from kvtwist.core.cluster.lineage import Lineage
+from kvtwist.core.controller.members import MEMBERS_MAX
 from kvtwist.errors import HelloRefused
 from kvtwist.node.membership.cluster import Cluster
 from kvtwist.storage.directory import put_accusation
@@ -55,6 +58,7 @@ class CloneCheck:
     """The peers that may be clones, and their undecided accusations.
 
     :param known: returns the lineages that this node has, with its own.
+    :param running: returns the directories whose last known run has not ended.
     :param stored: the accusers in the data directory.
     :param dismissed: ``--dismiss``.
     :param on_accused: called with the accuser when an accusation is undecided. Sync the directory.
@@ -67,6 +71,7 @@ class CloneCheck:
         self,
         cluster: Cluster,
         known: Callable[[], Mapping[str, Lineage]],
+        running: Callable[[], Collection[str]],
         stored: Collection[Peer],
         dismissed: Collection[str],
         on_accused: Callable[[Peer], None],
@@ -74,6 +79,7 @@ class CloneCheck:
     ) -> None:
         self._cluster = cluster
         self._known = known
+        self._running = running
         self._dismissed = dismissed
         self._on_accused = on_accused
         self._seconds = seconds
@@ -82,19 +88,20 @@ class CloneCheck:
         self._refusals: dict[str, _Refusal] = {}  # the latest, by the member's name
         self._agreeing: set[str] = set()  # identities
         for accuser in stored:
-            if accuser.accusation_id(cluster.me.identity) not in dismissed:
+            if accuser.accusation not in dismissed:
                 self._warn(accuser)
 
     def refusal(self, peer: Peer) -> HelloRefused | None:
         """Judge a member's handshake. Returns ``None`` if its lineages count."""
         history = self._history()
-        if history.is_accused_by(peer):
+        if history.is_behind(peer):
             ruling = self._ruling(history, peer, self._is_credible(history, peer))
             if ruling == Ruling.UNDECIDED:
                 self._abstain(peer)
             is_refused = ruling != Ruling.BELIEVED
         else:
             self._agreeing.add(peer.identity)
+            self.hear(peer)
             is_refused = self._has_moved(peer) and history.forked(peer) > {peer.identity}
         if not is_refused:
             if peer.name in self._refusals and self._refusals[peer.name].address == peer.address:
@@ -105,24 +112,33 @@ class CloneCheck:
             f"{_shown(peer)} has another history than {self._cluster.me.name}, so "
             "one of them runs from a copy of a data directory: see kvcli status",
             reason="clone",
-            lineages=_evidence(history, peer),
         )
 
+    def hear(self, peer: Peer) -> None:
+        """Abstain if *peer* makes an accusation that is not refuted."""
+        history = self._history()
+        if history.accusation_id(peer) and self._ruling(history, peer) != Ruling.REFUTED:
+            self._abstain(peer)
+
+    def evidence_for(self, peer: Peer) -> str:
+        """The lineages for a refusal of *peer*. They begin with that of this node."""
+        history = self._history()
+        identities = [*dict.fromkeys((history.me, peer.identity, *sorted(history.forked(peer))))]
+        table = {each: history.known.get(each, ()) for each in identities[:REFUSAL_LINEAGES_MAX]}
+        return b64encode(lineage.encode(table)).decode() if table[history.me] else ""
+
     def link_changed(self, link: Link) -> None:
-        """A member that refuses this node may accuse it. That is never believed for good, because
-        a refusal has only a part of the evidence."""
+        """`hear` a node that has refused this one."""
         if link.refused is None or self._cluster.topology is None:
             return
         try:
             told = lineage.decode(b64decode(link.refused.lineages))
         except ValueError:
             return
-        sender = next(iter(told), "")
-        for member in self._cluster.topology.members:
-            if member.identity == sender != self._cluster.me.identity:
-                history, peer = self._history(), Peer(member.name, sender, str(link.address), told)
-                if history.is_accused_by(peer) and self._ruling(history, peer) != Ruling.REFUTED:
-                    self._abstain(peer)
+        if sender := next(iter(told), ""):
+            members = self._cluster.topology.members
+            name = next((each.name for each in members if each.identity == sender), "a node")
+            self.hear(Peer(name, sender, str(link.address), told))
 
     def collect(self, batch: Batch) -> None:
         """End the accusations that are refuted by now, and put all changes into *batch*."""
@@ -141,13 +157,13 @@ class CloneCheck:
     def refused(self) -> list[dict[str, str | None]]:
         """The undecided accusers, and the peers that were refused just now, for
         `kvtwist.wire.commands.Status`."""
-        since, me = self._seconds() - REPORT_SECONDS, self._cluster.me.identity
+        since = self._seconds() - REPORT_SECONDS
         recent = ((name, at) for name, (at, seconds) in self._refusals.items() if seconds > since)
         found: dict[tuple[str, str], str | None] = dict.fromkeys(recent)
         for each in self.undecided.values():
-            found[each.name, each.address] = each.accusation_id(me)
+            found[each.name, each.address] = each.accusation
         return [
-            {"name": name, "address": shown(address), "accusation": found[name, address]}
+            {"name": shown(name), "address": shown(address), "accusation": found[name, address]}
             for name, address in sorted(found)
         ]
 
@@ -156,13 +172,14 @@ class CloneCheck:
         return next(map(self._why, self.undecided.values()), "")
 
     def _ruling(self, history: History, accuser: Peer, is_credible: bool = False) -> Ruling:
-        if accuser.accusation_id(history.me) in self._dismissed:
+        if (accuser.accusation or history.accusation_id(accuser)) in self._dismissed:
             return Ruling.REFUTED
         return history.judge(accuser, is_credible)
 
     def _abstain(self, accuser: Peer) -> None:
         """The first accusation in a member's name stays. A later one may come from its clone."""
-        if accuser.identity not in self.undecided:
+        if accuser.identity not in self.undecided and len(self.undecided) < MEMBERS_MAX:
+            accuser = accuser._replace(accusation=self._history().accusation_id(accuser))
             self.undecided[accuser.identity] = accuser
             self._unsaved.add(accuser.identity)
             self._warn(accuser)
@@ -172,15 +189,13 @@ class CloneCheck:
         _log.warn(
             "{why} (accusation {id}{unnamed}). One of the two runs from a copy: see kvcli status",
             why=self._why(accuser),
-            id=accuser.accusation_id(self._cluster.me.identity),
+            id=accuser.accusation,
             unnamed=", which --dismiss does not name" if self._dismissed else "",
         )
 
     def _why(self, accuser: Peer) -> str:
-        return (
-            f"{self._cluster.me.name} does not vote, because {_shown(accuser)} has seen a later "
-            "state of its data directory"
-        )
+        me = self._cluster.me.name
+        return f"{me} does not vote, because {_shown(accuser)} may have writes that it lacks"
 
     def _is_credible(self, history: History, accuser: Peer) -> bool:
         accusers = (accuser, *self.undecided.values())
@@ -192,15 +207,8 @@ class CloneCheck:
 
     def _history(self) -> History:
         members = {each.identity for each in self._cluster.founded().members}
-        return History(self._cluster.me.identity, members, self._known())
+        return History(self._cluster.me.identity, members, self._known(), self._running())
 
 
 def _shown(peer: Peer) -> str:
-    return f"{peer.name} at {shown(peer.address)}"
-
-
-def _evidence(history: History, peer: Peer) -> str:
-    """The table for a refusal. It begins with the lineage of the node that refuses."""
-    identities = [*dict.fromkeys((history.me, peer.identity, *sorted(history.forked(peer))))]
-    table = {each: history.known.get(each, ()) for each in identities[:REFUSAL_LINEAGES_MAX]}
-    return b64encode(lineage.encode(table)).decode() if table[history.me] else ""
+    return f"{shown(peer.name)} at {shown(peer.address)}"

@@ -22,7 +22,9 @@ Members of release 0.1.0 send no lineages and keep none.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -83,7 +85,9 @@ class Witness:
         seconds: Callable[[], float],
     ) -> None:
         accusers = directory.accusers if directory else ()
-        self.clones = CloneCheck(cluster, self._known, accusers, dismissed, self._accused, seconds)
+        self.clones = CloneCheck(
+            cluster, self._known, self._running, accusers, dismissed, self._accused, seconds
+        )
         self._cluster = cluster
         self._handshakes = handshakes
         self._on_rolled_back = on_rolled_back
@@ -162,15 +166,37 @@ class Witness:
         self._read_unread()
         return {**self._others, self._me: self._own_lineage()}
 
+    def _running(self) -> set[str]:
+        """A member sends only the run of its present process with its Raft messages."""
+        lasts = {each: _head(each, self._others.get(each, ())[-1:]) for each in self._heads}
+        running = {each for each, head in self._heads.items() if lasts[each] == head}
+        return running | {self._me} if self.own else running
+
     def clone_refusal(self, theirs: Handshake) -> HelloRefused | None:
-        """Refuse a node of a cloned cluster. Call it before `greeted`.
+        """Refuse a node of a cloned cluster. Call it before `greeted`. A node that the map lacks is
+        not refused here, but may accuse this one.
 
         :raises MalformedRequest: when its lineages cannot be decoded.
         """
-        if not self._cluster.has_member(theirs):
-            return None
-        told = _decoded(theirs.lineages)
-        return self.clones.refusal(Peer(theirs.name, theirs.identity, theirs.address, told))
+        if self._cluster.has_member(theirs):
+            return self.clones.refusal(_peer(theirs))
+        if self._is_of_cluster(theirs):
+            self.clones.hear(_peer(theirs))
+        return None
+
+    def exchange_evidence(self, theirs: Handshake, refusal: HelloRefused) -> None:
+        """This node refuses another for any reason. Hear its accusation, and add the evidence of
+        this node to *refusal*."""
+        if self._is_of_cluster(theirs):
+            with suppress(MalformedRequest):
+                peer = _peer(theirs)
+                self.clones.hear(peer)
+                refusal.lineages = self.clones.evidence_for(peer)
+
+    def _is_of_cluster(self, theirs: Handshake) -> bool:
+        topology = self._cluster.topology
+        is_same = topology is not None and topology.cluster_id == theirs.cluster_id
+        return is_same and bool(theirs.name and re.fullmatch("[0-9a-f]{32}", theirs.identity))
 
     def _accused(self, accuser: Peer) -> None:
         """Abstain, and make the accusation durable.
@@ -178,7 +204,8 @@ class Witness:
         If the copy was made while this process ran, one more sync of this run proves that. Any
         other run must get no number, because an old copy's would make intact members diverge.
         """
-        self._sync(any(run.nonce == self._nonce for run in accuser.told[self._me]))
+        seen = accuser.told.get(self._me, ())
+        self._sync(lineage.is_known(Run(self._nonce, self._first, 0), seen))
         self._on_refusing()
 
     def greeted(self, theirs: Handshake) -> None:
@@ -196,13 +223,15 @@ class Witness:
     def check_peer(self, address: Address, theirs: Handshake) -> HelloRefused | None:
         """As `Handshakes.check_peer`. Clones and diverged members are refused, too. A node that
         abstains refuses all members, after it has compared their lineages."""
-        if self._cluster.has_member(theirs):
-            try:
-                if refusal := self.clone_refusal(theirs):
-                    return refusal
+        is_member = self._cluster.has_member(theirs)
+        try:
+            if refusal := self.clone_refusal(theirs):
+                return refusal
+            if is_member:
                 self._compare(theirs, theirs.lineages)
-            except MalformedRequest as error:
-                return HelloRefused(str(error), reason="version")
+        except MalformedRequest as error:
+            return HelloRefused(str(error), reason="version")
+        if is_member:
             if divergence := self.diverged.get(theirs.identity):
                 return HelloRefused(divergence.why, reason="diverged")
             if why := self.clones.trouble():
@@ -312,6 +341,10 @@ class Witness:
         self._unsaved_verdicts[theirs.identity] = None
         _log.error("{why}. Acknowledged writes may be lost: see kvcli status", why=why)
         self._on_refusing()
+
+
+def _peer(theirs: Handshake) -> Peer:
+    return Peer(theirs.name, theirs.identity, theirs.address, _decoded(theirs.lineages))
 
 
 def _decoded(table: bytes) -> dict[str, Lineage]:

@@ -55,12 +55,16 @@ class Greeter:
         principal, members = connection.principal, self._members
         if refusal := check_name(principal, theirs.name):
             self._events.security("refused", principal, str(refusal))
+        is_authentic = refusal is None
         refusal = refusal or self._handshakes.incompatibility(theirs)
         if refusal is None and members is not None:
             refusal = members.refusal(theirs)
         if refusal is not None:
             self._reactor.callLater(0, connection.close)
-            raise self._hello_error(mine, theirs, refusal)
+            error = self._hello_error(mine, theirs, refusal)
+            if is_authentic and members is not None:
+                members.refused(theirs, error)
+            raise error
         self._admit(connection, mine, theirs)
         if members is not None and theirs.name:
             return members.welcome(connection, theirs).answer()
@@ -121,6 +125,10 @@ class MemberGreeter:
     def refusal(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a node that may run from a copy of a member's data directory."""
         return self._witness.clone_refusal(theirs) or self._runs_elsewhere(theirs)
+
+    def refused(self, theirs: Handshake, error: HelloRefused) -> None:
+        """One of the two nodes may be an old copy, and must learn that."""
+        self._witness.exchange_evidence(theirs, error)
 
     def _runs_elsewhere(self, theirs: Handshake) -> HelloRefused | None:
         """Refuse a member that is alive at another address: one of the two has a copy of the data

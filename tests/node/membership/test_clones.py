@@ -38,7 +38,7 @@ class CloneCase(DurableCase):
         self.put("k", "original")
         self.cluster.run(1.0)
 
-    def rehearse(self, *numbers, replaced=None):
+    def rehearse(self, *numbers, replaced=None, restarts=0):
         """Run copies of these nodes in a network of their own."""
         apart, numbers = DurableCluster(3, self.partitions), numbers or ALL
         apart._start_count = 100
@@ -50,6 +50,14 @@ class CloneCase(DurableCase):
             apart.disks[replaced] = SteadyDisk()
             apart.start_node(replaced, founders=(), join=(at(13),), replace=True)
             apart.run(4.0)
+        for count in range(restarts):
+            for each in range(40 if count == 0 else 1):
+                apart.network.result_of(apart.client(13).put("k", str(each)))
+            for number in numbers:
+                apart.network.crash(ip_of(10 + number))
+                apart.disks[number].crash(1000)
+                apart.start_node(number, listen=at(10 + number), founders=())
+            apart.run(2.0)
         apart.network.result_of(apart.client(13).put("k", "rehearsal"))
         apart.run(1.0)
         for number in numbers:
@@ -183,6 +191,19 @@ class CloneTests(CloneCase):
         self.cluster.crash(3)
         self.start_clone(3)
         self.assert_refused(at(13))
+
+    def test_an_idle_cluster_and_a_clone_at_a_usual_address(self):
+        self.rehearse()
+        self.cluster.crash(3)
+        self.start_clone(3, listen=at(3))
+        self.assert_refused(at(3))
+
+    def test_clones_whose_lineages_no_longer_reach_the_fork(self):
+        self.rehearse(restarts=9)
+        self.work()
+        self.cluster.crash(3)
+        self.start_clone(3, listen=at(3))
+        self.assert_refused(at(3))
 
     def test_a_member_that_was_down_learns_from_the_others(self):
         self.cluster.crash(1)
@@ -366,6 +387,57 @@ class MovedWitnessTests(CloneCase):
     def test_a_wrong_id(self):
         error = self.assertRaises(ConfigurationError, self.cluster.start_node, 1, dismiss="node-2")
         self.assertIn("--dismiss=node-2 names no accusation", str(error))
+
+
+class UnacceptedWitnessTests(CloneCase):
+    """The old copy and its witness meet, but neither takes the other for a member in its place."""
+
+    def overwrite_and_stop(self, *numbers):
+        self.put("k", "acknowledged")
+        self.cluster.run(1.5)
+        for number in numbers:
+            self.cluster.crash(number, kept=1000)
+
+    def test_it_has_joined_since(self):
+        self.cluster.crash(3)
+        copies = self.copies_at_rest(1)
+        self.cluster.disks[4] = SteadyDisk()
+        self.cluster.start_node(4, founders=(), join=(at(1),))
+        self.cluster.run(4.0)
+        self.overwrite_and_stop(1, 2)
+        self.cluster.disks |= copies
+        self.restart(1)
+        self.cluster.crash(4)
+        self.restart(3)
+        self.assert_nothing_is_served()
+        self.assertIn(f"node-4 at {at(4)} may have writes", self.said()["summary"]["text"])
+
+    def test_it_was_replaced_since(self):
+        copies = self.copies_at_rest(1, 2)
+        self.cluster.crash(3)
+        self.cluster.disks[3] = SteadyDisk()
+        self.cluster.start_node(3, founders=(), join=(at(1),), replace=True)
+        self.cluster.run(8.0)
+        self.overwrite_and_stop(1, 2)
+        self.cluster.disks |= copies
+        self.cluster.start(1, 2)
+        self.cluster.run(3.0)
+        self.assert_nothing_is_served()
+
+    def test_the_copy_has_run_beside_its_original(self):
+        self.cluster.crash(3)
+        self.cluster.disks[11] = self.copies_at_rest(1)[1]
+        self.overwrite_and_stop()
+        self.start_clone(1)
+        self.cluster.run(1.0)
+        self.assertIn("is already used", str(self.cluster.fatal_errors["node-1"]))
+        self.assertEqual(self.get("k"), b"acknowledged")
+        for number in (11, 1, 2):
+            self.cluster.crash(number)
+        self.cluster.disks[1] = self.cluster.disks[11]
+        self.cluster.start(1, 3)
+        self.cluster.run(2.0)
+        self.assert_nothing_is_served()
 
 
 class SharedLogTests(CloneCase):

@@ -92,14 +92,13 @@ class Clone:
         seen = set()
         for machine in self._machines:
             if machine.is_up and not machine.host.is_frozen:
-                me = machine.node.cluster.me.identity
                 accuser = partitions_of(machine.node)._clones.undecided.get(self._hello.identity)
-                if accuser is None or accuser.told[me] != self._told.get(me):
+                if accuser is None or accuser.told != self._told:
                     continue
                 seen.add(machine.name)
                 if machine.name in seen_before:
                     self._note("clone: dismissed", machine.name)
-                    machine.config = replace(machine.config, dismiss=(accuser.accusation_id(me),))
+                    machine.config = replace(machine.config, dismiss=(accuser.accusation,))
                     machine.crash("killed")
                     machine.start()
         self._clock.after(OPERATOR_SECONDS, self._dismiss, seen)
