@@ -4,7 +4,14 @@ Here `TypedView`, `TypedQueue` and `TypedJob` take the form of the client as the
 ``kvtwist.blocking.TypedView[User]`` is short for ``TypedView[Blocking, User]``.
 """
 
-from kvtwist.recipes.queues.typed import StopEvent, TakeOptions, TypedJob, TypedQueue, WorkOptions
+from kvtwist.recipes.queues.typed import (
+    StopEvent,
+    TakeOptions,
+    TypedJob,
+    TypedJobInfo,
+    TypedQueue,
+    WorkOptions,
+)
 from kvtwist.recipes.typed.codecs import Functions, ValueType
 from kvtwist.recipes.typed.forms import Asyncio, Blocking, HasForm, Twisted
 from kvtwist.recipes.typed.streams import AsyncStream, OnInvalid, Stream
@@ -22,6 +29,7 @@ __all__ = [
     "TakeOptions",
     "Twisted",
     "TypedJob",
+    "TypedJobInfo",
     "TypedQueue",
     "TypedView",
     "ValueType",

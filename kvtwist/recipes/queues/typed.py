@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import cached_property, partial
-from typing import Any, Generic, Protocol, TypedDict, Unpack, overload
+from typing import Any, Generic, NamedTuple, Protocol, TypedDict, Unpack, overload
 
 from kvtwist.api.operations import Condition, Duration, Enqueue, Operation, checked_function
 from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
+from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
 from kvtwist.recipes.typed.codecs import Codec, T, ValueType
 from kvtwist.recipes.typed.forms import (
@@ -49,42 +50,80 @@ class TakeOptions(TypedDict, total=False):
     cancel: bool
 
 
+class TypedJobInfo(NamedTuple, Generic[T]):
+    """A `JobInfo` whose value is an object."""
+
+    id: str
+    state: JobState
+    value: T
+    attempts: int
+    error: str | None
+    worker: str | None
+    put_at: float | None
+    due_at: float
+    started_at: float | None
+    failed_at: float | None
+    traceback: str | None
+
+
 class HasTypedJobs:
     """Adds `typed` to a queue."""
 
     @overload
-    def typed(self: HasForm[F], value_type: ValueType[T]) -> TypedQueue[F, T, None]: ...
+    def typed(
+        self: HasForm[F], value_type: ValueType[T], *, check_round_trip: bool = True
+    ) -> TypedQueue[F, T, None]: ...
     @overload
     def typed(
-        self: HasForm[F], value_type: ValueType[T], result_type: ValueType[R]
+        self: HasForm[F],
+        value_type: ValueType[T],
+        result_type: ValueType[R],
+        *,
+        check_round_trip: bool = True,
     ) -> TypedQueue[F, T, R]: ...
     @overload
     def typed(
-        self: HasForm[F], value_type: object, result_type: object = None
+        self: HasForm[F],
+        value_type: object,
+        result_type: object = None,
+        *,
+        check_round_trip: bool = True,
     ) -> TypedQueue[F, Any, Any]: ...
     def typed(
-        self: HasForm[F], value_type: object, result_type: object = None
+        self: HasForm[F],
+        value_type: object,
+        result_type: object = None,
+        *,
+        check_round_trip: bool = True,
     ) -> TypedQueue[F, Any, Any]:
         """Return a view of this queue whose jobs, and their results, are objects stored as JSON.
 
-        Both types are as for the client's ``typed``.
+        Both types and *check_round_trip* are as for the client's ``typed``.
         """
-        return TypedQueue(self._form, self, value_type, result_type)
+        return TypedQueue(self._form, self, value_type, result_type, check_round_trip)
 
 
 class TypedQueue(Generic[F, T, R]):
     """A queue of objects. The methods work as the untyped queue's methods of the same names."""
 
-    def __init__(self, form: F, queue: Any, value_type: object, result_type: object) -> None:
+    def __init__(
+        self,
+        form: F,
+        queue: Any,
+        value_type: object,
+        result_type: object,
+        check_round_trip: bool = True,
+    ) -> None:
         def describe(part: str, id: str) -> str:
             return f"the {part} of {f'the job {id!r}' if id else 'a job'} in {queue!r}"
 
         self._form: F = form
         self._queue = queue
-        self._values = Codec[T](value_type, partial(describe, "value"))
+        self._values = Codec[T](value_type, partial(describe, "value"), check_round_trip)
         self._results = Codec[R](
             (_no_result_type, _no_result_type) if result_type is None else result_type,
             partial(describe, "result"),
+            check_round_trip,
         )
 
     def __repr__(self) -> str:
@@ -150,6 +189,37 @@ class TypedQueue(Generic[F, T, R]):
     def result(self, id: str) -> Awaitable[R | None]:
         """Return what the job with this id has passed to ``done(result=...)``, or ``None``."""
         return self._form.then(partial(self._queue.result, id), partial(self._decode_result, id))
+
+    @returns_result
+    def show(self, id: str) -> Awaitable[TypedJobInfo[T] | None]:
+        """Return the job with this id, also a dead letter, or ``None``."""
+        return self._form.then(partial(self._queue.show, id), self._decode_info)
+
+    @returns_result
+    def retry(self, id: str) -> Awaitable[bool]:
+        """Let a dead letter begin again, or end a delay. Returns whether the job was either."""
+        return self._queue.retry(id)
+
+    @returns_result
+    def cancel(self, id: str) -> Awaitable[bool]:
+        """Remove a job, and return whether there was one."""
+        return self._queue.cancel(id)
+
+    @returns_result
+    def count(self) -> Awaitable[int]:
+        """Count the jobs, whether their values are valid or not."""
+        return self._queue.count()
+
+    @returns_result
+    def stats(self) -> Awaitable[QueueStats]:
+        """Count the jobs in each state."""
+        return self._queue.stats()
+
+    def _decode_info(self, info: JobInfo | None) -> TypedJobInfo[T] | None:
+        if info is None:
+            return None
+        value = self._values.decode(info.id, info.value)
+        return TypedJobInfo(**{**info._asdict(), "value": value, "traceback": info.traceback})
 
     def _decode_result(self, id: str, stored: bytes | None) -> R | None:
         return None if stored is None else self._results.decode(id, stored)

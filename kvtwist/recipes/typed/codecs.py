@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
 from kvtwist.api.operations import checked_bytes, checked_function
 from kvtwist.api.records import Change, Item
 from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue
+from kvtwist.recipes.typed.comparing import Difference
+from kvtwist.recipes.typed.conversion import Conversion
+from kvtwist.recipes.typed.merging import merged
 
 T = TypeVar("T")
 Functions: TypeAlias = tuple[Callable[[T], bytes | str], Callable[[bytes], T]]
@@ -42,24 +47,48 @@ class Codec(Generic[T]):
 
     :param value_type: a type that pydantic supports, or `Functions`.
     :param describe: names the value under a key, for errors.
+    :param check_round_trip: whether to refuse a value that would keep changing when it is read and
+        written again, or that has the wrong class.
     """
 
-    def __init__(self, value_type: object, describe: Callable[[str], str]) -> None:
-        self._encode, self._decode = _functions(value_type)
+    def __init__(
+        self, value_type: object, describe: Callable[[str], str], check_round_trip: bool = True
+    ) -> None:
+        self._conversion = _conversion(value_type)
+        self._decode = self._conversion.decode
         self._describe = describe
+        self._checks_round_trip = checked_flag("check_round_trip", check_round_trip)
 
     def encode(self, key: str, value: T) -> bytes:
-        """Return the JSON of *value*, after checking that readers can decode it."""
-        try:
-            text: object = self._encode(value)
-            if not isinstance(text, bytes | str):
-                raise TypeError(f"encode must return JSON text, not {type(text).__name__}")
-            stored = checked_bytes("value", text)
+        """Return the JSON of *value*, after checking what readers would get."""
+        with self._refusing(key):
+            stored = self._text(value)
             _check_json(stored)
-            self._decode(stored)
-        except Exception as error:
-            raise ValueError(f"{self._describe(key)} cannot be stored: {_reason(error)}") from error
+            read = self._conversion.read_back(value, stored, self._checks_round_trip)
+            if self._checks_round_trip:
+                self._check_stable(value, stored, read)
         return stored
+
+    def encode_changed(self, key: str, value: T, stored: bytes, before: bytes) -> bytes:
+        """Return *stored*, with the changes that have turned its object into *value*.
+
+        :param before: the `unchecked` JSON of that object.
+        """
+        after = self.encode(key, value)
+        with self._refusing(key):
+            text = merged(stored, before, after)
+            read = self._decode(text)
+            if self._checks_round_trip and (change := self._change(self._decode(after), read)):
+                raise ValueError(
+                    f"{change.field} would not be read as it was changed, because the stored "
+                    "value has it under another name or in another form: replace it with put"
+                )
+        return text
+
+    def unchecked(self, key: str, value: T) -> bytes:
+        """Return the JSON of an object that was just decoded."""
+        with self._refusing(key):
+            return self._text(value)
 
     def decode(self, key: str, stored: bytes) -> T:
         """Return the object in *stored*, or raise `InvalidValue`."""
@@ -79,6 +108,43 @@ class Codec(Generic[T]):
         value = self.decode(key, change.value) if change.kind == "put" else None
         return TypedChange(change.kind, key, value, change.version)
 
+    def _text(self, value: T) -> bytes:
+        text: object = self._conversion.encode(value)
+        if not isinstance(text, bytes | str):
+            raise TypeError(f"encode must return JSON text, not {type(text).__name__}")
+        return checked_bytes("value", text)
+
+    def _check_stable(self, value: T, stored: bytes, read: T) -> None:
+        """The first read may convert a value, as a validator that lowers the case does. No later
+        one may change it."""
+        try:
+            again = self._text(read)
+            if again == stored:
+                return
+            change = self._change(read, self._decode(again))
+        except Exception:  # an update would fail
+            change = self._conversion.one_way_change(value, read)
+        json.loads(stored, object_pairs_hook=_refuse_duplicates)
+        if change:
+            raise ValueError(
+                f"{change.field} would change each time that it is read and written again: correct "
+                "its validator or serializer, or pass check_round_trip=False to typed"
+            )
+
+    def _change(self, one: T, other: T) -> Difference | None:
+        """Equal objects can have different texts, as sets do. Equal texts can come from different
+        objects, if a field is not stored."""
+        if self._text(one) == self._text(other):
+            return None
+        return self._conversion.change(one, other)
+
+    @contextmanager
+    def _refusing(self, key: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            raise ValueError(f"{self._describe(key)} cannot be stored: {_reason(error)}") from error
+
 
 def text_key(key: bytes, stored: bytes) -> str:
     """Return a stored key as text, or raise `InvalidValue`."""
@@ -95,22 +161,28 @@ def checked_text(what: str, key: object) -> str:
     return key
 
 
-def _functions(value_type: object) -> Functions[Any]:
+def checked_flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise TypeError(f"{name} is True or False, not {type(value).__name__}")
+    return value
+
+
+def _conversion(value_type: object) -> Conversion:
     if isinstance(value_type, tuple):
         if len(value_type) != 2:
             raise TypeError("value_type is a type, or a pair of functions: (encode, decode)")
         checked_function("encode", value_type[0])
         checked_function("decode", value_type[1])
-        return value_type
+        return Conversion(*value_type)
     try:
-        from kvtwist.recipes.typed.pydantic_json import functions_for
+        from kvtwist.recipes.typed.pydantic_json import PydanticConversion
     except ImportError as error:
         raise ImportError(
             f"a view of a type needs pydantic 2.11 or later ({error}): install kvtwist with the "
             "extra typed, as in pip install 'PATH/TO/kvtwist[typed]', or pass (encode, decode) in "
             "the place of the type"
         ) from error
-    return functions_for(value_type)
+    return PydanticConversion(value_type)
 
 
 def _check_json(text: bytes) -> None:
@@ -118,6 +190,12 @@ def _check_json(text: bytes) -> None:
         json.loads(text.decode(), parse_constant=_refuse_constant)
     except ValueError as error:
         raise ValueError(f"its encoding is not JSON ({error})") from None
+
+
+def _refuse_duplicates(fields: list[tuple[str, object]]) -> None:
+    for name, count in Counter(name for name, _ in fields).most_common(1):
+        if count > 1:
+            raise ValueError(f"two keys would both become the field {name}")
 
 
 def _refuse_constant(name: str) -> None:

@@ -1,13 +1,11 @@
-"""Makes the functions that encode and decode a type, with pydantic."""
+"""Encodes and decodes the objects of a type, with pydantic."""
 
 from __future__ import annotations
 
-import math
 import re
 import sys
-from collections import deque
-from collections.abc import Callable
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from types import UnionType
 from typing import (
     Any,
@@ -24,45 +22,72 @@ from typing import (
 import pydantic
 import typing_extensions
 
-if [int(each) for each in pydantic.VERSION.split(".")[:2]] < [2, 11]:
+from kvtwist.recipes.typed.comparing import (
+    MISSING,
+    Difference,
+    are_equal,
+    first_change,
+    lost_value,
+    wrong_class,
+)
+from kvtwist.recipes.typed.conversion import Conversion
+
+_VERSION = [int(each) for each in pydantic.VERSION.split(".")[:2]]
+if _VERSION < [2, 11]:
     raise ImportError(f"{pydantic.VERSION} is installed")
 
-_MASK = b'"**********"'
-_UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[]*\[field_name=('\w+'))?")
+_UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[\n]*\[field_name=('\w+'))?")
 """Finds the type and the field in a long message that also quotes the value."""
 _GIVEN = re.compile(r"input_type=([\w.<>]+)\]|but got `(.*?)`")
+_STORED_ONLY: dict[str, Any] = {"exclude_computed_fields": True} if _VERSION >= [2, 12] else {}
 
 
-def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
-    """Return ``(encode, decode)``. Both raise `ValueError` for a value that does not fit."""
-    adapter = _adapter(value_type)
-    has_aliases = _has_aliases(adapter)
+class PydanticConversion(Conversion):
+    """That of a type. Both directions raise `ValueError` for a value that does not fit."""
 
-    def encode(value: object) -> bytes:
+    def __init__(self, value_type: object) -> None:
+        super().__init__(self._encode, self._decode)
+        self._adapter = _adapter(value_type)
+        self._has_aliases = _has_aliases(self._adapter)
+
+    def read_back(self, value: object, text: bytes, checks_class: bool) -> Any:
         try:
-            text = adapter.dump_json(value, round_trip=True, warnings="error")
+            read = self._decode(text)
+        except ValueError as error:
+            may_be_replaced = b"null" in text or b"****" in text
+            loss = may_be_replaced and lost_value(self._plain(value), MISSING)
+            raise ValueError(loss or error) from None
+        loss = wrong_class(value, read) if checks_class else ""
+        if loss := loss or lost_value(self._plain(value), self._plain(read)):
+            raise ValueError(loss)
+        if self._has_aliases and (change := self._change_by_aliases(value, read)):
+            raise ValueError(
+                f"its aliases would change {change.field} when it is read: set "
+                "serialize_by_alias=True, and give each field one alias for reading and writing"
+            )
+        return read
+
+    def change(self, one: object, other: object) -> Difference | None:
+        """A serializer may give another result each time, as one that encrypts does."""
+        return first_change(one, other) and first_change(self._plain(one), self._plain(other))
+
+    def one_way_change(self, value: object, read: object) -> Difference | None:
+        return first_change(value, read) or Difference((), value, read)
+
+    def _encode(self, value: object) -> bytes:
+        """pydantic does not validate defaults, so ``total: Decimal = 0`` is an ordinary field."""
+        dump = partial(self._adapter.dump_json, value, round_trip=True)
+        with suppress(ValueError):
+            return dump(warnings="error")
+        try:
+            dump(warnings="error", exclude_defaults=True)
+            return dump(warnings=False)
         except ValueError as error:
             raise ValueError(_mismatch(str(error))) from None
-        if b"null" in text or _MASK in text:
-            _refuse_losses(adapter.dump_python(value, round_trip=True, warnings=False), text)
-        if has_aliases and is_changed_by_aliases(value, text):
-            raise ValueError(
-                "its aliases would change it when it is read: set serialize_by_alias=True, and "
-                "give each field the same alias for reading and writing"
-            )
-        return text
 
-    def is_changed_by_aliases(value: object, text: bytes) -> bool:
-        by_name = adapter.dump_json(value, round_trip=True, by_alias=False)
+    def _decode(self, text: bytes) -> object:
         try:
-            without_aliases = adapter.validate_json(by_name, by_name=True, by_alias=False)
-            return bool(without_aliases == value and decode(text) != value)
-        except Exception:  # its validators need the aliases, or it cannot be compared
-            return False
-
-    def decode(text: bytes) -> object:
-        try:
-            return adapter.validate_json(text, by_name=True)
+            return self._adapter.validate_json(text, by_name=True)
         except pydantic.ValidationError as error:
             # Its own message quotes the value, which may be a secret.
             reasons = [
@@ -71,7 +96,21 @@ def functions_for(value_type: object) -> tuple[Callable[[Any], bytes], Callable[
             ]
             raise ValueError("; ".join(reasons)) from None
 
-    return encode, decode
+    def _plain(self, value: object) -> object:
+        """Return the stored fields as dicts and lists, which still have secrets and infinity."""
+        try:
+            return self._adapter.dump_python(value, by_alias=False, warnings=False, **_STORED_ONLY)
+        except (TypeError, ValueError):  # a set of records would become one of dicts
+            return value
+
+    def _change_by_aliases(self, value: object, read: object) -> Difference | None:
+        """Such a loss happens only once, so the later round trips do not show it."""
+        by_name = self._adapter.dump_json(value, round_trip=True, by_alias=False, warnings=False)
+        try:
+            without_aliases = self._adapter.validate_json(by_name, by_name=True, by_alias=False)
+        except Exception:  # its validators need the aliases
+            return None
+        return first_change(value, read) if are_equal(without_aliases, value) else None
 
 
 def _mismatch(message: str) -> str:
@@ -130,14 +169,3 @@ def _with_backported_dicts(hint: Any, outer: tuple[object, ...]) -> Any:
         return hint
     origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)
     return origin[arguments if len(arguments) > 1 else arguments[0]]
-
-
-def _refuse_losses(value: object, text: bytes) -> None:
-    """Raise `ValueError` for the parts of *value* that pydantic has replaced in *text*."""
-    if isinstance(value, float) and not math.isfinite(value):
-        raise ValueError(f"JSON has no {value}")
-    if hasattr(value, "get_secret_value") and _MASK in text:
-        raise ValueError(f"a {type(value).__name__} would become asterisks: give it a serializer")
-    if isinstance(value, dict | list | tuple | set | frozenset | deque):
-        for each in value.values() if isinstance(value, dict) else value:
-            _refuse_losses(each, text)

@@ -12,7 +12,15 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue, ManyFailed
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
-from kvtwist.recipes.typed.codecs import Codec, T, TypedChange, TypedItem, ValueType, checked_text
+from kvtwist.recipes.typed.codecs import (
+    Codec,
+    T,
+    TypedChange,
+    TypedItem,
+    ValueType,
+    checked_flag,
+    checked_text,
+)
 from kvtwist.recipes.typed.forms import F, HasForm, returns_result, returns_stream
 from kvtwist.recipes.typed.mirror import TypedMirror, Validation
 from kvtwist.recipes.typed.streams import AsyncStream, OnInvalid, Stream
@@ -24,10 +32,31 @@ class HasTypedViews:
     """Adds `typed` to a client."""
 
     @overload
-    def typed(self: HasForm[F], prefix: str, value_type: ValueType[T]) -> TypedView[F, T]: ...
+    def typed(
+        self: HasForm[F],
+        prefix: str,
+        value_type: ValueType[T],
+        *,
+        keep_unknown: bool = False,
+        check_round_trip: bool = True,
+    ) -> TypedView[F, T]: ...
     @overload
-    def typed(self: HasForm[F], prefix: str, value_type: object) -> TypedView[F, Any]: ...
-    def typed(self: HasForm[F], prefix: str, value_type: object) -> TypedView[F, Any]:
+    def typed(
+        self: HasForm[F],
+        prefix: str,
+        value_type: object,
+        *,
+        keep_unknown: bool = False,
+        check_round_trip: bool = True,
+    ) -> TypedView[F, Any]: ...
+    def typed(
+        self: HasForm[F],
+        prefix: str,
+        value_type: object,
+        *,
+        keep_unknown: bool = False,
+        check_round_trip: bool = True,
+    ) -> TypedView[F, Any]:
         """Return a view of the keys with *prefix*, whose values are objects stored as JSON::
 
             users = client.typed("user:", User)
@@ -35,8 +64,13 @@ class HasTypedViews:
         :param value_type: a dataclass, a TypedDict, a pydantic model, ``list[int]`` or another type
             that pydantic supports, which needs ``kvtwist[typed]``. Or a pair of functions,
             ``(encode, decode)``, from an object to JSON text and back.
+        :param keep_unknown: whether updates keep the stored parts that their function has not
+            changed, such as the fields of a later version of the type.
+        :param check_round_trip: whether a write raises `ValueError` if its object has the wrong
+            class, or would change each time that it is read and written again.
         """
-        return TypedView(self._form, self, checked_text("prefix", prefix), value_type)
+        prefix = checked_text("prefix", prefix)
+        return TypedView(self._form, self, prefix, value_type, keep_unknown, check_round_trip)
 
 
 class TypedView(Generic[F, T]):
@@ -46,11 +80,22 @@ class TypedView(Generic[F, T]):
     stored value does not fit the type. A write raises `ValueError` if its object does not.
     """
 
-    def __init__(self, form: F, client: Any, prefix: str, value_type: object) -> None:
+    def __init__(
+        self,
+        form: F,
+        client: Any,
+        prefix: str,
+        value_type: object,
+        keep_unknown: bool = False,
+        check_round_trip: bool = True,
+    ) -> None:
         self._form: F = form
         self._prefix = prefix
         self._client = client.with_prefix(prefix)
-        self._codec = Codec[T](value_type, lambda key: f"the value of {quoted(prefix + key)}")
+        self._codec = Codec[T](
+            value_type, lambda key: f"the value of {quoted(prefix + key)}", check_round_trip
+        )
+        self._keeps_unknown = checked_flag("keep_unknown", keep_unknown)
 
     def __repr__(self) -> str:
         return f"<TypedView {quoted(self._prefix)}>"
@@ -147,6 +192,18 @@ class TypedView(Generic[F, T]):
         return self._client.put_many(stored, ttl_seconds=ttl_seconds, lease=lease)
 
     @returns_result
+    def touch(
+        self,
+        key: str,
+        ttl_seconds: Duration | None,
+        *,
+        version: int | None = None,
+        held: HeldLock | None = None,
+    ) -> Awaitable[bool]:
+        """Give *key* another TTL, or none, and return whether it exists."""
+        return self._client.touch(_key(key), ttl_seconds, version=version, held=held)
+
+    @returns_result
     def delete(
         self, key: str, *, version: int | None = None, held: HeldLock | None = None
     ) -> Awaitable[bool]:
@@ -184,9 +241,11 @@ class TypedView(Generic[F, T]):
         def change_record(record: Record | None) -> bytes:
             if (stored := absent if record is None else record.value) is None:
                 raise KeyError(key)
-            if (value := change(self._codec.decode(key, stored))) is None:
+            old = self._codec.decode(key, stored)
+            encode = self._encoder(key, stored, old)
+            if (value := change(old)) is None:
                 raise TypeError("change must return the new value, not None")
-            return self._encode(key, value)
+            return encode(value)
 
         call = partial(
             self._client.update, _key(key), change_record, ttl_seconds=ttl_seconds, held=held
@@ -209,8 +268,16 @@ class TypedView(Generic[F, T]):
         checked_function("function", function)
 
         def change_records(records: Mapping[str, Record | None]) -> dict[str, bytes | None]:
-            changes = _items("the result of function", function(self._decode_all(records)))
-            return {key: None if new is None else self._encode(key, new) for key, new in changes}
+            old = self._decode_all(records)
+            encoders = {
+                key: self._encoder(key, each.value, old[key])
+                for key, each in records.items()
+                if each is not None
+            }
+            return {
+                key: None if new is None else encoders.get(key, partial(self._encode, key))(new)
+                for key, new in _items("the result of function", function(old))
+            }
 
         def decode_values(values: Mapping[str, bytes | None]) -> dict[str, T | None]:
             decode = self._codec.decode
@@ -295,6 +362,13 @@ class TypedView(Generic[F, T]):
 
     def _encode(self, key: str, value: T) -> bytes:
         return self._codec.encode(_key(key), value)
+
+    def _encoder(self, key: str, stored: bytes, old: Any) -> Callable[[T], bytes]:
+        """Return what encodes the successor of *old*. Call it before a function modifies that."""
+        if not self._keeps_unknown:
+            return partial(self._encode, key)
+        before = self._codec.unchecked(key, old)
+        return partial(self._codec.encode_changed, key, stored=stored, before=before)
 
     def _item(self, key: str, record: Record | None) -> TypedItem[T] | None:
         if record is None:

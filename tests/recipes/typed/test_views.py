@@ -16,6 +16,7 @@ from kvtwist.recipes.log import StandardLog
 from tests.client.test_forms import NodeCase
 from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster
+from tests.recipes.typed.test_round_trips import Price
 
 
 @dataclass
@@ -53,6 +54,32 @@ class Suite:
     def test_jobs(self):
         with self.assertLogs("kvtwist"):
             self.run_with_client(self.jobs)
+
+    def test_every_write_is_checked(self):
+        self.run_with_client(self.writes)
+
+    async def writes(self, kv):
+        prices, jobs = kv.typed("{p}", Price), kv.queue("q").typed(Price)
+        await self.result(kv.put("{p}old", '{"cents":5}'))
+        for write in (
+            lambda: prices.put("new", Price(5)),
+            lambda: prices.add("new", Price(5)),
+            lambda: prices.compare_and_set("new", Price(5), 0),
+            lambda: prices.put_many({"free": Price(0), "new": Price(5)}),
+            lambda: prices.put_operation("new", Price(5)),
+            lambda: prices.update("old", lambda same: same),
+            lambda: prices.update_many(["old"], lambda same: same),
+            lambda: jobs.put(Price(5)),
+            lambda: jobs.enqueue(Price(5)),
+        ):
+            with self.assertRaisesRegex(ValueError, "the field cents would change"):
+                await self.result(write())
+        self.assertEqual(await self.result(prices.count()) + await self.result(jobs.count()), 1)
+        self.assertEqual(await self.result(kv.get_json("{p}old")), {"cents": 5})
+        await self.result(kv.typed("{p}", Price, check_round_trip=False).put("new", Price(5)))
+        await self.result(kv.queue("q").typed(Price, check_round_trip=False).put(Price(5)))
+        self.assertTrue(await self.result(prices.touch("new", 60)))
+        self.assertGreater((await self.result(prices.get_item("new"))).ttl_seconds, 0)
 
     async def keys(self, kv):
         users, result, equal = kv.typed("user:", User), self.result, self.assertEqual
@@ -137,13 +164,20 @@ class Suite:
         self.assertEqual(sorted(handled), ["good", "wrong"])
         self.assertEqual(await result(jobs.wait("good")), ["alice"])
         self.assertRegex((await result(queue.show("bad"))).error, "job 'bad' in .*q.* is invalid")
-        self.assertTrue(await result(queue.retry("wrong")))
+        info = await result(jobs.show("wrong"))
+        self.assertEqual(
+            (info.value, info.state, await result(jobs.show("no"))), (BOB, "dead", None)
+        )
+        self.assertEqual(info._fields, (*(await result(queue.show("wrong")))._fields, "traceback"))
+        self.assertEqual((await result(jobs.stats())).dead, 2)
+        self.assertTrue(await result(jobs.cancel("bad")))
+        self.assertTrue(await result(jobs.retry("wrong")))
         async with AsyncExitStack() as stack:
             job = await self.enter(stack, jobs.take(wait_seconds=5))
             self.assertEqual(job.value, BOB)
             await result(kv.put("fenced", "", held=job))
         self.assertEqual(
-            (await result(queue.count()), await result(jobs.result("wrong"))), (0, None)
+            (await result(jobs.count()), await result(jobs.result("wrong"))), (0, None)
         )
 
 

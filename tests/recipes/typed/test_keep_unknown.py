@@ -1,0 +1,175 @@
+"""An old version of a program updates values that a newer one has written."""
+
+import json
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from uuid import UUID, uuid4
+
+from hypothesis import given
+from hypothesis import strategies as st
+from pydantic import BaseModel, Field
+from twisted.trial.unittest import SynchronousTestCase
+
+import tests.properties  # noqa: F401
+from kvtwist.recipes.typed.codecs import Codec
+from tests.cluster import MemoryCluster
+
+
+@dataclass
+class Line:
+    sku: str
+    count: int = 1
+
+
+class Address(BaseModel):
+    city: str
+
+
+@dataclass
+class Order:
+    name: str
+    amount: Decimal = Decimal(0)
+    address: Address | None = None
+    lines: list[Line] = field(default_factory=list)
+    by_shop: dict[str, Line] = field(default_factory=dict)
+    tags: set[str] = field(default_factory=set)
+
+
+@dataclass
+class Ticket:
+    name: str
+    id: UUID = field(default_factory=uuid4)
+
+
+class Account(BaseModel):
+    user_name: str = Field(alias="userName")
+    visits: int = 0
+
+
+STORED = (
+    '{"name":"a","banned":true,"amount":0.123456789012345678,'
+    '"address":{"city":"Oslo","zip":19.90},'
+    '"lines":[{"sku":"fig","count":1,"gift":"é"},{"sku":"kiwi","count":2,"gift":null}],'
+    '"by_shop":{"x":{"sku":"fig","count":1,"new":[1e3]}},"tags":["c","a","b"]}'
+)
+FIG, KIWI = json.loads(STORED)["lines"]
+
+
+class KeepUnknownTests(SynchronousTestCase):
+    def setUp(self):
+        cluster = MemoryCluster(1)
+        cluster.found()
+        self.kv, self.result = cluster.client(), cluster.network.result_of
+        self.orders = self.kv.typed("", Order, keep_unknown=True)
+        self.result(self.kv.put("k", STORED))
+
+    def stored(self):
+        return self.result(self.kv.get("k")).value.decode()
+
+    def after(self, modify):
+        """The stored JSON after a function that modifies its argument."""
+        self.result(self.kv.put("k", STORED))
+        self.result(self.orders.update("k", lambda order: (modify(order), order)[1]))
+        return json.loads(self.stored())
+
+    def test_all_other_parts_stay_as_they_are_written(self):
+        order = self.result(self.orders.update("k", lambda order: replace(order, name="b")))
+        self.assertEqual(order.name, "b")
+        self.assertEqual(self.stored(), STORED.replace('"name":"a"', '"name":"b"'))
+
+    def test_without_the_keyword(self):
+        self.result(self.kv.typed("", Order).update("k", lambda order: order))
+        self.assertNotIn("banned", self.stored())
+
+    def test_update_many(self):
+        def copy(orders):
+            orders["k"].name = "b"
+            return {"k": orders["k"], "{k}new": Order("c")}
+
+        self.result(self.orders.update_many(["k", "{k}new"], copy))
+        self.assertEqual(self.stored(), STORED.replace('"name":"a"', '"name":"b"'))
+        self.assertEqual(self.result(self.orders.get("{k}new")), Order("c"))
+
+    def test_nested_changes(self):
+        found = self.after(lambda order: setattr(order.address, "city", "Bonn"))
+        self.assertEqual(found["address"], {"city": "Bonn", "zip": 19.9})
+        found = self.after(lambda order: setattr(order.by_shop["x"], "count", 2))
+        self.assertEqual(found["by_shop"], {"x": {"sku": "fig", "count": 2, "new": [1000]}})
+        found = self.after(lambda order: order.tags.symmetric_difference_update("ad"))
+        self.assertEqual(sorted(found["tags"]), ["b", "c", "d"])
+
+    def test_removed_parts_take_their_unknown_ones_along(self):
+        self.assertEqual(self.after(lambda order: order.by_shop.clear())["by_shop"], {})
+        self.assertIsNone(self.after(lambda order: setattr(order, "address", None))["address"])
+
+    def test_lists(self):
+        plum = {"sku": "plum", "count": 1}
+
+        def edit_and_add(lines):
+            lines[1].count = 1
+            lines.append(Line("plum", 2))
+
+        for modify, expected in (
+            (lambda lines: lines.reverse(), [KIWI, FIG]),
+            (lambda lines: lines.pop(0), [KIWI]),
+            (lambda lines: lines.insert(0, Line("plum")), [plum, FIG, KIWI]),
+            (lambda lines: setattr(lines[0], "count", 2), [FIG | {"count": 2}, KIWI]),
+            (edit_and_add, [FIG, KIWI | {"count": 1}, plum | {"count": 2}]),
+        ):
+            self.assertEqual(
+                self.after(lambda order, to=modify: to(order.lines))["lines"], expected
+            )
+
+    def test_an_unclear_change_of_a_list_is_refused(self):
+        for lines in (
+            [Line("kiwi", 3)],
+            [Line("kiwi", 3), Line("fig", 4)],
+            [Line("plum", 7), Line("fig", 4), Line("kiwi", 2)],
+        ):
+            with self.assertRaisesRegex(ValueError, r"the field lines.\d has parts"):
+                self.after(lambda order, new=lines: setattr(order, "lines", new))
+            self.assertEqual(self.stored(), STORED)
+
+    def test_a_random_default_is_stored(self):
+        tickets = self.kv.typed("", Ticket, keep_unknown=True)
+        first = self.result(tickets.update("k", lambda ticket: ticket))
+        self.assertEqual(self.result(tickets.get("k")), first)
+
+    def test_an_alias_does_not_hide_a_change(self):
+        self.result(self.kv.put("k", '{"userName":"a"}'))
+        accounts = self.kv.typed("", Account, keep_unknown=True)
+        self.result(accounts.update("k", lambda old: old.model_copy(update={"visits": 1})))
+        renaming = accounts.update("k", lambda old: old.model_copy(update={"user_name": "b"}))
+        with self.assertRaisesRegex(ValueError, "the field user_name would not be read"):
+            self.result(renaming)
+
+    def test_a_missing_key(self):
+        order = self.result(self.orders.update("new", lambda old: old, default=Order("d")))
+        self.assertEqual(order, Order("d"))
+
+
+class ListPropertyTests(SynchronousTestCase):
+    @given(st.data(), st.lists(st.integers(1, 3), max_size=5))
+    def test_an_unknown_part_stays_with_its_element(self, data, counts):
+        """The function reorders, removes, edits and adds. An added element shares no field."""
+        codec = Codec(list[Line], str)
+        stored = [
+            {"sku": f"s{at}", "count": 10 * at + each, "new": f"s{at}"}
+            for at, each in enumerate(counts)
+        ]
+        text = json.dumps(stored).encode()
+        lines = codec.decode("k", text)
+        before = codec.unchecked("k", lines)
+        lines = data.draw(st.permutations(lines))[: data.draw(st.integers(0, 5))]
+        for line in lines:
+            line.count += 100 * data.draw(st.integers(0, 1))
+        if len(lines) == len(counts) and data.draw(st.booleans()):
+            lines.insert(data.draw(st.integers(0, len(lines))), Line("added", 0))
+        try:
+            found = json.loads(codec.encode_changed("k", lines, text, before))
+        except ValueError as error:
+            self.assertIn("it is unclear", str(error))
+            return
+        self.assertEqual([Line(each["sku"], each["count"]) for each in found], lines)
+        for each in found:
+            self.assertEqual(each.get("new", "added"), each["sku"])
