@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 from os import getpid
 
+_TRUE = (b"true", b"on", b"yes", b"1")
 _pid = getpid()
 _resets: list[Callable[[], None]] = []
 _resetting: dict[int, tuple[threading.RLock, list[Callable[[], None]]]] = {}
@@ -35,7 +36,9 @@ def is_unsafe_for_threads() -> bool:
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "masterpid"):
         return False
-    return uwsgi.masterpid() == getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt
+    hooks = uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"")  # text, if it comes from a file
+    is_on = hooks is True or (isinstance(hooks, bytes) and hooks.lower() in _TRUE)
+    return uwsgi.masterpid() == getpid() and not is_on
 
 
 def _reset() -> None:

@@ -10,16 +10,19 @@ pytest does not load it by itself, because all test runs on the machine would be
 from __future__ import annotations
 
 import atexit
+import json
 import logging
 import os
 import shutil
 import sys
 import tempfile
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cached_property
 from itertools import count
-from typing import Any
+from typing import Any, Literal
+from warnings import WarningMessage
 
 import pytest
 
@@ -39,6 +42,10 @@ _START_SECONDS = 60.0
 _NO_REDIRECT = "kvtwist_no_redirect"
 """The name of the marker, and of the option in the ini file."""
 _VARIABLES = (redirects.VARIABLE, PEERS_VARIABLE, CERT_VARIABLE, CLUSTER_ID_VARIABLE)
+_EXPORTED = "KVTWIST_TEST_EXPORTED"
+"""Has the earlier and the new value of each variable that a redirection has set, as JSON."""
+_REACHED = "kvtwist_reached"
+"""The key under which a worker of pytest-xdist reports the real addresses that it has used."""
 _numbers = count(1)
 
 
@@ -120,12 +127,16 @@ def _stop_at_exit(processes: Processes) -> None:
 class _Session:
     """The options and the nodes of one run of pytest.
 
+    Another pytest may have started this one with its redirection, as pytest-xdist does. The
+    addresses that it has replaced stay replaced.
+
+    :ivar reached_by_workers: the real addresses that the workers of pytest-xdist have used.
     :ivar changed_variables: those that the present test's redirection has set, each with its
         earlier value and the new one.
     """
 
     def __init__(self, config: pytest.Config) -> None:
-        self.start_seconds = _start_seconds(config.getini("kvtwist_start_seconds"))
+        self.start_seconds = _start_seconds(_option(config, "kvtwist_start_seconds", "float"))
         self.is_autouse = _is_true(config, "kvtwist_autouse")
         # With ``-p``, only the second has been parsed by now. Otherwise only the first has it.
         parsed = (config.option, config.known_args_namespace)
@@ -137,13 +148,12 @@ class _Session:
                 f"kvtwist_autouse contradicts {_NO_REDIRECT}: add -o kvtwist_autouse=false, or "
                 f"mark single tests with pytest.mark.{_NO_REDIRECT}"
             )
-        self._exported = {name: os.environ.get(name) for name in _VARIABLES}
-        self.replaced = _exported_peers()
-        try:
-            for peers in config.getini("kvtwist_redirect").split():
-                self.replaced.update(peer_addresses(peers))
-        except ConfigurationError as error:
-            raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
+        inherited = redirects.active
+        self._exported = _exported_variables()
+        self._outer_nodes = {*inherited.peers} if inherited else set()
+        self.replaced = _exported_peers() | _addresses(_option(config, "kvtwist_redirect", "args"))
+        self.replaced.update(inherited.replaced if inherited else ())
+        self.reached_by_workers: set[str] = set()
         self.changed_variables: list[tuple[str, str | None, str | None]] = []
         self._cleanups = ExitStack()
         config.add_cleanup(self._cleanups.close)
@@ -174,12 +184,18 @@ class _Session:
         marker = parse_address(f"127.0.0.2:{peers[0].port}")
         self.replaced |= _exported_peers() - {*peers}  # an import may have loaded a .env file
         redirect = redirects.Redirect(frozenset({*self.replaced, marker}), peers, prefix.encode())
+        values = {
+            redirects.VARIABLE: redirect.as_text(),
+            PEERS_VARIABLE: f"{self.processes.peers},{marker}",
+            # Not deleted, because the application may read them.
+            **dict.fromkeys({CERT_VARIABLE, CLUSTER_ID_VARIABLE} & os.environ.keys(), ""),
+        }
+        exported = _exported_variables()
+        values[_EXPORTED] = json.dumps({name: [exported[name], values[name]] for name in values})
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(redirects, "active", redirect)
-            patch.setenv(redirects.VARIABLE, redirect.as_text())
-            patch.setenv(PEERS_VARIABLE, f"{self.processes.peers},{marker}")
-            for name in {CERT_VARIABLE, CLUSTER_ID_VARIABLE} & os.environ.keys():
-                patch.setenv(name, "")  # not deleted: the application may read it
+            for name, value in values.items():
+                patch.setenv(name, value)
             yield
 
     @contextmanager
@@ -195,6 +211,12 @@ class _Session:
                     patch.delenv(name, raising=False)
             yield
 
+    def reached(self) -> set[str]:
+        """Return the real addresses that clients have used without asking for that."""
+        dialed = {address for peers in redirects.dialed.copy() for address in peers}
+        own = set() if self.is_off else (dialed & self.replaced) - self._outer_nodes
+        return {*map(str, own), *self.reached_by_workers}
+
     def may_redirect(self, request: pytest.FixtureRequest) -> bool:
         """Whether neither the option nor the marker turns the redirection off for this test."""
         return not self.is_off and request.node.get_closest_marker(_NO_REDIRECT) is None
@@ -202,9 +224,9 @@ class _Session:
     @contextmanager
     def noting_variables(self, change: AbstractContextManager[None]) -> Generator[None]:
         """Enter *change*, and add the variables that it sets to `changed_variables`."""
-        before = [os.environ.get(name) for name in _VARIABLES]
+        before = {name: os.environ.get(name) for name in (*_VARIABLES, _EXPORTED)}
         with change:
-            for name, earlier in zip(_VARIABLES, before, strict=True):
+            for name, earlier in before.items():
                 if (value := os.environ.get(name)) != earlier:
                     self.changed_variables.append((name, earlier, value))
             yield
@@ -213,15 +235,48 @@ class _Session:
 def _is_true(config: pytest.Config, name: str) -> bool:
     try:
         return bool(config.getini(name))
-    except ValueError:
+    except (TypeError, ValueError):
         raise pytest.UsageError(f"{name} is true or false") from None
 
 
-def _start_seconds(text: str) -> float:
+def _option(config: pytest.Config, name: str, toml_type: Literal["float", "args"]) -> object:
+    """Return an option that is text, or has a type of TOML; ``None`` if it is neither.
+
+    Under ``[tool.pytest]``, pytest accepts only the one type with which an option is registered.
+    """
+    with suppress(TypeError, pytest.UsageError):
+        return config.getini(name)
+    _parsers[-1].addini(name, "", type=toml_type)
+    with suppress(TypeError, ValueError, pytest.UsageError):
+        return config.getini(name)
+    return None
+
+
+def _start_seconds(given: object) -> float:
     with suppress(ValueError):
-        if float(text) > 0:
-            return float(text)
-    raise pytest.UsageError(f"kvtwist_start_seconds is a positive number, not {text!r}")
+        if float(str(given)) > 0:
+            return float(str(given))
+    shown = "" if given is None else f", not {given!r}"
+    raise pytest.UsageError(f"kvtwist_start_seconds is a positive number{shown}")
+
+
+def _addresses(given: object) -> set[Address]:
+    if not isinstance(given, str | list):
+        raise pytest.UsageError("kvtwist_redirect is a list of addresses, as strings")
+    try:
+        texts = given.split() if isinstance(given, str) else map(str, given)
+        return {address for text in texts for address in peer_addresses(text)}
+    except ConfigurationError as error:
+        raise pytest.UsageError(f"kvtwist_redirect: {error}") from None
+
+
+def _exported_variables() -> dict[str, str | None]:
+    """Return the variables as the user has set them, before any redirection."""
+    values = {name: os.environ.get(name) for name in _VARIABLES}
+    for name, (earlier, redirected) in json.loads(os.environ.get(_EXPORTED, "{}")).items():
+        if values[name] == redirected:
+            values[name] = earlier
+    return values
 
 
 def _exported_peers() -> set[Address]:
@@ -232,9 +287,11 @@ def _exported_peers() -> set[Address]:
 
 
 _SESSION = pytest.StashKey[_Session]()
+_parsers: deque[pytest.Parser] = deque(maxlen=1)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    _parsers.append(parser)
     parser.addini(
         "kvtwist_autouse",
         "Redirect clients to the test cluster in all tests, and during imports.",
@@ -277,18 +334,46 @@ def pytest_runtest_teardown(item: pytest.Item) -> None:
                 os.environ[name] = earlier
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """Tell a worker of pytest-xdist that its controller has this plugin."""
+    node.workerinput[_REACHED] = True
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    reached = getattr(node, "workeroutput", {}).get(_REACHED, ())
+    node.config.stash[_SESSION].reached_by_workers.update(reached)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """A worker of pytest-xdist prints no summary, so it reports to its controller.
+
+    If only test files name this plugin, the controller lacks it, but still lists warnings.
+    """
+    config: Any = session.config
+    if not hasattr(config, "workeroutput") or not (reached := config.stash[_SESSION].reached()):
+        return
+    if config.workerinput.get(_REACHED):
+        config.workeroutput[_REACHED] = sorted(reached)
+        return
+    message = WarningMessage(UserWarning(_warning(reached)), UserWarning, __file__, 0)
+    details = {"warning_message": message, "when": "runtest", "nodeid": "", "location": None}
+    config.hook.pytest_warning_recorded.call_historic(kwargs=details)
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Name the real nodes that were used. A Python warning would fail suites that mean to."""
-    session = config.stash[_SESSION]
-    dialed = {address for peers in redirects.dialed.copy() for address in peers}
-    if not session.is_off and (reached := dialed & session.replaced):
-        terminalreporter.write_line(
-            f"kvtwist: a client used {','.join(sorted(map(str, reached)))}, which is not the test "
-            "cluster, during an import or without kvtwist_cluster. To prevent that, run pytest "
-            f"with -p {__name__} -o kvtwist_autouse=true",
-            yellow=True,
-            bold=True,
-        )
+    if reached := config.stash[_SESSION].reached():
+        terminalreporter.write_line(_warning(reached), yellow=True, bold=True)
+
+
+def _warning(reached: Iterable[str]) -> str:
+    return (
+        f"kvtwist: a client used {','.join(sorted(reached))}, which is not the test cluster, "
+        "during an import or without kvtwist_cluster. To prevent that, run pytest with "
+        f"-p {__name__} -o kvtwist_autouse=true"
+    )
 
 
 @pytest.fixture(scope="session")

@@ -244,7 +244,7 @@ def test_value():
 PLUGIN = "-p", "kvtwist.testing.pytest_plugin"
 
 
-class FixtureTests(SynchronousTestCase):
+class PluginCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.processes = Processes(nodes=0)
         self.addCleanup(self.processes.close)
@@ -265,10 +265,6 @@ class FixtureTests(SynchronousTestCase):
         )
         return done.stdout + done.stderr
 
-    def test_cluster(self) -> None:
-        """All tests share three nodes, which can be killed and started."""
-        self.assertIn("\n6 passed in ", self.run_pytest(TESTS))
-
     def export_a_cluster(self) -> Processes:
         real = Processes(nodes=1)
         self.addCleanup(real.close)
@@ -278,6 +274,12 @@ class FixtureTests(SynchronousTestCase):
         self.exported = {"KVTWIST_PEERS": real.peers, "NAMED": f":{named}", "DOWN": f":{down}"}
         (self.processes.directory / "app.py").write_text(APP)
         return real
+
+
+class FixtureTests(PluginCase):
+    def test_cluster(self) -> None:
+        """All tests share three nodes, which can be killed and started."""
+        self.assertIn("\n6 passed in ", self.run_pytest(TESTS))
 
     def test_the_application_is_redirected(self) -> None:
         """Only its read at import reaches the exported cluster, and pytest says so."""
