@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from hashlib import sha256
 from itertools import islice
+from numbers import Real
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -14,7 +16,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, checked_seconds
 from kvtwist.blocking import Condition, Increment, Record
-from kvtwist.django.cache_values import MISSING, decode, encode, is_int64
+from kvtwist.django.cache_values import MISSING, decode, encode, is_entry, is_int64
 from kvtwist.django.clients import shared_client
 from kvtwist.errors import ConditionsFailed, ManyFailed, NotANumber, TooLarge, VersionMismatch
 
@@ -62,7 +64,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
         data = encode(stored, value)
         record = self._kv.get(stored)
-        if _value(stored, record) is not MISSING:
+        if record and is_entry(stored, record.value):
             return False
         if seconds != 0:
             try:
@@ -71,6 +73,11 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             except VersionMismatch:
                 return False
         return True
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        stored = self._key(key, version)
+        record = self._kv.get(stored)
+        return record is not None and is_entry(stored, record.value)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         stored, seconds = self._key(key, version), self.get_backend_timeout(timeout)
@@ -88,7 +95,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
                 return self._kv.batch(Increment(stored, delta), when=[exists])[0].number
         # Not with `update`: the program's own classes must not run on the client's thread.
         while (record := self._kv.get(stored)) and (value := _value(stored, record)) is not MISSING:
-            total = value + delta
+            is_text = isinstance(value, int) and isinstance(delta, str | bytes)  # Redis takes it
+            total = value + (int(delta) if is_text else delta)
             with suppress(VersionMismatch):
                 data = encode(stored, total)
                 self._kv.compare_and_set(stored, data, record.version, keep_ttl=True)
@@ -105,7 +113,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         """Returns the keys whose values are too large. Other failures raise `ManyFailed`."""
-        names = {self._key(key, version): key for key in data}
+        names = {self._key(key, version): key for key in data or ()}
         values = {stored: encode(stored, data[key]) for stored, key in names.items()}
         seconds = self.get_backend_timeout(timeout)
         if seconds == 0:
@@ -120,15 +128,19 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         return []
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._kv.delete_many([self._key(key, version) for key in keys])
+        self._kv.delete_many([self._key(key, version) for key in keys or ()])
 
-    def clear(self) -> None:
-        """Delete the entries with this ``KEY_PREFIX``, in all versions."""
+    def clear(self) -> bool:
+        """Delete the entries with this ``KEY_PREFIX``, in all versions. True, as with Redis."""
         items = self._kv.scan(self._namespace, keys_only=True)
         while keys := [item.key for item in islice(items, DELETED_AT_ONCE)]:
             self._kv.delete_many(keys)
+        return True
 
-    # Django's own forms of these four go key by key, and its `aincr` is not atomic.
+    # Django's own forms of these go key by key or load the value, and its `aincr` is not atomic.
+
+    async def ahas_key(self, key: Any, version: int | None = None) -> bool:
+        return await sync_to_async(self.has_key)(key, version)
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         return await sync_to_async(self.incr)(key, delta, version)
@@ -150,6 +162,8 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             timeout = self.default_timeout
         if timeout is None:
             return None
+        if isinstance(timeout, bool) or not isinstance(timeout, Real | timedelta):
+            timeout = int(timeout)  # as Django's Redis backend does: text, or a Decimal
         return min(max(0.0, checked_seconds("timeout", timeout)), TTL_SECONDS_MAX)
 
     def _key(self, key: Any, version: int | None) -> bytes:

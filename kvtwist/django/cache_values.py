@@ -37,11 +37,18 @@ def decode(key: bytes, stored: bytes) -> Any:
     """The value, or `MISSING` if this project has not stored it under *key*."""
     if _NUMBER.fullmatch(stored):
         return int(stored)
+    return _serializer.loads(stored[_SIGNATURE_BYTES:])[0] if _is_signed(key, stored) else MISSING
+
+
+def is_entry(key: bytes, stored: bytes) -> bool:
+    """Whether this project has stored the value. It loads no pickle, whose class may be gone."""
+    return _NUMBER.fullmatch(stored) is not None or _is_signed(key, stored)
+
+
+def _is_signed(key: bytes, stored: bytes) -> bool:
     signature, data = stored[:_SIGNATURE_BYTES], stored[_SIGNATURE_BYTES:]
-    for secret in (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS):
-        if compare_digest(signature, _signature(key, data, secret)):
-            return _serializer.loads(data)[0]
-    return MISSING
+    secrets = settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS
+    return any(compare_digest(signature, _signature(key, data, each)) for each in secrets)
 
 
 def _signature(key: bytes, data: bytes, secret: str) -> bytes:

@@ -24,6 +24,7 @@ from django.test import RequestFactory, override_settings
 from kvtwist.django import clients
 from kvtwist.django.cache import KvtwistCache
 from kvtwist.django.sessions import SessionStore
+from kvtwist.errors import Unavailable
 from tests.client.test_lifetime import ProgramCase
 
 
@@ -151,6 +152,45 @@ class CacheTests(DjangoCase):
         self.assertEqual(cache.set_many({"small": 1, "large": bytes(16 << 20)}), ["large"])
         self.assertEqual(cache.get("small"), 1)
 
+    def test_what_the_redis_backend_accepts(self):
+        cache = KvtwistCache("", {})
+        for timeout in ("300", b"300", " 300\n", Decimal(300)):
+            for write in (
+                lambda timeout: cache.add("a", 1, timeout),
+                lambda timeout: cache.set("a", 1, timeout),
+                lambda timeout: cache.set_many({"a": 1}, timeout),
+                lambda timeout: cache.get_or_set("a", 1, timeout),
+                lambda timeout: (cache.set("a", 1, None), cache.touch("a", timeout)),
+            ):
+                self.assertIs(cache.clear(), True)
+                write(timeout)
+                (item,) = self.kv.scan()
+                self.assertTrue(200 < item.ttl_seconds <= 300)
+        self.assertEqual(cache.incr("a", "5"), 6)
+        self.assertEqual((cache.set_many(None), cache.delete_many(None)), ([], None))
+        self.assertRaises(ValueError, cache.set, "a", 1, "soon")
+        for timeout in ("0", False):
+            cache.set("a", 1, timeout)
+            self.assertNotIn("a", cache)
+        cache.set("a", 1, 1e-9)
+
+        async def view():
+            cache.set("b", 2)
+            return cache.get("b")
+
+        self.assertEqual(asyncio.run(view()), 2)
+
+    def test_an_entry_whose_class_is_gone(self):
+        """As with Redis, only the calls that need the value fail."""
+        cache = KvtwistCache("", {})
+        cache.set("a", Random())
+        with mock.patch.dict("sys.modules", random=object()):
+            self.assertRaises(AttributeError, cache.get, "a")
+            for name, expected, *arguments in (("has_key", True), ("add", False, 1)):
+                for method in (name, f"a{name}"):
+                    self.assertIs(outcome(getattr(cache, method), "a", *arguments), expected)
+            self.assertIn("a", cache)
+
     def test_options(self):
         for name in ("timeout", "timeout_seconds"):
             with self.assertRaisesRegex(ImproperlyConfigured, name):
@@ -236,6 +276,23 @@ class SessionTests(DjangoCase):
         self.assertRaises(UpdateError, session.save)
         self.assertRaises(UpdateError, SessionStore(session.session_key).save)
         self.assertEqual([*self.kv.scan()], [])
+
+    def test_only_djangos_cache_engine_logs_out_in_an_outage(self):
+        """The guide warns of that engine."""
+        caches = {"default": {"BACKEND": "kvtwist.django.cache.KvtwistCache"}}
+
+        def cookie_after_outage(engine):
+            with override_settings(SESSION_ENGINE=engine, CACHES=caches):
+                session = import_module(engine).SessionStore()
+                session["user"] = "alice"
+                session.save()
+                request = RequestFactory().get("/", HTTP_COOKIE=f"sessionid={session.session_key}")
+                view = SessionMiddleware(lambda request: HttpResponse(request.session.get("user")))
+                with mock.patch.object(self.kv, "get", side_effect=Unavailable):
+                    return view(request).cookies["sessionid"].value
+
+        self.assertEqual(cookie_after_outage("django.contrib.sessions.backends.cache"), "")
+        self.assertRaises(Unavailable, cookie_after_outage, "kvtwist.django.sessions")
 
     def test_logout_with_any_cookie(self):
         for cookie in (None, "a" * 70000, "unknown-é-\ud800"):
