@@ -387,9 +387,12 @@ class UnknownCommand(Refused):
 
 
 class OutcomeUnknown(KvtwistError):
-    """The request was sent, and its outcome is unknown. A write may or may not have been done.
+    """The request was sent, and its outcome is unknown. A write may be done, now or later.
 
-    :ivar advice: what ``kvcli`` prints after the message; empty if that is not about a key.
+    The message says only what has happened, because it crosses the wire to other releases.
+
+    :ivar advice: what ``kvcli`` and the proxies print after the message; empty if the message
+        says enough.
     """
 
     code = "OUTCOME_UNKNOWN"
@@ -398,7 +401,11 @@ class OutcomeUnknown(KvtwistError):
         self,
         message: str = "",
         *,
-        advice: str = "the outcome of the write is unknown: read the key to see",
+        advice: str = (
+            "the outcome of the write is unknown, and it may still be applied after you have read "
+            "the key: repeat it only if a condition lets just one attempt succeed, or if applying "
+            "it twice does no harm"
+        ),
     ) -> None:
         super().__init__(message)
         self.advice = advice

@@ -23,6 +23,7 @@ from kvtwist.cli.extent import Extent
 from kvtwist.cli.show import Printer, json_of
 from kvtwist.cli.signals import Interruption, end_at_signals, end_by, hold_signals
 from kvtwist.client import Client
+from kvtwist.core.advice import explain
 from kvtwist.errors import (
     ConfigurationError,
     HelloRefused,
@@ -177,13 +178,6 @@ def report(error: KvtwistError, printer: Printer, extent: Extent | None = None) 
         printer.object(_as_object(error) | (extent.counts() if extent else {}))
     printer.error(str(error) if extent else explain(error))
     return exit_code_of(error)
-
-
-def explain(error: KvtwistError) -> str:
-    """Return the message for people. If the outcome is unknown, add what that means (C1)."""
-    if isinstance(error, OutcomeUnknown) and error.advice:
-        return f"{error}: {error.advice}"
-    return str(error)
 
 
 def _flush(status: int) -> int:

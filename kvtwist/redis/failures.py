@@ -10,6 +10,7 @@ from collections.abc import Callable
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvtwist.core.advice import explain
 from kvtwist.errors import DifferentTags, Forbidden, NotDone, OutcomeUnknown, Refused
 from kvtwist.redis.resp import Error
 
@@ -36,6 +37,6 @@ def error_of(failure: Failure, warn: Callable[[str], None]) -> Error:
             return Error(f"NOTDONE nothing was changed: {error}")
         case OutcomeUnknown():
             warn(f"the outcome of a command is unknown: {error}")
-            return Error(f"UNKNOWN the command may have taken effect: {error}")
+            return Error(f"UNKNOWN the command may have taken effect: {explain(error)}")
     _log.failure("a command has failed", failure)
     return Error("UNKNOWN the command may have taken effect: see the traceback in the proxy's log")

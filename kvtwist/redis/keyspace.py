@@ -108,7 +108,7 @@ class Keyspace:
                 cause = next((e for e in errors if isinstance(e, OutcomeUnknown)), errors[0])
                 has_deleted |= bool(error.results)
             if has_deleted:
-                raise OutcomeUnknown(f"only some keys were deleted: {cause}") from error
+                raise OutcomeUnknown(f"only some keys were deleted: {cause}", advice="") from error
             raise cause from None
         return OK
 

@@ -816,7 +816,7 @@ class RunTests(CommandLineTestCase):
         self.interrupt_at(b"a value")
         code, out, err = self.run_at(1, "put", "k", "a value")
         self.assertEqual((code, out, err.count("\n")), (5, "", 1))
-        self.assertIn("interrupted: the outcome of the write is unknown: read the key", err)
+        self.assertIn("interrupted: the outcome of the write is unknown, and it may still", err)
 
     def test_interrupted_while_the_answer_comes(self) -> None:
         """If the signal comes together with the answer, the outcome is reported as unknown."""
@@ -834,7 +834,7 @@ class RunTests(CommandLineTestCase):
                 write, is_write=True
             )
         self.assertEqual(caught.exception.code, 5)
-        self.assertIn("read the key to see", console.err)
+        self.assertIn(errors.OutcomeUnknown().advice, console.err)
 
     def test_json(self) -> None:
         """``--json`` prints one object, also for errors."""
@@ -861,8 +861,6 @@ class UnknownOutcomeTests(SynchronousTestCase):
         """No wording of a node, or of the network, keeps it from being said."""
         deposed = read_error(b"OUTCOME_UNKNOWN", b"the leader was deposed")
         for error in (errors.NoAnswer("no answer within 1 s"), errors.NoAnswer("unknown"), deposed):
-            self.assertEqual(
-                explain(error), f"{error}: the outcome of the write is unknown: read the key to see"
-            )
+            self.assertEqual(explain(error), f"{error}: {errors.OutcomeUnknown().advice}")
         self.assertEqual(explain(errors.OutcomeUnknown("ask again", advice="")), "ask again")
         self.assertEqual(explain(errors.Unavailable("nobody")), "nobody")

@@ -181,7 +181,7 @@ class QuickStartTests(SynchronousTestCase):
             node.signal(signal.SIGCONT)
         self.assertIn(done.returncode, (3, 5))
         if done.returncode == 5:
-            self.assertIn(b"read the key to see", done.stderr)
+            self.assertIn(b"may still be applied", done.stderr)
         self.assertEqual(self.processes.kvcli("put", keys[1], "w").returncode, 0)
         self.assertEqual(self.processes.kvcli("get", keys[1]).stdout, b"w\n")
 

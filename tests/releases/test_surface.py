@@ -46,8 +46,20 @@ CHANGED_BY_0_1_0 = {
 }
 """Where the two releases differ, the later one wins. Nothing may be added to this."""
 
-CORRECTED = {"e078201e": {"kvtwist.blocking.Leader.give_back()": ["async"]}}
-"""It returned a coroutine that a blocking program could not run, and so did nothing."""
+FALSE_ADVICE = {
+    f"kvtwist.errors.{name}()": [
+        "advice='the outcome of the write is unknown: read the key to see'"
+    ]
+    for name in ("NoAnswer", "NodeFault", "OutcomeUnknown")
+}
+"""The write can arrive after that read."""
+
+CORRECTED = {
+    "e078201e": {"kvtwist.blocking.Leader.give_back()": ["async"], **FALSE_ADVICE},
+    "bcdd5f67": FALSE_ADVICE,
+    "e666a6cd": FALSE_ADVICE,
+}
+"""``give_back`` returned a coroutine that a blocking program could not run, and so did nothing."""
 
 
 class SurfaceTests(SynchronousTestCase):

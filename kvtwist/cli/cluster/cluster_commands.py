@@ -416,5 +416,5 @@ def change_setting(invocation: Invocation, setting: str, value: int | str) -> No
     invocation.run(
         lambda client, printer: work(client, printer, peers, setting, value),
         is_write=True,
-        advice="the change may have been made: see kvcli cluster show",
+        advice="the change may have been made, or may still be made: see kvcli cluster show",
     )

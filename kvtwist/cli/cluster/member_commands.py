@@ -19,7 +19,7 @@ timeout_option = click.option(
     help="With --wait: exit with 3 if it takes longer.  [default: no limit]",
 )
 
-_ADVICE = "the change may have been made: see kvcli status"
+_ADVICE = "the change may have been made, or may still be made: see kvcli status"
 
 
 def waiting(is_waiting: bool, wait_seconds: float | None) -> Wait | None:

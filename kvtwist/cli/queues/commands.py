@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -16,7 +15,7 @@ from kvtwist.cli.queues.output import print_job, print_jobs, print_queues, queue
 from kvtwist.cli.show import Printer, counted, field_of
 from kvtwist.core.address import parse_address
 from kvtwist.core.text import excerpt
-from kvtwist.errors import ConfigurationError, OutcomeUnknown
+from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from kvtwist.cli.queues.names import Named
@@ -25,8 +24,6 @@ if TYPE_CHECKING:
 
 LIMIT: Final = 100
 LIMIT_MAX: Final = 100_000
-_ADVICE: Final = "the outcome is unknown: see kvcli queue show"
-_Result = TypeVar("_Result")
 
 
 def _checked_id(_: click.Context, __: click.Parameter, given: str | None) -> str | None:
@@ -145,7 +142,7 @@ async def show(
     return EXIT_OK
 
 
-@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@data_command(is_write=True, group=queue_group)
 @bytes_argument("name")
 @bytes_argument("value")
 @click.option(
@@ -177,7 +174,7 @@ async def put(
 
     named = await find(client, name, prefix)
     job = named.queue.enqueue(value, id=job_id, delay_seconds=delay or 0)
-    (added,) = await _written(client.batch(job))
+    (added,) = await client.batch(job)
     if printer.as_json:
         fields = {"id": job_id or added, "added": bool(added), "new_queue": not named.exists}
         printer.object({**queue_fields(name, named.prefix), **fields})
@@ -190,7 +187,7 @@ async def put(
     return EXIT_OK
 
 
-@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@data_command(is_write=True, group=queue_group)
 @bytes_argument("name")
 @click.argument("job_id", metavar="[ID]", required=False, callback=_id_unless_all)
 @click.option("--all", "is_all", is_flag=True, is_eager=True, help="Retry all dead letters.")
@@ -213,13 +210,13 @@ async def retry(
         return EXIT_NOT_FOUND
     fields = queue_fields(name, named.prefix)
     if job_id is None:
-        number = await _written(named.queue.retry_all())
+        number = await named.queue.retry_all()
         if printer.as_json:
             printer.object({**fields, "retried": number})
         else:
             printer.line(f"{counted(number, 'job')} retried")
         return EXIT_OK
-    is_retried = await _written(named.queue.retry(job_id))
+    is_retried = await named.queue.retry(job_id)
     job = None if is_retried else await named.queue.show(job_id)
     if printer.as_json:
         printer.object({**fields, "id": job_id, "retried": is_retried})
@@ -229,7 +226,7 @@ async def retry(
     return EXIT_OK if is_retried else _no_job(printer, name, job_id)
 
 
-@data_command(is_write=True, group=queue_group, advice=_ADVICE)
+@data_command(is_write=True, group=queue_group)
 @bytes_argument("name")
 @click.argument("job_id", metavar="ID", callback=_checked_id)
 @_prefix_option
@@ -243,7 +240,7 @@ async def cancel(
     """
     if (named := await _existing(client, printer, name, prefix)) is None:
         return EXIT_NOT_FOUND
-    is_cancelled = await _written(named.queue.cancel(job_id))
+    is_cancelled = await named.queue.cancel(job_id)
     if printer.as_json:
         fields = queue_fields(name, named.prefix)
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
@@ -306,12 +303,3 @@ async def _existing(
 def _no_job(printer: Printer, name: bytes, job_id: str) -> int:
     printer.error(f"the queue {excerpt(name)} has no job {excerpt(job_id)}: it may be done")
     return EXIT_NOT_FOUND
-
-
-async def _written(writing: Awaitable[_Result]) -> _Result:
-    """The usual advice is to read the key."""
-    try:
-        return await writing
-    except OutcomeUnknown as error:
-        error.advice = error.advice and _ADVICE
-        raise

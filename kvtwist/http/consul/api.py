@@ -157,7 +157,7 @@ class Api:
             raise error
         if not isinstance(error, KvtwistError | Rejected):
             _log.failure("a request has failed", failure)
-            error = OutcomeUnknown("see the traceback in the proxy's log")
+            error = OutcomeUnknown("see the traceback in the proxy's log", advice="")
         elif not isinstance(error, Refused | Rejected):
             self._warn(f"a request has failed: {error}")
         return replies.of_error(error)

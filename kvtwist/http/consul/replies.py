@@ -7,6 +7,7 @@ from base64 import b64encode
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
+from kvtwist.core.advice import explain
 from kvtwist.errors import (
     DifferentTags,
     Forbidden,
@@ -138,7 +139,7 @@ def of_error(error: KvtwistError | Rejected) -> Response:
                 "in its prefix, as in --prefix={http}:"
             )
         case OutcomeUnknown():
-            text, outcome = f"the request may have taken effect: {error}", b"unknown"
+            text, outcome = f"the request may have taken effect: {explain(error)}", b"unknown"
     headers = (b"X-Kvtwist-Outcome", outcome), *getattr(error, "headers", ())
     return Response(status, f"{text}\n".encode(errors="backslashreplace"), TEXT, headers)
 

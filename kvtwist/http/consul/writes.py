@@ -119,7 +119,7 @@ class Writes:
             if start == prefix:
                 raise
             raise OutcomeUnknown(
-                f"only some keys were deleted, so send it again: {error}"
+                f"only some keys were deleted, so send it again: {error}", advice=""
             ) from error
         await record.end(deleted)
 

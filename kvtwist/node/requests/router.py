@@ -501,9 +501,7 @@ class Router:
     def _not_confirmed(self, is_write: bool) -> KvtwistError:
         who = (self._topology and self._topology.founding.engine) or "a majority"
         if is_write:
-            return OutcomeUnknown(
-                f"{who} did not confirm the write in time: read the key to check its outcome"
-            )
+            return OutcomeUnknown(f"{who} did not confirm the write in time")
         return Unavailable(f"{who} did not confirm the read in time")
 
     def learn(self, key: bytes, error: NotLeader) -> None:
@@ -535,7 +533,7 @@ def rights_for(command: type[amp.Command], connection: Connection) -> KeyRights:
 def _outcome_unknown(leader: Member, why: str) -> OutcomeUnknown:
     return OutcomeUnknown(
         f"the write was sent to {leader.name} at {leader.address}, and its outcome is "
-        f"unknown ({why}): read the key to check"
+        f"unknown ({why})"
     )
 
 

@@ -113,6 +113,4 @@ def error_of(answer: Body, is_write: bool) -> KvtwistError:
 
 
 def unknown_outcome(why: object) -> OutcomeUnknown:
-    return OutcomeUnknown(
-        f"the write was sent to etcd, and its outcome is unknown ({why}): read the key to check"
-    )
+    return OutcomeUnknown(f"the write was sent to etcd, and its outcome is unknown ({why})")

@@ -331,8 +331,7 @@ class Postgresql:
                 if not is_write:
                     raise _unavailable(error) from error
                 raise OutcomeUnknown(
-                    "the write was sent to PostgreSQL, and its outcome is unknown: read the key to "
-                    "check"
+                    "the write was sent to PostgreSQL, and its outcome is unknown"
                 ) from error
             except StatementFailed as error:
                 if error.code == _READ_ONLY:

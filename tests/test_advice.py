@@ -1,0 +1,97 @@
+"""The advice after an unknown outcome is true, and the same everywhere."""
+
+import contextlib
+import re
+from pathlib import Path
+
+from twisted.python.failure import Failure
+from twisted.trial.unittest import SynchronousTestCase
+
+import kvtwist
+from kvtwist.cli.run import explain
+from kvtwist.client import Condition, Increment, Put
+from kvtwist.errors import OutcomeUnknown, VersionMismatch
+from kvtwist.http.consul import replies
+from kvtwist.redis import failures
+from kvtwist.testing import SimulatedCluster
+from kvtwist.wire.codecs.error_codec import read_error
+
+
+def increment(client):
+    return client.increment("balance", 30)
+
+
+def compare_and_set(client):
+    return client.compare_and_set("balance", "30", 0)
+
+
+def deposit(client):
+    marker = Put("payment:1", "")
+    return client.transaction(Increment("balance", 30), marker, when=[Condition("payment:1", 0)])
+
+
+class LateWriteTests(SynchronousTestCase):
+    """The network holds a write back until its caller has given up, and has read the key."""
+
+    def balances(self, write, then):
+        """The final values of the runs in which a read has missed the write."""
+        runs = (self.balance(seed, write, then) for seed in range(6))
+        return {balance for balance in runs if balance is not None}
+
+    def balance(self, seed, write, then):
+        with SimulatedCluster(nodes=3, seed=seed) as cluster:
+            client, later = cluster.client(), cluster.client()
+            for key in ("balance", "payment:1"):  # opens the sessions
+                cluster.run(client.increment(key))
+                cluster.run(client.delete(key))
+            writing = write(client)
+            cluster.cut("client")
+            error = self.assertRaises(OutcomeUnknown, cluster.run, writing)
+            self.assertIn("may still be applied after you have read the key", error.advice)
+            cluster.mend()
+            if cluster.run(later.get("balance")) is not None:
+                return None
+            if then is not None:
+                with contextlib.suppress(VersionMismatch):
+                    cluster.run(then(later))
+            cluster.advance(10)
+            record = cluster.run(later.get("balance"))
+            return record.value if record else b"never applied"
+
+    def test_it_is_applied_after_the_read(self):
+        for write in (increment, compare_and_set, deposit):
+            self.assertIn(b"30", self.balances(write, None))
+
+    def test_a_repetition_without_a_condition_counts_twice(self):
+        self.assertIn(b"60", self.balances(increment, increment))
+
+    def test_a_condition_lets_one_attempt_succeed(self):
+        self.assertEqual(self.balances(deposit, deposit), {b"30"})
+
+    def test_a_plain_put_overwrites_a_newer_value(self):
+        late = self.balances(
+            lambda client: client.put("balance", "30"), lambda client: client.put("balance", "31")
+        )
+        self.assertIn(b"30", late)
+
+
+class TextTests(SynchronousTestCase):
+    def test_kvcli_and_the_proxies_replace_the_advice_of_older_nodes(self):
+        for fact, old in (
+            ("a majority did not confirm the write in time", "read the key to check its outcome"),
+            ("the write was sent to etcd, and its outcome is unknown", "read the key to check"),
+        ):
+            error = read_error(b"OUTCOME_UNKNOWN", f"{fact}: {old}".encode())
+            self.assertEqual(str(error), fact)
+            for shown in (
+                explain(error),
+                str(failures.error_of(Failure(error), lambda text: None)),
+                replies.of_error(error).body.decode(),
+            ):
+                self.assertIn(f"{fact}: {OutcomeUnknown().advice}", shown)
+
+    def test_no_message_advises_a_read(self):
+        advising = re.compile(r"read the key to\b|unknown: see ")
+        files = Path(kvtwist.__file__).parent.rglob("*.py")
+        found = [file.name for file in files if advising.search(file.read_text())]
+        self.assertEqual(found, ["error_codec.py"])  # which removes it
