@@ -17,18 +17,24 @@ from email.message import EmailMessage
 from flask import Flask, abort, request
 
 from kvtwist.blocking import Client, Condition, Increment, Put
-from kvtwist.errors import ConditionsFailed
+from kvtwist.errors import ConditionsFailed, OutcomeUnknown, Unavailable
 
 app = Flask(__name__)
 kv = Client(os.environ.get("KVTWIST_PEERS", ":8001,:8002,:8003"))
 receipts = kv.queue("receipts")
 
 
-@app.put("/orders/<int:number>")
+@app.errorhandler(Unavailable)
+@app.errorhandler(OutcomeUnknown)
+def outage(error):
+    return "please try again\n", 503
+
+
+@app.put("/orders/<int(max=999999999):number>")
 def place(number):
     """A browser may repeat this: there is one order, and one receipt."""
     key, email = f"order:{number}", isinstance(request.json, dict) and request.json.get("email")
-    if not isinstance(email, str):
+    if not isinstance(email, str) or len(email) > 254 or not email.isprintable():
         abort(400, "an email is needed")
     order = json.dumps({"email": email, "is_mailed": False})
     try:
@@ -38,7 +44,7 @@ def place(number):
     return show(number), 202
 
 
-@app.get("/orders/<int:number>")
+@app.get("/orders/<int(max=999999999):number>")
 def show(number):
     return kv.get_json(f"order:{number}") or abort(404)
 

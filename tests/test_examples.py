@@ -14,7 +14,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.blocking import Item
-from kvtwist.errors import LockLost, LockTaken
+from kvtwist.errors import LockLost, LockTaken, OutcomeUnknown, Unavailable
 from tests.client.node_thread import NodeThread
 from tests.processes.nodes import CHECKOUT, SECONDS_MAX, Processes
 
@@ -60,6 +60,10 @@ class ExampleTests(SynchronousTestCase):
             cookies = browser.cookies
         with TestClient(app, cookies=cookies) as browser:
             self.assertEqual(browser.get("/").json(), {"hello": "alice"})
+            oversized = {"Cookie": "session=" + "x" * 5000}
+            self.assertEqual(browser.get("/", headers=oversized).status_code, 401)
+            with mock.patch.object(app.state.kv, "get", side_effect=Unavailable):
+                self.assertEqual(browser.get("/").status_code, 503)
 
     def test_orders(self) -> None:
         """A repeated order has one receipt, also if the mail server is down at first."""
@@ -71,6 +75,10 @@ class ExampleTests(SynchronousTestCase):
         self.addCleanup(shop.kv.close)
         browser, order = shop.app.test_client(), {"email": "alice@example.com"}
         self.assertEqual(browser.put("/orders/7", json={}).status_code, 400)
+        self.assertEqual(browser.put("/orders/7", json={"email": "a\nb"}).status_code, 400)
+        self.assertEqual(browser.put("/orders/" + "7" * 300, json=order).status_code, 404)
+        with mock.patch.object(shop.receipts, "put", side_effect=OutcomeUnknown):
+            self.assertEqual(browser.put("/orders/7", json=order).status_code, 503)
         for _ in range(2):
             self.assertEqual(browser.put("/orders/7", json=order).status_code, 202)
 
@@ -109,6 +117,14 @@ class ExampleTests(SynchronousTestCase):
         self.assertEqual(log_in("wonderland"), 200)
         self.assertEqual([log_in("guess") for _ in range(5)], [403] * 5)
         self.assertEqual(log_in("wonderland"), 429)
+
+        kv.put("attempts:alice", "9")
+        self.assertEqual(log_in("wonderland"), 429)
+        self.assertIsNotNone(kv.get("attempts:alice").ttl_seconds)
+        for name in ("nobody", "x" * 5000):  # and no password
+            self.assertEqual(browser.post("/login", {"name": name}).status_code, 403)
+        with mock.patch.object(kv, "increment", side_effect=Unavailable):
+            self.assertEqual(log_in("wonderland"), 503)
         kv.close()
 
     def test_celery(self) -> None:

@@ -21,7 +21,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated
 
-from fastapi import FastAPI, HTTPException, Query, Request, Response
+from fastapi import FastAPI, HTTPException, Path, Query, Request, Response
 from plumbing import cron
 from pydantic import BaseModel, NonNegativeInt
 
@@ -30,10 +30,15 @@ from kvtwist.errors import ConditionsFailed, JobExists, JobFailed, OutcomeUnknow
 
 VAT = Decimal("0.2")
 Amount = Annotated[Decimal, Query(gt=-1_000_000, lt=1_000_000)]
+Customer = Annotated[str, Query(max_length=100)]  # keys and job ids have size limits
+Number = Annotated[int, Path(ge=0, lt=10**18)]
 
 
-class Settings(BaseModel):
-    per_minute: int = 5
+class Settings(BaseModel, extra="forbid"):  # a misspelt or missing field makes the value invalid
+    per_minute: int
+
+
+FALLBACK = Settings(per_minute=5)
 
 
 @dataclass
@@ -66,16 +71,18 @@ app = FastAPI(lifespan=lifespan)
 @app.exception_handler(Unavailable)
 @app.exception_handler(OutcomeUnknown)
 async def outage(request: Request, error: Exception) -> Response:
-    return Response(str(error), 503)
+    return Response("please try again", 503)
 
 
 @app.post("/invoices/{number}", status_code=202)
-async def create(number: int, customer: str, net: Amount) -> str:
+async def create(number: Number, customer: Customer, net: Amount) -> str:
     """Store an invoice together with its job. A browser may repeat this after a 503."""
-    settings: Settings = app.state.config.copy().get("web", Settings())  # only valid values
+    settings: Settings = app.state.config.copy().get("web", FALLBACK)  # only valid values
     counted = await kv.increment(f"rate/{customer}", ttl_seconds=60)
     if counted.number > settings.per_minute:
         window = await kv.get(f"rate/{customer}")
+        if window and window.ttl_seconds is None:  # someone has written the key without a TTL
+            await kv.touch(f"rate/{customer}", 60)
         seconds = (window.ttl_seconds if window else None) or 1
         raise HTTPException(429, headers={"Retry-After": str(math.ceil(seconds))})
     id, invoice = str(number), Invoice(customer, net, datetime.now(UTC))
@@ -87,7 +94,7 @@ async def create(number: int, customer: str, net: Amount) -> str:
 
 
 @app.get("/jobs/{number}")
-async def status(number: int, wait: NonNegativeInt = 0) -> tuple[str, Total | str | None]:
+async def status(number: Number, wait: NonNegativeInt = 0) -> tuple[str, Total | str | None]:
     try:
         total = await prices.wait(str(number), timeout_seconds=min(wait, 60))
     except TimeoutError:

@@ -37,6 +37,24 @@ def test_bad_requests_are_refused():
         for net in ("1e1000000", "-1e1000000", "nan"):
             assert post(web, 1, net).status_code == 422
         assert web.get("/jobs/1?wait=-1").status_code == 422
+        assert post(web, "9" * 300).status_code == 422
+        assert web.get("/jobs/" + "9" * 300).status_code == 422
+        assert web.post("/invoices/1", params={"customer": "a" * 5000, "net": 1}).status_code == 422
+
+
+def test_a_misspelt_setting_changes_nothing(kvtwist_client):
+    kvtwist_client.put_json("shop/config/web", {"per_minute": 1})
+    with TestClient(service.app) as web:
+        kvtwist_client.put_json("shop/config/web", {"per_minut": 1})
+        wait_until(lambda: service.app.state.config.invalid)
+        assert [post(web, number).status_code for number in (1, 2)] == [202, 429]
+
+
+def test_a_count_without_a_ttl_gets_one(kvtwist_client):
+    kvtwist_client.put("shop/rate/alice", "5")
+    with TestClient(service.app) as web:
+        assert post(web, 1).status_code == 429
+    assert kvtwist_client.get("shop/rate/alice").ttl_seconds
 
 
 def test_jobs_and_reports_survive_the_loss_of_each_node(kvtwist_cluster, kvtwist_client):
