@@ -36,6 +36,10 @@ def outcome(call, *arguments, **options):
         return type(error)
 
 
+class Renamed:
+    pass
+
+
 class DjangoCase(ProgramCase):
     def setUp(self):
         super().setUp()
@@ -183,8 +187,9 @@ class CacheTests(DjangoCase):
     def test_an_entry_whose_class_is_gone(self):
         """As with Redis, only the calls that need the value fail."""
         cache = KvtwistCache("", {})
-        cache.set("a", Random())
-        with mock.patch.dict("sys.modules", random=object()):
+        cache.set("a", Renamed())
+        with mock.patch.dict(globals()):
+            del globals()["Renamed"]
             self.assertRaises(AttributeError, cache.get, "a")
             for name, expected, *arguments in (("has_key", True), ("add", False, 1)):
                 for method in (name, f"a{name}"):

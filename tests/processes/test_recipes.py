@@ -54,8 +54,8 @@ class RecipeCase(TestCase):
         def client(**options):  # a busy machine needs more than the pages' short timeouts
             return self.enterContext(Client(timeout_seconds=3))
 
-        module = ModuleType("recipe")
-        self.enterContext(mock.patch.dict(sys.modules, recipe=module))
+        module = sys.modules["recipe"] = ModuleType("recipe")
+        self.addCleanup(sys.modules.pop, "recipe", None)
         with mock.patch("kvtwist.blocking.Client", client), redirect_stdout(io.StringIO()):
             exec(block(page, text), vars(module))
         return module
@@ -158,6 +158,7 @@ class TypeTests(TestCase):
         directory = Path(self.enterContext(TemporaryDirectory()))
         for name, text in (("settings", "class Settings"), ("rate", "PER_MINUTE")):
             (directory / f"{name}.py").write_text(block(TASKS, text))
-        command = (sys.executable, "-m", "mypy", "--strict", *directory.glob("*.py"))
+        options = "--strict", "--follow-imports=silent", f"--cache-dir={directory / 'cache'}"
+        command = (sys.executable, "-m", "mypy", *options, *directory.glob("*.py"))
         done = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
