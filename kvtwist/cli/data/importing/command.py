@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import codecs
 import os
+import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -14,8 +16,10 @@ from kvtwist.cli.data.command import binary_stdin
 from kvtwist.cli.data.many_keys import meta_prefix_option
 from kvtwist.cli.group import FILE_NAME, DataCommand, Invocation, cli, json_too
 from kvtwist.cli.source import Source, line_limit_option
+from kvtwist.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from kvtwist.cli.data.importing.transfer import Transfer
     from kvtwist.client import Client
 
 
@@ -41,6 +45,7 @@ def _codec(_: click.Context, __: click.Parameter, given: str | None) -> str | No
 @click.option("--prefix", default="", help="Put this in front of every key.")
 @click.option("--missing", is_flag=True, help="Write only keys that do not exist.")
 @click.option("--dry-run", is_flag=True, help="Only check FILE. Needs no cluster.")
+@click.option("--strict", is_flag=True, help="Write nothing if FILE is invalid or looks damaged.")
 @meta_prefix_option
 @line_limit_option
 @yes_option
@@ -54,6 +59,7 @@ def import_(
     prefix: str,
     missing: bool,
     dry_run: bool,
+    strict: bool,
     meta_prefix: bytes | None,
     line_bytes_max: int,
 ) -> None:
@@ -75,6 +81,11 @@ def import_(
     error says how much was written. You can repeat the import. On a terminal, it asks before it
     overwrites keys.
 
+    Signs of damage get a warning: a row with fewer cells than the header, a last line that ends in
+    an unquoted value without a line break, NUL bytes, and a last row that looks like a total.
+    --strict reads all input first. It exits with 2 and writes nothing if it finds such a sign, a
+    line that it cannot read, or no keys.
+
     A flat object is detected if it is the whole input, has no object inside, and has no member
     "key" or "value". Name the format of any other.
 
@@ -85,11 +96,13 @@ def import_(
     \b
     kvcli export --from=night.backup pay: | kvcli import --missing
     """
+    from kvtwist.cli.data.importing.rereading import is_regular_file
     from kvtwist.cli.data.importing.transfer import Transfer
 
-    def transfer_of(stream: BinaryIO) -> Transfer:
+    def transfer_of(stream: BinaryIO, is_previewed: bool = False) -> Transfer:
         source = Source(stream, line_bytes_max, encoding, name=file)
-        return Transfer(source, format_, os.fsencode(prefix), missing, meta_prefix)
+        key_prefix = os.fsencode(prefix)
+        return Transfer(source, format_, key_prefix, missing, meta_prefix, strict, is_previewed)
 
     async def overwritten(client: Client) -> str | None:
         if not stream.seekable():
@@ -107,10 +120,35 @@ def import_(
         except OSError as error:
             name = "the input" if file == "-" else file
             raise click.ClickException(f"cannot read {name}: {error.strerror}") from error
-        transfer = transfer_of(stream)
+        # Without --strict, a pipe is written as it arrives: it may never end.
+        if is_previewed := not dry_run and (strict or is_regular_file(stream)):
+            stream = _previewed(stream, transfer_of, invocation, stack)
+        transfer = transfer_of(stream, is_previewed)
         if dry_run:
             invocation.run_offline(transfer.check)
         else:
             if transfer.read_ahead() and file != "-" and not missing:
                 confirm_in_cluster(invocation, "overwrite", overwritten, extent=transfer.extent)
             invocation.run(transfer.write, is_write=True, extent=transfer.extent)
+
+
+def _previewed(
+    stream: BinaryIO,
+    transfer_of: Callable[[BinaryIO], Transfer],
+    invocation: Invocation,
+    stack: ExitStack,
+) -> BinaryIO:
+    """Check *stream* to its end, and return a stream with the same content."""
+    from kvtwist.cli.data.importing.rereading import copying, is_regular_file
+    from kvtwist.cli.run import report
+
+    again = stream
+    if not is_regular_file(stream):
+        stream, again = stack.enter_context(copying(stream))
+    start, transfer = again.tell(), transfer_of(stream)
+    try:
+        transfer.preview(invocation.printer)
+    except ConfigurationError as error:
+        sys.exit(report(error, invocation.printer, transfer.extent))
+    again.seek(start)
+    return again

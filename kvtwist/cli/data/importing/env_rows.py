@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from io import StringIO
 from typing import Final
 
-from kvtwist.cli.data.importing.rows import Notes, Row
+from kvtwist.cli.data.importing.rows import NO_LINE_BREAK, Notes, Row
 from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 from kvtwist.errors import ConfigurationError
 
@@ -55,7 +55,16 @@ def env_rows(source: Source, lines: Iterable[tuple[int, str]], notes: Notes) -> 
             notes.add(number, "${...} is stored as written: variables are not expanded")
         if _is_damaged_path(written, value):
             notes.add(number, _PATH_NOTE)
+        if number > 1 and _ends_in_bare_value(written):
+            notes.damage.add(number, NO_LINE_BREAK)
         yield Row(str(number), [("key", key), ("value", value)], written[:200], "env")
+
+
+def _ends_in_bare_value(written: str) -> bool:
+    """Return whether no line break, closing quote or comment shows that the value is whole."""
+    if written.endswith("\n") or not (before := _BEFORE_VALUE.match(written)):
+        return False
+    return before[2] not in ("'", '"') and not re.search(r"\s#", written)
 
 
 def _is_damaged_path(written: str, value: str) -> bool:

@@ -90,7 +90,7 @@ def _records(source: Source, notes: Notes, format_: str | None) -> Iterator[Reco
 
 def _rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Row]:
     if format_ == "env":
-        return env_rows(source, numbered(source), notes)
+        return env_rows(source, numbered(source, notes), notes)
     is_json = format_ not in ("csv", "tsv") if format_ else _JSON_START.match(source.peek(4096))
     if not is_json:
         return table_rows(source, notes, format_)

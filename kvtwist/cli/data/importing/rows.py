@@ -12,6 +12,9 @@ from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 
 NOTES_MAX: Final = 20
+NO_LINE_BREAK: Final = (
+    "the last line has no line break, so it may be cut off (if it is whole, add one)"
+)
 
 
 class Row(NamedTuple):
@@ -43,20 +46,37 @@ def plain_name(name: str) -> str:
     return re.sub(r"[\W_]", "", name.lower())
 
 
-class Notes:
-    """Warnings about an import. Each is told once, with its first place and its count.
-
-    :ivar formats: those in which rows were read, as choices of ``--format``.
-    """
+class Tally:
+    """Findings about an import, each with its first place and its count."""
 
     def __init__(self) -> None:
-        self.formats: list[str] = []
         self._places: dict[str, str] = {}
         self._counts: Counter[str] = Counter()
 
     def add(self, place: int | str, text: str) -> None:
         self._places.setdefault(text, str(place))
         self._counts[text] += 1
+
+    def messages(self) -> dict[str, str]:
+        """Return the message for each text."""
+        return {
+            text: f"line {self._places[text]}{f' and {count - 1:,} more' * (count > 1)}: {text}"
+            for text, count in self._counts.items()
+        }
+
+
+class Notes(Tally):
+    """Warnings about what an import guesses or leaves out. They are printed at its end.
+
+    :ivar formats: those in which rows were read, as choices of ``--format``.
+    :ivar damage: signs that the input is cut off, or has more than data. They are printed before
+        the write, and ``--strict`` makes them errors.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.formats: list[str] = []
+        self.damage = Tally()
 
     def ignore(self, place: str, what: str) -> None:
         """Note a field that is left out. The input chooses the names, so there is a limit."""
@@ -75,7 +95,4 @@ class Notes:
         self.add(place, if_full if is_full else text)
 
     def lines(self) -> list[str]:
-        return [
-            f"warning: line {self._places[text]}{f' and {count - 1:,} more' * (count > 1)}: {text}"
-            for text, count in self._counts.items()
-        ]
+        return [f"warning: {each}" for each in self.messages().values()]

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.cli.data.importing.env_rows import ASSIGNMENT, env_rows
 from kvtwist.cli.data.importing.json_rows import COMMENT_MARKS, NO_COMMENTS
-from kvtwist.cli.data.importing.rows import Notes, Row, plain_name
+from kvtwist.cli.data.importing.rows import NO_LINE_BREAK, Notes, Row, plain_name
 from kvtwist.cli.source import BOM, Source, bad_input, check_decoded
 
 TITLE_LINES_MAX: Final = 20
@@ -22,6 +22,14 @@ ETCD_HINT: Final = " (etcdctl get needs -w json)"
 _HEADER_LETTERS_MAX: Final = 1 << 16
 _SEPARATOR: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
 _SYNONYMS: Final = {"keys": "key", "name": "key", "values": "value", "val": "value"}
+_STORED: Final = ("key", "value", "ttlseconds", "consulflags", "consultagged")
+_NUL_RUN: Final = "\0" * 8
+_TOTAL: Final = re.compile(
+    r"\W*((grand|sub)[ -]?)?(totals?|totale|totaal|sum|summe|suma|somme|gesamt(summe|ergebnis)?)"
+    r"( (general|général|result|sum))?( ?\(.*\))?\W*",
+    re.IGNORECASE,
+)
+_AMOUNT: Final = re.compile(r"\s*|=.*|\D{0,4}\d[\d\W]*\D{0,8}")
 
 _Line = tuple[int, str]
 
@@ -38,15 +46,22 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
     :raises ConfigurationError: at the first line that does not fit.
     """
     csv.field_size_limit((1 << 31) - 1)  # `_cells` has the limit
-    lines = numbered(source)
+    lines = numbered(source, notes)
     layout, read_ahead = _find_layout(lines, notes, format_, source.suffix == ".env")
     if layout is None:
         yield from env_rows(source, chain(read_ahead, lines), notes)
         return
+    yield from _noting_total(_data_rows(source, chain(read_ahead, lines), layout, notes), notes)
+
+
+def _data_rows(
+    source: Source, lines: Iterable[_Line], layout: _Layout, notes: Notes
+) -> Iterator[Row]:
     names, kind = layout.names, "tsv" if layout.delimiter == "\t" else "csv"
     first_names = {_role(names[0]), *_SYNONYMS}
     needed = 1 + max(at for at, name in enumerate(names) if _role(name) in ("key", "value"))
-    for number, cells, written in _cells(source, chain(read_ahead, lines), layout):
+    named = 1 + max(at for at, name in enumerate(names) if name)
+    for number, cells, written, is_open in _cells(source, lines, layout):
         if not "".join(cells).strip():
             continue
         if _role(cells[0][:100]) in first_names and _names(cells) == names:
@@ -58,12 +73,46 @@ def table_rows(source: Source, notes: Notes, format_: str | None) -> Iterator[Ro
                 hint += " (a .env file needs --format=env)"
             raise bad_input(number, cause + hint, written)
         else:
+            if len(cells) < named:
+                notes.damage.add(number, f"the row has fewer cells than the header's {named}")
+            elif is_open and number > 1 and _ends_in_stored_cell(names, cells):
+                notes.damage.add(number, NO_LINE_BREAK)
             yield Row(str(number), _fields(names, cells), written, kind, layout.delimiter)
 
 
-def numbered(source: Source) -> Iterator[_Line]:
+def _noting_total(rows: Iterator[Row], notes: Notes) -> Iterator[Row]:
+    """A row that looks like a total waits until it is known whether it is the last."""
+    total = None
+    for index, row in enumerate(rows):
+        if total is not None:
+            yield total
+        total = row if index and _is_like_total(row) else None
+        if total is None:
+            yield row
+    if total is not None:
+        advice = "remove it, or move it up if it is a key"
+        notes.damage.add(total.place, f"the last row looks like a total ({advice})")
+        yield total
+
+
+def numbered(source: Source, notes: Notes) -> Iterator[_Line]:
+    """Yield the lines with their numbers, and note the NUL bytes that a crash leaves in a file."""
     for line in source.lines():
+        if line.endswith("\0") or _NUL_RUN in line:
+            notes.damage.add(source.line - 1, "it has NUL bytes, so the file may be damaged")
         yield source.line - 1, line
+
+
+def _ends_in_stored_cell(names: list[str], cells: list[str]) -> bool:
+    return len(cells) <= len(names) and _role(names[len(cells) - 1]) in _STORED
+
+
+def _is_like_total(row: Row) -> bool:
+    for name, cell in row.fields:
+        if plain_name(name) == "key" and _TOTAL.fullmatch(cell[:100]):
+            values = (value for other, value in row.fields if _role(other) == "value")
+            return any(_AMOUNT.fullmatch(each[:100]) for each in values)
+    return False
 
 
 def _find_layout(
@@ -190,21 +239,28 @@ def _fields(names: list[str], cells: list[str]) -> list[tuple[str, str]]:
     return fields if has_value else [*fields, ("value", "")]
 
 
+def _ends_in_quoted_cell(line: str, cell: str) -> bool:
+    """In a bare cell, such as ``5"``, a quote is text. A quoted cell is written with more quotes at
+    its end than it has."""
+    return len(line) - len(line.rstrip('"')) > len(cell) - len(cell.rstrip('"'))
+
+
 def _cells(
     source: Source, lines: Iterable[_Line], layout: _Layout
-) -> Iterator[tuple[int, list[str], str]]:
-    """The cells of each row, with the number and the start of its first line."""
-    first, written, length = 0, "", 0
+) -> Iterator[tuple[int, list[str], str, bool]]:
+    """The cells of each row, with the number and the start of its first line, and whether it ends
+    without a line break or a closing quote."""
+    first, written, length, last = 0, "", 0, ""
 
     def texts() -> Iterator[str]:
-        nonlocal first, written, length
+        nonlocal first, written, length, last
         for number, line in lines:
             check_decoded(line, number)
             if length:
                 source.check_length(length + len(line), first)
             else:
                 first, written = number, line[:200]
-            length += len(line)
+            length, last = length + len(line), line
             yield line
 
     delimiter, _, is_padded = layout
@@ -212,7 +268,8 @@ def _cells(
         for cells in csv.reader(
             texts(), delimiter=delimiter, skipinitialspace=is_padded, strict=True
         ):
-            yield first, cells, written
+            is_closed = last.endswith(("\n", "\r")) or _ends_in_quoted_cell(last, cells[-1])
+            yield first, cells, written, not is_closed
             length = 0
     except csv.Error as error:
         is_open = "end of data" in str(error)

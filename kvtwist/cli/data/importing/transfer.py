@@ -60,6 +60,8 @@ class Transfer:
     :param prefix: is put in front of each key.
     :param only_missing: skip keys that exist.
     :param meta_prefix: that of the HTTP proxy, unless it is the default.
+    :param is_strict: a sign of damage is an error, and so is empty input.
+    :param is_previewed: `preview` has warned of the damage in this input.
     """
 
     def __init__(
@@ -69,7 +71,12 @@ class Transfer:
         prefix: bytes = b"",
         only_missing: bool = False,
         meta_prefix: bytes | None = None,
+        is_strict: bool = False,
+        is_previewed: bool = False,
     ) -> None:
+        self._is_strict = is_strict
+        self._is_previewed = is_previewed
+        self._warned: dict[str, str] = {}
         self._source = source
         self._only_missing = only_missing
         self._meta_prefix = meta_prefix or META_PREFIX
@@ -82,6 +89,26 @@ class Transfer:
         self._first: _Chunk | ConfigurationError | None = None
         self._progress = ProgressLine(sys.stderr)
         self.extent = Extent(skipped=0 if only_missing else None)
+
+    def preview(self, printer: Printer) -> None:
+        """Use up the input to warn of damage, before another `Transfer` writes it.
+
+        :raises ConfigurationError: only if it is strict.
+        """
+        count, stop = 0, None
+        try:
+            while chunk := self._next_chunk():
+                count += len(chunk)
+                self._progress.show(f"{counted(count, 'key')} checked")
+        except ConfigurationError as error:
+            if self._is_strict:
+                raise
+            stop = error
+        finally:
+            self._progress.clear()
+        self._warn_of_damage(printer)
+        if stop is not None and count:  # otherwise the error itself comes before any write
+            printer.error(f"warning: {stop}; the import will stop before that line")
 
     def read_ahead(self) -> bool:
         """Read the first chunk now, while Ctrl-C still ends a wait for the input at once.
@@ -124,6 +151,7 @@ class Transfer:
                 self._progress.show(f"{counted(count, 'key')} checked")
         finally:
             self._progress.clear()
+            self._warn_of_damage(printer)
         self._warn(printer)
         if too_large is not None:
             raise too_large
@@ -138,14 +166,17 @@ class Transfer:
     async def write(self, client: Client, printer: Printer) -> int:
         try:
             while chunk := await self._read_in_thread():
+                self._warn_of_damage(printer, only_new=True)
                 await self._write(client, chunk)
                 self._progress.show(self.extent.counts_text())
         except KvtwistError as error:
             self._progress.clear()
+            self._warn_of_damage(printer)
             if self.extent.written or isinstance(error, OutcomeUnknown):
                 self._warn(printer)
             raise
         self._progress.clear()
+        self._warn_of_damage(printer)
         self._warn(printer)
         if printer.as_json:
             printer.object(self.extent.counts())
@@ -180,7 +211,9 @@ class Transfer:
         except MemoryError:
             raise self._source.too_long_for_memory() from None
         self._is_empty = self._is_empty and not chunk
-        if self._is_empty and self._only_missing:
+        if self._is_strict and (damage := self._notes.damage.messages()):
+            raise ConfigurationError("; ".join(damage.values()))
+        if self._is_empty and (self._only_missing or self._is_strict):
             raise ConfigurationError("; ".join([_NO_KEYS, *self._notes.lines()]))
         return chunk
 
@@ -262,6 +295,16 @@ class Transfer:
     def _skip(self, count: int) -> None:
         if self.extent.skipped is not None:
             self.extent.skipped += count
+
+    def _warn_of_damage(self, printer: Printer, only_new: bool = False) -> None:
+        """:param only_new: do not repeat a warning whose count has grown."""
+        if self._is_previewed or self._is_strict:
+            return
+        for text, message in self._notes.damage.messages().items():
+            if text not in self._warned or not (only_new or self._warned[text] == message):
+                self._warned[text] = message
+                self._progress.clear()
+                printer.error(f"warning: {message}")
 
     def _warn(self, printer: Printer) -> None:
         if self._is_empty:
