@@ -65,11 +65,13 @@ class Job:
         job_guard.adopt_orphans(True)
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         arguments = (str(their_orders), str(their_report), json.dumps([*mask]), *command)
+        os.set_inheritable(their_orders, True)
+        os.set_inheritable(their_report, True)
         try:
             self._guard = subprocess.Popen(
                 (sys.executable, "-I", "-S", job_guard.__file__, *arguments),
                 env=environment,
-                pass_fds=(their_orders, their_report),
+                close_fds=False,  # what Python opens is not inheritable, but the shell's 7>FILE is
             )
         except OSError as error:
             os.close(self._report)

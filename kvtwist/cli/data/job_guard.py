@@ -21,15 +21,17 @@ This file is run by its path, and imports only the standard library, so that it 
 from __future__ import annotations
 
 import ctypes
+import errno
 import json
 import os
 import select
+import shutil
 import signal
 import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -128,6 +130,21 @@ def _parents_from_ps() -> dict[int, int]:
     return {int(pid): int(parent) for pid, parent in rows if int(pid) != ps.pid}
 
 
+def _start(command: Sequence[str], prepare: Callable[[], None]) -> subprocess.Popen[bytes]:
+    """Start *command* with the inherited file descriptors. As with ``execvp``, the shell runs a
+    script that has no ``#!`` line."""
+    try:
+        return subprocess.Popen(command, preexec_fn=prepare, close_fds=False)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC or (path := shutil.which(command[0])) is None:
+            raise
+        with open(path, "rb") as file:
+            if b"\0" in file.readline(256):  # a program for another machine
+                raise
+    script = ("/bin/sh", "--", path, *command[1:])
+    return subprocess.Popen(script, preexec_fn=prepare, close_fds=False)
+
+
 class _Guard:
     """Watches one job.
 
@@ -169,7 +186,7 @@ class _Guard:
         is_ignored = signal.getsignal(signal.SIGINT) is signal.SIG_IGN
         on_ctrl_c = signal.SIG_IGN if is_ignored else signal.SIG_DFL
         try:
-            process = subprocess.Popen(command, preexec_fn=prepare)
+            process = _start(command, prepare)
         except OSError as error:
             return {"error": error.strerror}
         os.setsid()
@@ -236,6 +253,8 @@ class _Guard:
 
 def main(orders: str, report: str, mask: str, *command: str) -> None:
     """``kvcli`` starts this process with all signals blocked, and they stay so."""
+    for pipe in (orders, report):
+        os.set_inheritable(int(pipe), False)
     result = _Guard(int(orders)).run(command, json.loads(mask))
     with suppress(BrokenPipeError):
         os.write(int(report), json.dumps(result).encode())

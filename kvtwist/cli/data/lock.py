@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 import click
@@ -12,7 +13,7 @@ from kvtwist.cli.group import bytes_argument
 from kvtwist.cli.quantities import DURATION, TIME_TO_WAIT
 from kvtwist.cli.show import Printer
 from kvtwist.core.text import quoted
-from kvtwist.errors import ConfigurationError, LockLost
+from kvtwist.errors import ConfigurationError, LockLost, LockTaken
 
 if TYPE_CHECKING:
     from kvtwist.client import Client
@@ -35,13 +36,20 @@ if TYPE_CHECKING:
     metavar="TIME",
     help="Exit with 3 if the lock is not free after this time; 0 does not wait.",
 )
+@click.option(
+    "--conflict-exit-code",
+    type=click.IntRange(0, 255),
+    metavar="N",
+    help="With --wait: exit with N if another client has the lock. An outage still exits with 3.",
+)
 async def lock(
     client: Client,
-    _: Printer,
+    printer: Printer,
     key: bytes,
     command: tuple[str, ...],
     ttl: float,
     wait: float | None = None,
+    conflict_exit_code: int | None = None,
 ) -> int:
     """Run COMMAND under the lock KEY. Exits with the status of COMMAND.
 
@@ -56,14 +64,24 @@ async def lock(
     from twisted.internet import reactor
 
     from kvtwist.cli.data.job import Job, end_like
+    from kvtwist.cli.run import report
     from kvtwist.recipes.renewal import RETRY_PART, SAFE_PART
     from kvtwist.wire.clock import Ticker
 
+    if conflict_exit_code is not None and wait is None:
+        raise ConfigurationError("--conflict-exit-code needs --wait: without it, no run is skipped")
     try:
         wanted = client.lock(key, ttl_seconds=ttl, wait_seconds=wait)
     except ValueError as error:
         raise ConfigurationError(str(error)) from error
-    async with wanted as held:
+    async with AsyncExitStack() as stack:
+        try:
+            held = await stack.enter_async_context(wanted)
+        except LockTaken as error:
+            if conflict_exit_code is None:
+                raise
+            report(error, printer)
+            return conflict_exit_code
         environment = {**os.environ, "KVTWIST_TOKEN": str(held.token)}
         # The other half of the lease's margin is for the kill itself, and for clocks that differ.
         kill_seconds = (1 - SAFE_PART) * ttl / 2

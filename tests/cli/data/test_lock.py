@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -18,7 +20,7 @@ from kvtwist.cli.data.job import Ending
 from kvtwist.cli.data.lock import lock
 from kvtwist.cli.data.register import register
 from kvtwist.cli.show import Printer
-from kvtwist.errors import ConfigurationError, LockLost, LockTaken
+from kvtwist.errors import ConfigurationError, KvtwistError, LockLost, LockTaken
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_main import keep_signals
 from tests.cluster import CLIENT_IP, ip_of
@@ -72,6 +74,49 @@ class LockTests(JobCase):
             with self.assertRaises(LockTaken) as caught:
                 self.run_command(lock, b"job", ("false",), 10, seconds)
             self.assertIn("web-1", str(caught.exception))
+
+    def test_conflict_exit_code(self) -> None:
+        """Only a held lock has this code: not the command's failure, and not an outage."""
+        self.assertEqual(self.run_command(lock, b"job", ("false",), 10, 0, 75)[0], 1)
+        self.assertRaises(ConfigurationError, self.run_command, lock, b"job", ("x",), 10, None, 75)
+        self.result_of(self.client.put("job", "web-1"))
+        for seconds, wanted in ((0, 75), (2, 0)):
+            code, console = self.run_command(lock, b"job", ("false",), 10, seconds, wanted)
+            self.assertEqual(code, wanted)
+            self.assertIn("web-1", console.err)
+        for number in (1, 2, 3):
+            self.cluster.crash(number)
+        with self.assertRaises(KvtwistError) as caught:
+            self.run_command(lock, b"job", ("false",), 10, 0, 75)
+        self.assertNotIsInstance(caught.exception, LockTaken)
+
+    def test_script_without_interpreter_line(self) -> None:
+        """The shell runs it, by its path or from ``PATH``. A foreign binary is still an error."""
+        script = Path(self.mktemp()).absolute()
+        script.write_text('exit "$2"\n')
+        script.chmod(0o755)
+        self.patch(os, "environ", {**os.environ, "PATH": str(script.parent)})
+        for name in (str(script), script.name):
+            self.assertEqual(self.run_command(lock, b"job", (name, "a b", "7"), 10)[0], 7)
+        script.write_bytes(b"\x7fELF\0\0\n")
+        with self.assertRaises(ConfigurationError) as caught:
+            self.run_command(lock, b"job", (str(script),), 10)
+        self.assertIn("Exec format error", str(caught.exception))
+
+    def test_inherited_descriptors(self) -> None:
+        """The command gets them, and none of the pipes between ``kvcli`` and its guard."""
+        code = (
+            "import os, sys; os.write(int(sys.argv[1]), str([each for each in range(3, 1024) "
+            "if os.path.exists(f'/dev/fd/{each}')]).encode())"
+        )
+        path = Path(self.mktemp())
+        with path.open("w") as file:
+            os.set_inheritable(file.fileno(), True)
+            command = (sys.executable, "-S", "-c", code, str(file.fileno()))
+            subprocess.run(command, close_fds=False, check=True)
+            direct = path.read_text()
+            self.assertEqual(self.run_command(lock, b"job", command, 10)[0], 0)
+        self.assertEqual(path.read_text(), direct * 2)
 
     def test_wrong_arguments(self) -> None:
         """They are errors of the user."""
