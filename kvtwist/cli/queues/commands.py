@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from kvtwist.cli.confirmation import confirm_in_cluster, yes_option
 from kvtwist.cli.data.command import data_command
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
-from kvtwist.cli.group import bytes_argument, cli, json_too
+from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.quantities import DELAY
 from kvtwist.cli.queues.output import print_job, print_jobs, print_queues, queue_fields
 from kvtwist.cli.show import Printer, counted, field_of
@@ -226,23 +227,56 @@ async def retry(
     return EXIT_OK if is_retried else _no_job(printer, name, job_id)
 
 
-@data_command(is_write=True, group=queue_group)
+def _confirm_cancelling(
+    invocation: Invocation, name: bytes, is_all: bool, prefix: bytes | None, **_: object
+) -> None:
+    async def amount(client: Client) -> str:
+        from kvtwist.cli.queues.names import find
+
+        stats = await (await find(client, name, prefix)).queue.stats()
+        jobs = counted(stats.waiting + stats.delayed + stats.running, "job")
+        return f"{jobs} and {counted(stats.dead, 'dead letter')} of the queue {excerpt(name)}"
+
+    if is_all:
+        confirm_in_cluster(invocation, "cancel", amount, always_waits=True)
+
+
+@data_command(is_write=True, group=queue_group, confirm=_confirm_cancelling)
 @bytes_argument("name")
-@click.argument("job_id", metavar="ID", callback=_checked_id)
+@click.argument("job_id", metavar="[ID]", required=False, callback=_id_unless_all)
+@click.option(
+    "--all", "is_all", is_flag=True, is_eager=True, help="Remove all jobs and dead letters."
+)
 @_prefix_option
+@yes_option
 @json_too
 async def cancel(
-    client: Client, printer: Printer, name: bytes, job_id: str, prefix: bytes | None
+    client: Client,
+    printer: Printer,
+    name: bytes,
+    job_id: str | None,
+    is_all: bool,
+    prefix: bytes | None,
 ) -> int:
     """Remove a job in any state.
 
-    If the job is running, its worker can no longer commit it.
+    If the job is running, its worker can no longer commit it. On a terminal, --all asks first.
+    It is not atomic, and jobs that are put meanwhile may stay.
     """
+    from kvtwist.recipes.queues.queue import cancel_all
+
     if (named := await _existing(client, printer, name, prefix)) is None:
         return EXIT_NOT_FOUND
+    fields = queue_fields(name, named.prefix)
+    if job_id is None:
+        number = await cancel_all(named.queue)
+        if printer.as_json:
+            printer.object({**fields, "cancelled": number})
+        else:
+            printer.line(f"{counted(number, 'job')} cancelled")
+        return EXIT_OK
     is_cancelled = await named.queue.cancel(job_id)
     if printer.as_json:
-        fields = queue_fields(name, named.prefix)
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
     return EXIT_OK if is_cancelled else _no_job(printer, name, job_id)
 

@@ -115,6 +115,11 @@ async def listed(source: Source, state: JobState | None, limit: float) -> list[J
     return await _described(source, chosen)
 
 
+async def stored_ids(source: Source) -> list[bytes]:
+    """Return the ids of all jobs and dead letters."""
+    return [*{id_of(found.entry.place): None async for found in _all(source, None)}]
+
+
 async def described(source: Source, stored_id: bytes) -> JobInfo | None:
     found = await located(source, stored_id)
     return next(iter(await _described(source, [found] if found else [])), None)

@@ -234,3 +234,8 @@ class Queue(NamedQueue, HasTypedJobs):
     def cancel(self, id: str) -> Deferred[bool]:
         """Remove a job, and return whether there was one. If it runs, its ``done`` fails."""
         return Deferred.fromCoroutine(repair.cancel(self._source, stored(id)))
+
+
+def cancel_all(queue: Queue) -> Deferred[int]:
+    """Remove all jobs and dead letters for ``kvcli queue cancel --all``. Returns their number."""
+    return Deferred.fromCoroutine(repair.cancel_all(queue._source))

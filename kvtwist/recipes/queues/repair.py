@@ -6,16 +6,27 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from twisted.internet.defer import Deferred
+
 from kvtwist.api.operations import Condition, Delete, Put
+from kvtwist.concurrency.gather import all_of
 from kvtwist.core.state.commands import OPERATIONS_MAX
-from kvtwist.errors import ConditionsFailed, NotDone, OutcomeUnknown
-from kvtwist.recipes.queues.inspection import Found, entries, located, state_of, version_of_value
+from kvtwist.errors import ConditionsFailed, KvtwistError, NotDone, OutcomeUnknown
+from kvtwist.recipes.queues.inspection import (
+    Found,
+    entries,
+    located,
+    state_of,
+    stored_ids,
+    version_of_value,
+)
 from kvtwist.recipes.queues.layout import Layout, id_of
 from kvtwist.recipes.queues.lifecycle import after_crash
 from kvtwist.recipes.queues.source import Source
 
 AT_ONCE: Final = OPERATIONS_MAX // 6
 """So many dead letters move in one batch: each has three deletes and three puts."""
+CANCELS_IN_FLIGHT: Final = 32
 
 
 async def retry(source: Source, stored_id: bytes) -> bool:
@@ -68,6 +79,31 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
             await store.batch(*deletes, when=when)
             return True
     return False
+
+
+async def cancel_all(source: Source) -> int:
+    """Cancel the jobs that are there now, one by one, and return their number.
+
+    :raises NotDone: only if no job was cancelled; else `OutcomeUnknown`.
+    """
+    ids, total, errors = iter(await stored_ids(source)), 0, list[KvtwistError]()
+
+    async def cancel_some() -> None:
+        nonlocal total
+        while not errors and (stored_id := next(ids, None)) is not None:
+            try:
+                is_cancelled = await cancel(source, stored_id)
+                total += is_cancelled
+            except KvtwistError as error:
+                errors.append(error)
+
+    await all_of(Deferred.fromCoroutine(cancel_some()) for _ in range(CANCELS_IN_FLIGHT))
+    if errors and (total or any(isinstance(each, OutcomeUnknown) for each in errors)):
+        message = f"at least {total:,} jobs were cancelled, and others may remain: {errors[0]}"
+        raise OutcomeUnknown(message, advice="") from errors[0]
+    if errors:
+        raise errors[0]
+    return total
 
 
 async def _move_unchanged(source: Source, jobs: Sequence[Found]) -> int:

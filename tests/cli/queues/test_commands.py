@@ -5,10 +5,12 @@ import os
 
 import click
 
+from kvtwist.cli import confirmation
 from kvtwist.cli.shell import completions
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import Unavailable
 from kvtwist.recipes.queues import repair
+from kvtwist.recipes.queues.layout import stored
 from tests.certificates import Certificates
 from tests.cli.queues.case import QueueCommandCase
 from tests.durable import DurableCluster
@@ -64,6 +66,42 @@ class CommandTests(QueueCommandCase):
             [{**FIELDS, "id": "7", "added": False, "new_queue": False}],
         )
         self.assertEqual(self.result(self.jobs.show("7"))[1:3], ("delayed", b"-5"))
+
+    def test_cancel_all(self):
+        self.fill()
+        self.result(self.client.queue("q2").put("v"))
+        for number in range(40):
+            self.result(self.jobs.put("v", id=f"job-{number}"))
+        self.assertEqual(self.kvcli("cancel", "q", "--all"), (0, "44 jobs cancelled\n", ""))
+        self.assertEqual(self.result(self.jobs.list()), [])
+        self.assertEqual(self.objects("cancel", "q", "--all"), [{**FIELDS, "cancelled": 0}])
+        self.assertEqual(self.result(self.client.queue("q2").count()), 1)
+        self.refuses(1, "no queue", "cancel", "other", "--all")
+
+    def test_cancel_all_asks(self):
+        self.fill()
+        questions = []
+        self.patch(confirmation, "is_wanted", lambda _: True)
+        self.patch(confirmation, "_ask", lambda *q: questions.append(q))
+        self.assertEqual(self.kvcli("cancel", "q", "--all")[0], 1)
+        ((question, has_countdown),) = questions
+        self.assertIn("Cancel 3 jobs and 1 dead letter of the queue 'q' in cluster", question)
+        self.assertFalse(has_countdown)
+        self.assertEqual(len(self.result(self.jobs.list())), 4)
+
+    def test_cancel_all_fails_halfway(self):
+        """Exit code 3 would say that nothing was changed."""
+        self.fill()
+        cancel = repair.cancel
+
+        async def cancel_or_fail(source, stored_id):
+            is_cancelled = await cancel(source, stored_id)
+            if stored_id == stored("dead"):
+                raise Unavailable("no leader")
+            return is_cancelled
+
+        self.patch(repair, "cancel", cancel_or_fail)
+        self.refuses(5, "at least 3 jobs were cancelled", "cancel", "q", "--all")
 
     def test_retry_and_cancel(self):
         self.bury("other")
