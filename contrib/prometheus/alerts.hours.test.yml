@@ -20,6 +20,23 @@ tests:
               description: "Look at the job that runs `kvcli backup`."
               runbook: "docs/operations/backup.md#back-up-every-day"
 
+  - name: One of the two certificates of a proxy, in a job of its own, ends tomorrow.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_certificate_expiry_timestamp_seconds{job="kvhttp", instance="p", option="tls-cert"}'
+        values: "86400x2"
+      - series: 'kvtwist_certificate_expiry_timestamp_seconds{job="kvhttp", instance="p", option="cert"}'
+        values: "8640000x2"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: CertificateExpires
+        exp_alerts:
+          - exp_labels: {job: kvhttp, instance: p, option: tls-cert, severity: warning}
+            exp_annotations:
+              summary: "The certificate of p expires in less than 30 days."
+              description: "Make a new one, for a node with `kvcli cert node NAME --force`, and replace the file. For a proxy, the label `option` names the file."
+              runbook: "docs/operations/security.md#renew-a-certificate"
+
   - name: A certificate that ends in 30 days and 10 minutes.
     interval: 1m
     input_series:
@@ -33,5 +50,5 @@ tests:
           - exp_labels: {job: kvtwist, instance: a, severity: warning}
             exp_annotations:
               summary: "The certificate of a expires in less than 30 days."
-              description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
+              description: "Make a new one, for a node with `kvcli cert node NAME --force`, and replace the file. For a proxy, the label `option` names the file."
               runbook: "docs/operations/security.md#renew-a-certificate"

@@ -165,7 +165,7 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in less than 30 days."
-          description: "Make a new one with `kvcli cert node NAME --force`, and replace the file."
+          description: "Make a new one, for a node with `kvcli cert node NAME --force`, and replace the file. For a proxy, the label `option` names the file."
           runbook: "docs/operations/security.md#renew-a-certificate"
 
       # Each node is compared with the median of the nodes, so the clock of Prometheus does not matter.

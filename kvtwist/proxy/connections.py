@@ -64,7 +64,7 @@ class Connections(Factory, Generic[M]):
     ) -> None:
         self._reactor = reactor
         self._limits = limits
-        self._tls = tls
+        self.tls = tls
         self._make = make
         self._refusal = refusal
         self._warn = warn
@@ -82,7 +82,7 @@ class Connections(Factory, Generic[M]):
             self.rejected_total += 1
             self._warn(f"{host}: over --connections-max={limit}")
             if not self._strangers:
-                return _Refusal(self._refusal) if self._tls is None else None
+                return _Refusal(self._refusal) if self.tls is None else None
             self._dismiss(next(iter(self._strangers)))  # they must not keep clients out
         connection = self._make()
 
@@ -91,7 +91,7 @@ class Connections(Factory, Generic[M]):
                 self._warn(f"{host}: connection refused: {error}")
             self.ended(connection)
 
-        outer = connection if self._tls is None else self._tls.wrap(connection, failed)
+        outer = connection if self.tls is None else self.tls.wrap(connection, failed)
         timeout = self._reactor.callLater(LOGIN_SECONDS_MAX, self._dismiss, connection)
         self.hosts[connection] = host
         self._strangers[connection] = _Stranger(outer, timeout)

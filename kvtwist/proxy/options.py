@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, ClassVar
 
 from kvtwist.client import Client
@@ -22,6 +23,7 @@ from kvtwist.daemon.program import Program, prepared_reactor
 from kvtwist.errors import ConfigurationError
 from kvtwist.proxy.security import ServerTls, read_secret
 from kvtwist.proxy.service import ProxyService
+from kvtwist.wire.tls import Tls
 
 
 def shared_parameters(port: int, timeout_seconds: float) -> list[list[Any]]:
@@ -152,7 +154,9 @@ def proxy_program(options: ProxyOptions, make: Callable[[Any, Client], ProxyServ
             insecure=bool(options["insecure"]) and not cert,
             cluster_id=options["cluster-id"],
         )
-        return make(reactor, client)
+        service = make(reactor, client)
+        service.cert = Tls(Path(cert)) if cert else None
+        return service
 
     return Program(
         options.program, proxy, options.pidfile, options.is_daemon, options.log_observer()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,8 +16,17 @@ from zope.interface import implementer
 from kvtwist.core.encoding import decode_text
 from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused
 from kvtwist.tls_transport import TlsTransport
+from kvtwist.wire.certificate_chain import Chain, read_chain, renewal_fault
 from kvtwist.wire.certificate_files import CertificateFiles
-from kvtwist.wire.tls import certificate_of, load_own, own_uris, plain_pem
+from kvtwist.wire.tls import (
+    KeyMismatch,
+    certificate_of,
+    is_trusted_by,
+    load_from_memory,
+    load_own,
+    own_uris,
+    plain_pem,
+)
 
 SECRET_BYTES_MAX: Final = 1024
 _FILE_BYTES_MAX: Final = 1 << 20
@@ -40,7 +51,8 @@ def read_secret(option: str, path: Path) -> bytes:
 
 
 class ServerTls:
-    """The proxy's side of TLS. It reads its files again when they have changed.
+    """The proxy's side of TLS. It reads its files again when they have changed, but keeps a
+    working certificate if its clients would refuse the new one.
 
     :param path: has the private key and the certificate chain.
     :param client_ca: if given, each client needs a certificate that one in this file has signed.
@@ -59,26 +71,55 @@ class ServerTls:
         self._path, self._client_ca = path, client_ca
         self._prefixes, self._refusal = prefixes, refusal
         self._files = CertificateFiles([path, client_ca] if client_ca else [path], _log)
-        self._load()
+        context, self._pem, self._chain = self._read_own()
+        self._use(context)
+        if self._chain and (fault := self._chain.date_fault()):
+            _log.warn("--tls-cert={path}: {fault}: clients will refuse it", path=path, fault=fault)
 
     def wrap(self, protocol: Any, on_failed: Callable[[HelloRefused | None], None]) -> TlsTransport:
         """What TCP is to talk to. It connects *protocol* after the handshake."""
-        self._files.reload_if_due(self._load)
+        self._files.reload_if_due(self._reload)
         client = _Client(self._context, None, lambda _: protocol, lambda _: None, on_failed)
         client.prefixes, client.refusal = self._prefixes, self._refusal
         return client
 
-    def _load(self) -> None:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.num_tickets = 0  # a resumed session would skip the checks of the certificate
-        context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    def end_seconds(self) -> float | None:
+        """Return the Unix time at which the certificate in use expires, if that is known."""
+        self._files.reload_if_due(self._reload)
+        return self._chain.end_seconds if self._chain else None
+
+    def _reload(self) -> None:
         try:
-            load_own(context, self._path, _read("--tls-cert", self._path))
-        except (ssl.SSLError, ValueError):
+            context, pem, chain = self._read_own()
+            if fault := renewal_fault(self._chain, chain, lambda: _is_public(context)):
+                raise ConfigurationError(f"cannot use --tls-cert={self._path}: {fault}")
+        except ConfigurationError:
+            if self._client_ca is not None:  # a CA that is withdrawn there must not stay trusted
+                with suppress(OSError, ValueError):
+                    load_from_memory(earlier := _new_context(), self._pem)
+                    self._use(earlier)
+            raise
+        self._use(context)
+        if pem != self._pem:
+            _log.info("{path} is new: the proxy uses it from now on", path=self._path)
+        self._pem, self._chain = pem, chain
+
+    def _read_own(self) -> tuple[ssl.SSLContext, bytes, Chain | None]:
+        context, data = _new_context(), _read("--tls-cert", self._path)
+        try:
+            load_own(context, self._path, data)
+        except KeyMismatch as error:
+            raise ConfigurationError(f"cannot use --tls-cert={self._path}: {error}") from None
+        except (OSError, ValueError):
             raise ConfigurationError(
                 f"--tls-cert={self._path} must have a certificate and its unencrypted private "
                 "key, both as PEM"
             ) from None
+        pem = plain_pem(data)
+        return context, pem, read_chain(pem)
+
+    def _use(self, context: ssl.SSLContext) -> None:
+        """Add the CAs of clients to *context*, and serve new connections with it."""
         if self._client_ca is not None:
             context.verify_mode = ssl.CERT_REQUIRED
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -90,6 +131,26 @@ class ServerTls:
                     f"--tls-client-ca={self._client_ca} must have a certificate as PEM"
                 ) from None
         self._context: ssl.SSLContext = context
+
+
+def _new_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.num_tickets = 0  # a resumed session would skip the checks of the certificate
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    return context
+
+
+def _is_public(context: ssl.SSLContext) -> bool:
+    """Return whether this machine's trust store accepts the certificate of *context*."""
+    return is_trusted_by(_system_trust(), context)
+
+
+@cache
+def _system_trust() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.load_default_certs()
+    return context
 
 
 @implementer(IHalfCloseableProtocol)

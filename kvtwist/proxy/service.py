@@ -12,13 +12,14 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.core.status.histogram import Histogram
-from kvtwist.core.status.metrics import HISTOGRAM, Metric
+from kvtwist.core.status.metrics import GAUGE, HISTOGRAM, Labels, Metric
 from kvtwist.daemon.process import process_metrics
 from kvtwist.errors import KvtwistError
 from kvtwist.proxy.connections import Connections
 from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply, readiness
 from kvtwist.wire.listening import listen
+from kvtwist.wire.tls import Tls
 
 STOP_SECONDS: Final = 2.0
 """Beyond the timeout, for the last replies to leave."""
@@ -30,6 +31,7 @@ class ProxyService(Service):
     :param http: the address for health and metrics, if any.
     :cvar rival: the program that may have the port already.
     :ivar durations: of requests.
+    :ivar cert: follows the file of ``--cert``, for the metrics.
     """
 
     rival: ClassVar[str]
@@ -46,6 +48,7 @@ class ProxyService(Service):
         self.reactor = reactor
         self.connections = connections
         self.durations = Histogram()
+        self.cert: Tls | None = None
         self._client = client
         self._address = address
         self._timeout_seconds = timeout_seconds
@@ -96,4 +99,18 @@ class ProxyService(Service):
         meaning = "Time until the reply is ready. Consul's blocking queries are not counted."
         yield Metric("kvtwist_proxy_request_seconds", HISTOGRAM, meaning, {(): self.durations})
         yield from self.connections.metrics()
+        yield from self._certificate_metrics()
         yield from process_metrics(self._started_unix_seconds)
+
+    def _certificate_metrics(self) -> Iterator[Metric]:
+        """The metric has the name of a node's, so that one alert covers both."""
+        tls = self.connections.tls
+        ends = {
+            "cert": self.cert.credentials().own.end_seconds if self.cert else None,
+            "tls-cert": tls.end_seconds() if tls else None,
+        }
+        values: dict[Labels, float] = {(name,): end for name, end in ends.items() if end}
+        if values:
+            meaning = "Unix time at which the certificate in use expires: `cert` or `tls-cert`."
+            name = "kvtwist_certificate_expiry_timestamp_seconds"
+            yield Metric(name, GAUGE, meaning, values, ("option",))

@@ -100,6 +100,7 @@ class Parts:
             events=self.events,
             log=shared.port_log,
             wall_seconds=environment.wall_seconds,
+            tls=environment.tls,
         )
         if raft:
             raft.revocations.on_change = self._close_revoked

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from twisted.logger import Logger
 
@@ -24,6 +24,9 @@ from kvtwist.core.rights import ANY_CALLER, Certificate, Kind, Principal, read_p
 from kvtwist.errors import ConfigurationError, HelloRefused
 from kvtwist.tls_transport import explain
 from kvtwist.wire.certificate_files import CertificateFiles
+
+if TYPE_CHECKING:
+    from kvtwist.wire.certificate_chain import Chain
 
 NODE_HOST: Final = "node.kvtwist"
 """The host name in the certificate of each node. A client expects it at every address."""
@@ -63,23 +66,39 @@ class Tls:
         self.path = path
         self.revoked: frozenset[int] = frozenset()
         self._files = CertificateFiles([path], _log)
-        self._credentials = read_credentials(path)
+        data = _read(path)
+        self._credentials = _credentials_in(path, data)
+        self._chain: Chain | None = None
+        if self.own.principal.kind is Kind.NODE:
+            from kvtwist.wire.certificate_chain import read_chain
+
+            self._chain = read_chain(plain_pem(data))
 
     def credentials(self) -> Credentials:
         """What is in the file now. Ask again for each new connection.
 
-        If a new file cannot be used, the credentials stay as they were.
+        If a new file cannot be used, or a node's clients would refuse it, the credentials stay.
         """
         self._files.reload_if_due(self._reload)
         return self._credentials
 
     def _reload(self) -> None:
-        before, new = self._credentials.own, read_credentials(self.path)
-        mine, other = before.principal, new.own.principal
+        data, mine = _read(self.path), self.own.principal
+        chain, fault = None, None
+        # A client may not look at its file while the CA is replaced, so it takes any valid one.
+        if mine.kind is Kind.NODE:
+            from kvtwist.wire.certificate_chain import key_fault, read_chain, renewal_fault
+
+            chain = read_chain(pem := plain_pem(data))
+            fault = key_fault(pem) or renewal_fault(self._chain, chain, is_node=True)
+        if fault:
+            raise ConfigurationError(f"cannot use {self.path}: {fault}")
+        new = _credentials_in(self.path, data)
+        other = new.own.principal
         if (mine.kind, mine.name) != (other.kind, other.name):
             raise ConfigurationError(f"{self.path} is for {other} now, and not for {mine}")
         _log.info("{path} is new: {name} uses it from now on", path=self.path, name=mine)
-        self._credentials = new
+        self._credentials, self._chain = new, chain
 
     @property
     def own(self) -> Certificate:
@@ -109,11 +128,21 @@ def read_credentials(path: Path) -> Credentials:
 
     :raises ConfigurationError: when it cannot be used, which includes that it has ended.
     """
-    try:
+    return _credentials_in(path, _read(path))
+
+
+def _read(path: Path) -> bytes:
+    with _explained(path):
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise ValueError("it has more than 1 MiB, so it is no certificate")
+        encoding_of(data)  # refuses UTF-32
+    return data
+
+
+def _credentials_in(path: Path, data: bytes) -> Credentials:
+    with _explained(path):
         trusted = _authorities(path, plain_pem(data).decode())
         listening, dialling = (
             _context(kind, path, data, trusted)
@@ -122,6 +151,14 @@ def read_credentials(path: Path) -> Credentials:
         own = _own_certificate(path, data, listening)
         if own.principal.kind is Kind.NODE:
             _check_serving(path, listening, dialling)
+    return Credentials(own, listening, dialling)
+
+
+@contextmanager
+def _explained(path: Path) -> Iterator[None]:
+    """Make a `ConfigurationError` of whatever is wrong with the file."""
+    try:
+        yield
     except HelloRefused as error:
         raise ConfigurationError(f"cannot use {path}: {error}") from error
     except ssl.SSLError as error:
@@ -130,7 +167,6 @@ def read_credentials(path: Path) -> Credentials:
         raise ConfigurationError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:
         raise ConfigurationError(f"cannot use {path}: {error}") from error
-    return Credentials(own, listening, dialling)
 
 
 def plain_pem(data: bytes) -> bytes:
@@ -145,8 +181,27 @@ def plain_pem(data: bytes) -> bytes:
     return b"".join(line + (b"\n\n" if line.startswith(b"DEK-Info:") else b"\n") for line in lines)
 
 
+class KeyMismatch(ValueError):
+    """The private key in a file is not that of its first certificate."""
+
+
 def load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
     """Load the key and the certificate from *path*, which has *data*.
+
+    :raises ValueError, OSError: when they cannot be used.
+    """
+    try:
+        _load_own(context, path, data)
+    except ssl.SSLError as error:
+        from kvtwist.wire.certificate_chain import key_fault
+
+        if fault := key_fault(plain_pem(data)):
+            raise KeyMismatch(fault) from error
+        raise
+
+
+def _load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
+    """Load *path* directly if OpenSSL can read its form.
 
     OpenSSL reads them only from a file. It gets a converted text through pipes, so that the key
     never reaches a disk. The empty password keeps it from asking at the terminal.
@@ -159,9 +214,13 @@ def load_own(context: ssl.SSLContext, path: Path, data: bytes) -> None:
     elif sys.platform == "win32":
         raise ValueError("it is UTF-16: save it as UTF-8")
     else:
-        pem = plain_pem(data)
-        with _pipe_with(pem) as certificates, _pipe_with(pem) as key:
-            context.load_cert_chain(certificates, key, password="")
+        load_from_memory(context, plain_pem(data))
+
+
+def load_from_memory(context: ssl.SSLContext, pem: bytes) -> None:
+    """Load a key and its certificates that no file has in this form. Not on Windows."""
+    with _pipe_with(pem) as certificates, _pipe_with(pem) as key:
+        context.load_cert_chain(certificates, key, password="")
 
 
 @contextmanager
@@ -240,6 +299,15 @@ def _check_serving(path: Path, listening: ssl.SSLContext, dialling: ssl.SSLConte
             f"cannot use {path}: {explain(error)}: a node needs the name DNS:{NODE_HOST}, and the "
             "extended key usages serverAuth and clientAuth"
         ) from error
+
+
+def is_trusted_by(dialling: ssl.SSLContext, listening: ssl.SSLContext) -> bool:
+    """Return whether a client with *dialling* accepts the certificate of *listening*."""
+    try:
+        _shake_hands(dialling, listening)
+    except ssl.SSLError:
+        return False
+    return True
 
 
 def _shake_hands(dialling: ssl.SSLContext, listening: ssl.SSLContext) -> ssl.SSLObject:

@@ -115,7 +115,7 @@ def proxy_options(which):
 def proxy_metrics():
     address, other = Address("127.0.0.1", 1), Mock()
     proxies = (
-        Server(other, ServerConfig(address), other, other),
+        Server(other, ServerConfig(address), other, other, tls=other),
         Proxy(other, ProxyConfig(address), other, lua=other),
     )
     rows = {

@@ -48,6 +48,7 @@ class Server(Factory):
     """Creates a connection for each program that connects to this node.
 
     :param responders: by the kind of the caller.
+    :param tls: the certificate of the node, if it has one.
     """
 
     noisy = False
@@ -64,7 +65,9 @@ class Server(Factory):
         events: NodeEvents,
         log: RateLimitedLog,
         wall_seconds: Callable[[], float],
+        tls: Tls | None = None,
     ) -> None:
+        self._tls = tls
         self._reactor = reactor
         self._responders = responders
         self._admission = admission
@@ -136,6 +139,9 @@ class Server(Factory):
         self._sweeping.start(SWEEP_SECONDS, now=False)
 
     def _sweep(self) -> None:
+        if self._tls is not None:
+            # Without new connections, the node would miss the step that links two CAs.
+            self._tls.credentials()
         now = self._wall_seconds()
         for connection in list(self._connections):
             certificate = connection.certificate

@@ -323,6 +323,17 @@ class NewFileTests(SecureCase):
         self.assertIn(Tls(new).own.serial, serials)
         self.assert_nothing_failed()
 
+    def test_new_authority_without_new_connections(self) -> None:
+        """A node sees each step, although nobody connects. The last has no CA of the first."""
+        old, new = self.certificates.authority, Authority.new(now())
+        self.certificates.authority = new
+        tls = self.cluster.nodes[1]._tls
+        self.cluster.run(6)
+        for also_trust in (old.certificate_pem, b""):
+            path = self.certificates.file(Principal(Kind.NODE, "node-1"), also_trust=also_trust)
+            self.cluster.run(6)
+            self.assertEqual(tls.own, Tls(path).own)
+
     def test_new_authority(self) -> None:
         """The authority is replaced in three steps: all trust the new one, all use it, and nobody
         trusts the old one. Each node restarts after each step."""

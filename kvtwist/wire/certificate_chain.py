@@ -1,0 +1,170 @@
+"""Decides whether the clients of a node or proxy can accept its new certificate file.
+
+A server cannot see what its clients trust. So it compares the new file with the one that works.
+Import this module late: clients start without ``cryptography``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Final, NamedTuple, TypeVar
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+_UNREADABLE: Final = (
+    ValueError,
+    TypeError,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
+_SERVING: Final = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
+_FORCE: Final = " (a restart forces the change)"
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
+
+
+class _Authority(NamedTuple):
+    """A CA. Certificates need not say which key their issuer has."""
+
+    name: x509.Name
+    key_id: bytes | None
+
+    def matches(self, other: _Authority) -> bool:
+        key_ids = {self.key_id, other.key_id} - {None}
+        return self.name == other.name and len(key_ids) < 2
+
+
+class Chain:
+    """The certificates in one file. The first is the server's own.
+
+    :ivar end_seconds: the Unix time at which that one expires.
+    """
+
+    def __init__(self, certificates: list[x509.Certificate]) -> None:
+        own, *others = certificates
+        self.end_seconds = own.not_valid_after_utc.timestamp()
+        self._own = own
+        self._names = _host_names(own)
+        self._is_self_signed = own.issuer == own.subject
+        self._issuer = _issuer_of(own)
+        self._issuers = [each for each in others if _as_authority(each).matches(self._issuer)]
+        present = [*map(_as_authority, others)]
+        names = {each.name for each in present}
+        absent = [_issuer_of(each) for each in certificates if each.issuer not in names]
+        self._authorities = present + absent
+        self._roots = absent + [
+            _as_authority(each) for each in others if each.issuer == each.subject
+        ]
+        usages = _extension(own, x509.ExtendedKeyUsage)
+        self._may_serve = usages is None or bool(_SERVING.intersection(usages))
+
+    def date_fault(self) -> str | None:
+        """Say why the certificate, or that of its issuer, is not valid now.
+
+        Clients may have another path from the issuer on, so the rest of the chain does not count.
+        """
+        if fault := _date_fault(self._own):
+            return f"the certificate {fault}"
+        faults = [*map(_date_fault, self._issuers)]
+        return f"the certificate of its CA {faults[0]}" if faults and all(faults) else None
+
+    def _change_fault(self, old: Chain, is_public: Callable[[], bool], is_node: bool) -> str | None:
+        lost = sorted(name for name in old._names if not self._covers(name))
+        # The steps that replace a node's CA drop its extra names, which kvtwist's clients ignore.
+        if lost and not (is_node and not self._issuer.matches(old._issuer)):
+            return f"the certificate lacks names that clients may use: {', '.join(lost)}"
+        if old._may_serve and not self._may_serve:
+            return "the certificate lacks the extended key usage serverAuth"
+        if old._is_self_signed:  # each renewal needs a change at the clients
+            return None
+        if not any(new.matches(each) for new in self._authorities for each in old._authorities):
+            return None if is_public() else "it has no CA in common with the earlier file"
+        if old._issuers and not self._issuers and not any(map(self._issuer.matches, old._roots)):
+            return "it lacks the certificate of its intermediate CA"
+        return None
+
+    def _covers(self, name: str) -> bool:
+        return name in self._names or f"*.{name.partition('.')[2]}" in self._names
+
+
+def read_chain(pem: bytes) -> Chain | None:
+    """Return ``None`` if *pem* cannot be parsed. Then OpenSSL, which accepts more, decides."""
+    try:
+        return Chain(x509.load_pem_x509_certificates(pem))
+    except _UNREADABLE:
+        return None
+
+
+def renewal_fault(
+    old: Chain | None,
+    new: Chain | None,
+    is_public: Callable[[], bool] = lambda: False,
+    is_node: bool = False,
+) -> str | None:
+    """Say why clients that accept *old* would refuse *new*. The text does not change with time.
+
+    :param is_public: returns whether clients can be expected to trust the CA of *new* anyway.
+    """
+    if new is None:
+        return None
+    if fault := new.date_fault():
+        return fault
+    if old is None or old.date_fault():  # no client is left to lose
+        return None
+    fault = new._change_fault(old, is_public, is_node)
+    return fault and fault + _FORCE
+
+
+def key_fault(pem: bytes) -> str | None:
+    """Say why the private key in *pem* does not fit its first certificate, if that is so."""
+    try:
+        # Only its public part is used, and the validation would block the reactor.
+        key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True).public_key()
+        fits = [each.public_key() == key for each in x509.load_pem_x509_certificates(pem)]
+    except _UNREADABLE:
+        return None
+    if not any(fits):
+        return "its private key belongs to another certificate"
+    if not fits[0]:
+        return "its chain is in the wrong order: put the key's own certificate before those of CAs"
+    return None
+
+
+def _date_fault(certificate: x509.Certificate) -> str | None:
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if (now := datetime.now(UTC)) > end:
+        return f"has expired on {end:%Y-%m-%d %H:%M} UTC"
+    return f"is not yet valid: it begins on {start:%Y-%m-%d %H:%M} UTC" if now < start else None
+
+
+def _host_names(certificate: x509.Certificate) -> set[str]:
+    """Without DNS names, OpenSSL's clients compare the host with the common name."""
+    names = _extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    common = (str(each.value) for each in certificate.subject if each.oid == NameOID.COMMON_NAME)
+    hosts = names.get_values_for_type(x509.DNSName)
+    hosts = hosts or [each for each in common if re.fullmatch(r"[\w*.-]+", each)]
+    return {*map(str.lower, hosts), *map(str, names.get_values_for_type(x509.IPAddress))}
+
+
+def _as_authority(certificate: x509.Certificate) -> _Authority:
+    key_id = _extension(certificate, x509.SubjectKeyIdentifier)
+    key_id = key_id or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
+    return _Authority(certificate.subject, key_id.digest)
+
+
+def _issuer_of(certificate: x509.Certificate) -> _Authority:
+    key_id = _extension(certificate, x509.AuthorityKeyIdentifier)
+    return _Authority(certificate.issuer, key_id.key_identifier if key_id else None)
+
+
+def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value
+    except x509.ExtensionNotFound:
+        return None
