@@ -8,9 +8,11 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 MISSING: Final = object()
 """In the place of a part that only the other object has."""
+_Seen = dict[tuple[int, int], object]
 
 
 class Difference(NamedTuple):
@@ -30,43 +32,53 @@ def field_name(path: tuple[object, ...]) -> str:
     return f"the field {'.'.join(map(str, path))}" if path else "the value"
 
 
-def _differences(one: object, other: object, path: tuple[object, ...] = ()) -> Iterator[Difference]:
+def _differences(
+    one: object, other: object, path: tuple[object, ...], seen: _Seen
+) -> Iterator[Difference]:
     """The unequal parts of *one*, each before its own parts. A missing part has no parts."""
-    if are_equal(one, other):
+    if are_equal(one, other) or not _is_new(one, other, seen):
         return
     yield Difference(path, one, other)
     others = _parts(other) or {}
     for name, part in (_parts(one) or {}).items():
-        yield from _differences(part, others.get(name, MISSING), (*path, name))
+        yield from _differences(part, others.get(name, MISSING), (*path, name), seen)
 
 
-def first_change(one: object, other: object, path: tuple[object, ...] = ()) -> Difference | None:
+def first_change(one: object, other: object) -> Difference | None:
     """The first innermost part that differs. A record's own ``__eq__`` may ignore fields, or be
     missing, so its fields are compared instead."""
-    if one is other:
-        return None
+    return next(_changes(one, other, (), {}), None)
+
+
+def _changes(
+    one: object, other: object, path: tuple[object, ...], seen: _Seen
+) -> Iterator[Difference]:
+    if one is other or not _is_new(one, other, seen):
+        return
     ones, others = _parts(one), _parts(other)
     if ones is None or others is None or isinstance(one, set | frozenset):
-        return None if are_equal(one, other) else Difference(path, one, other)
-    for name in {**ones, **others}:
-        parts = ones.get(name, MISSING), others.get(name, MISSING)
-        if change := first_change(*parts, (*path, name)):
-            return change
-    return None
+        if not are_equal(one, other):
+            yield Difference(path, one, other)
+    elif not (_is_reordered_by_set(one, other) or _is_reordered_by_set(other, one)):
+        for name in {**ones, **others}:
+            parts = ones.get(name, MISSING), others.get(name, MISSING)
+            yield from _changes(*parts, (*path, name), seen)
 
 
 def wrong_class(written: object, read: object) -> str:
-    """Describe a record that is read as one of an unrelated class; empty if there is none."""
-    for each in _differences(written, read):
-        given, wanted = _record_class(each.one), _record_class(each.other)
+    """Describe an object that is read as a record of an unrelated class; empty if there is none."""
+    for each in _differences(written, read, (), {}):
+        given, wanted = _record_class(each.one) or _plain_class(each.one), _record_class(each.other)
         if given and wanted and not _are_related(given, wanted):
-            return f"{each.field} has the class {given.__name__}, not {wanted.__name__}"
+            moved = map(_record_class, _at_any_position(read, each.path))
+            if not any(cls and _are_related(given, cls) for cls in moved):
+                return f"{each.field} has the class {given.__name__}, not {wanted.__name__}"
     return ""
 
 
 def lost_value(written: object, read: object) -> str:
     """Describe a secret or a number that the JSON has replaced; empty if there is none."""
-    for each in _differences(written, read):
+    for each in _differences(written, read, (), {}):
         part = each.one
         if isinstance(part, float) and not math.isfinite(part) and each.other in (None, MISSING):
             return f"JSON has no {part}, so {each.field} would be lost"
@@ -84,6 +96,31 @@ def are_equal(one: object, other: object) -> bool:
         return bool(one == other or (one != one and other != other))
     except Exception:
         return False
+
+
+def _is_new(one: object, other: object, seen: _Seen) -> bool:
+    """Add a pair to *seen*. A field that is not stored can lead back to a parent."""
+    is_new = (id(one), id(other)) not in seen
+    seen[id(one), id(other)] = one, other  # so that no other object gets their ids
+    return is_new
+
+
+def _is_reordered_by_set(one: object, other: object) -> bool:
+    """Whether *other* is ``list(set(one))``, which can have another order at each read."""
+    if not isinstance(one, list | tuple) or not isinstance(other, list | tuple):
+        return False
+    is_plain = all(isinstance(each, str | int | UUID | Enum) for each in one)
+    return is_plain and len(one) == len(other) and are_equal([*set(one)], [*other])
+
+
+def _at_any_position(value: object, path: tuple[object, ...]) -> Iterator[object]:
+    """The parts at *path*, whatever their positions in lists and sets, which a read may reorder."""
+    if not path:
+        yield value
+        return
+    parts = _parts(value) or {}
+    for name in parts if isinstance(value, list | set | frozenset) else parts.keys() & path[:1]:
+        yield from _at_any_position(parts[name], path[1:])
 
 
 def _revealed(value: Any) -> object:
@@ -111,6 +148,11 @@ def _record_class(value: object) -> type | None:
     if hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__pydantic_fields__"):
         return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
     return None
+
+
+def _plain_class(value: object) -> type | None:
+    """Return the class of an object with attributes. pydantic takes any such object for a model."""
+    return type(value) if hasattr(value, "__dict__") and not isinstance(value, Mapping) else None
 
 
 def _are_related(one: type, other: type) -> bool:

@@ -39,7 +39,6 @@ if _VERSION < [2, 11]:
 _UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[\n]*\[field_name=('\w+'))?")
 """Finds the type and the field in a long message that also quotes the value."""
 _GIVEN = re.compile(r"input_type=([\w.<>]+)\]|but got `(.*?)`")
-_STORED_ONLY: dict[str, Any] = {"exclude_computed_fields": True} if _VERSION >= [2, 12] else {}
 
 
 class PydanticConversion(Conversion):
@@ -48,7 +47,13 @@ class PydanticConversion(Conversion):
     def __init__(self, value_type: object) -> None:
         super().__init__(self._encode, self._decode)
         self._adapter = _adapter(value_type)
-        self._has_aliases = _has_aliases(self._adapter)
+        self._has_aliases = _has_in_schema(self._adapter, "'(validation|serialization)_alias'")
+        # `round_trip` leaves out computed fields too, but hides the parts of a ``Json`` field.
+        self._stored_only: dict[str, Any] = (
+            {"exclude_computed_fields": True}
+            if _VERSION >= [2, 12]
+            else {"round_trip": _has_in_schema(self._adapter, "'computed-field'")}
+        )
 
     def read_back(self, value: object, text: bytes, checks_class: bool) -> Any:
         try:
@@ -99,12 +104,16 @@ class PydanticConversion(Conversion):
     def _plain(self, value: object) -> object:
         """Return the stored fields as dicts and lists, which still have secrets and infinity."""
         try:
-            return self._adapter.dump_python(value, by_alias=False, warnings=False, **_STORED_ONLY)
+            return self._adapter.dump_python(
+                value, by_alias=False, warnings=False, **self._stored_only
+            )
         except (TypeError, ValueError):  # a set of records would become one of dicts
             return value
 
     def _change_by_aliases(self, value: object, read: object) -> Difference | None:
         """Such a loss happens only once, so the later round trips do not show it."""
+        if are_equal(value, read):
+            return None
         by_name = self._adapter.dump_json(value, round_trip=True, by_alias=False, warnings=False)
         try:
             without_aliases = self._adapter.validate_json(by_name, by_name=True, by_alias=False)
@@ -148,8 +157,8 @@ def _new_adapter(value_type: Any) -> pydantic.TypeAdapter[Any]:
 
 
 @lru_cache(maxsize=256)
-def _has_aliases(adapter: pydantic.TypeAdapter[Any]) -> bool:
-    return bool(re.search("'(validation|serialization)_alias'", repr(adapter.core_schema)))
+def _has_in_schema(adapter: pydantic.TypeAdapter[Any], pattern: str) -> bool:
+    return bool(re.search(pattern, repr(adapter.core_schema)))
 
 
 def _with_backported_dicts(hint: Any, outer: tuple[object, ...]) -> Any:

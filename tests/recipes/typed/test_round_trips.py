@@ -7,8 +7,10 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Annotated, Any, Generic, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -28,6 +30,7 @@ from pydantic import (
     Secret,
     SecretBytes,
     SecretStr,
+    computed_field,
     create_model,
 )
 from twisted.trial.unittest import SynchronousTestCase
@@ -113,6 +116,37 @@ class Unvalidated(BaseModel):
     name: str = ""
 
 
+class Person(BaseModel):
+    first_name: str = Field(alias="firstName")
+
+    @cached_property
+    def initial(self):
+        return self.first_name[0]
+
+
+class Scores(BaseModel):
+    scores: list[int]
+
+    @computed_field
+    def mean(self) -> float:
+        return sum(self.scores) / len(self.scores)
+
+    @computed_field
+    def token(self) -> SecretStr:
+        return SecretStr(str(uuid4()))
+
+
+@dataclass
+class Folder:
+    children: list["Folder"]
+    tags: set[int] = field(default_factory=set)
+    parent: Annotated[Any, Field(exclude=True)] = None
+
+    def __post_init__(self):
+        for child in self.children:
+            child.parent = self
+
+
 class Bag:
     def __init__(self, items):
         self.items = items
@@ -159,6 +193,42 @@ class RoundTripTests(SynchronousTestCase):
             "the field a.0 has the class Product", (dict[str, list[Customer]], {"a": [Product("")]})
         )
         self.assert_refused("the value has the class Product", (Customer | Product, Product("fig")))
+
+    def test_an_object_of_a_plain_class(self):
+        self.assert_refused(
+            "has the class (Bag|SimpleNamespace), not Settings",
+            (Settings, Bag([1])),
+            (list[Settings], [Settings(), SimpleNamespace(title="t")]),
+        )
+
+    def test_elements_of_several_classes_may_move(self):
+        by_text = Annotated[list[Customer | Point], AfterValidator(lambda x: sorted(x, key=repr))]
+        read = self.read(by_text, [Point(1), Customer("a")])
+        self.assertEqual(read, [Customer("a"), Point(1)])
+        self.assert_refused(
+            "the field [01] has the class Product",
+            (list[Customer | Product], [Customer("b"), Product("a")]),
+            (tuple[Customer, Product], (Product("a"), Customer("b"))),
+        )
+
+    def test_a_validator_that_removes_duplicates(self):
+        """7 and 15 collide in a set, so they change places at each read."""
+        made = codec(Annotated[list[int], AfterValidator(lambda each: list(set(each)))])
+        stored = made.encode("k", [7, 15, 7])
+        old = made.decode("k", stored)
+        stored = made.encode_changed("k", old, stored, made.unchecked("k", old))
+        self.assertCountEqual(made.decode("k", stored), [7, 15])
+        reversing = Annotated[list[int], AfterValidator(lambda each: each[::-1])]
+        self.assert_refused("would change each time", (reversing, [2, 1, 3]))
+
+    def test_attributes_that_are_not_stored(self):
+        person = Person(firstName="alice")
+        self.assertEqual(person.initial, "a")
+        self.assertEqual(self.read(Person, person), person)
+        for scores in (Scores(scores=[]), Scores(scores=[1])):
+            self.assertEqual(self.read(Scores, scores), scores)
+        folder = self.read(Folder, Folder([Folder([])], {7, 15}))
+        self.assertIs(folder.children[0].parent, folder)
 
     def test_lost_parts(self):
         """The keyword does not turn these checks off."""
