@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -60,6 +61,7 @@ def _merged_list(stored: list[Any], before: list[Any], after: list[Any], path: _
     ]
     old = {at: _fields(before[at]) for at in sorted({*range(len(before))} - {*sources.values()})}
     new = {at: _fields(each) for at, each in enumerate(after) if at not in sources}
+    _check_removals(stored, before, old.keys() - new.keys(), sources.values(), path)
     for at in old if new else ():
         if _lacks_fields(before[at], stored[at]) and not _is_edited_in_place(at, old, new):
             raise ValueError(
@@ -76,6 +78,23 @@ def _merged_list(stored: list[Any], before: list[Any], after: list[Any], path: _
     ]
 
 
+def _check_removals(
+    stored: list[Any], before: list[Any], removed: set[int], kept: Iterable[int], path: _Path
+) -> None:
+    """Refuse to choose between elements that differ only in their unknown parts."""
+    by_text: dict[str, dict[str, int]] = {}
+    for at in sorted(removed):
+        by_text.setdefault(_text(before[at]), {})[_text(stored[at])] = at
+    for at in kept if removed else ():
+        for twin in by_text.get(_text(before[at]), {}).values():
+            pair = stored[at], stored[twin]
+            if pair[0] != pair[1] and any(_lacks_fields(before[at], each) for each in pair):
+                raise ValueError(
+                    f"{field_name((*path, twin))} equals another element in all parts that the "
+                    "type knows, so it is unclear which of them was removed"
+                )
+
+
 def _is_edited_in_place(at: int, old: dict[int, set[str]], new: dict[int, set[str]]) -> bool:
     """Whether the old and the new element at an index share at least as many fields with each other
     as with any other changed element."""
@@ -89,7 +108,8 @@ def _is_edited_in_place(at: int, old: dict[int, set[str]], new: dict[int, set[st
 
 
 def _equal_pairs(ones: list[Any], others: list[Any]) -> dict[int, int]:
-    """Map indexes of *ones* to those of equal *others*. The same index comes first."""
+    """Map indexes of *ones* to those of equal *others*. The same index comes first, and equal
+    elements keep their order."""
     pairs = {
         at: at for at, (one, other) in enumerate(zip(ones, others, strict=False)) if one == other
     }
@@ -100,6 +120,11 @@ def _equal_pairs(ones: list[Any], others: list[Any]) -> dict[int, int]:
     for at, one in enumerate(ones):
         if at not in pairs and (equal := free.get(_text(one))):
             pairs[at] = equal.popleft()
+    groups: dict[str, list[int]] = {}
+    for at in sorted(pairs):
+        groups.setdefault(_text(ones[at]), []).append(at)
+    for group in groups.values():
+        pairs.update(zip(group, sorted(pairs[at] for at in group), strict=True))
     return pairs
 
 

@@ -130,6 +130,22 @@ class KeepUnknownTests(SynchronousTestCase):
                 self.after(lambda order, new=lines: setattr(order, "lines", new))
             self.assertEqual(self.stored(), STORED)
 
+    def test_elements_that_differ_only_in_unknown_parts(self):
+        twins = [FIG | {"gift": "for alice"}, FIG | {"gift": "for bob"}]
+
+        def after(change):
+            self.result(self.kv.put("k", json.dumps([KIWI, *twins])))
+            self.result(self.kv.typed("", list[Line], keep_unknown=True).update("k", change))
+            return json.loads(self.stored())
+
+        self.assertEqual(after(lambda lines: lines[1:]), twins)
+        self.assertEqual(after(lambda lines: [Line("plum"), *lines])[2:], twins)
+        self.assertEqual(after(lambda lines: lines[:1]), [KIWI])
+        edited = after(lambda lines: [lines[0], Line("fig", 5), lines[2]])
+        self.assertEqual(edited[1:], [twins[0] | {"count": 5}, twins[1]])
+        with self.assertRaisesRegex(ValueError, "unclear which of them was removed"):
+            after(lambda lines: [lines[0], lines[2]])
+
     def test_a_random_default_is_stored(self):
         tickets = self.kv.typed("", Ticket, keep_unknown=True)
         first = self.result(tickets.update("k", lambda ticket: ticket))
