@@ -128,7 +128,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
         return []
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._kv.delete_many([self._key(key, version) for key in keys or ()])
+        self._kv.delete_many([self._key(key, version) for key in (() if keys is None else keys)])
 
     def clear(self) -> bool:
         """Delete the entries with this ``KEY_PREFIX``, in all versions. True, as with Redis."""

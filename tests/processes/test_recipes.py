@@ -113,11 +113,11 @@ class TaskTests(RecipeCase):
             self.assertEqual(status(job_id), ("unknown", None))
 
     def test_a_reservation_is_repeated(self):
-        recipe = self.start("guides/production.md", "def reserve")  # reserves the seat for alice
-        self.assertEqual(recipe.reserve("seat:7", "alice"), "reserved")
-        self.assertEqual(recipe.reserve("seat:7", "bob"), "taken")
+        recipe = self.start("guides/production.md", "def reserve")  # reserves the seat for order-1
+        self.assertEqual(recipe.reserve("seat:7", "order-1"), "reserved")
+        self.assertEqual(recipe.reserve("seat:7", "order-2"), "taken")
         with mock.patch.object(recipe.kv, "compare_and_set", side_effect=OutcomeUnknown):
-            self.assertIn("try again", recipe.reserve("seat:8", "bob"))
+            self.assertIn("try again", recipe.reserve("seat:8", "order-2"))
 
 
 class FrameworkTests(RecipeCase):

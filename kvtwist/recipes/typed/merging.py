@@ -32,9 +32,13 @@ def merged(stored: bytes, before: bytes, after: bytes) -> bytes:
 
 
 def _merged(stored: Any, before: Any, after: Any, path: _Path) -> Any:
-    """A field that the stored value lacks is added, so that a random default stays the same."""
+    """A field that the stored value lacks is added, so that a random default stays the same.
+
+    It comes first. If it is stored in another spelling, that one then wins, and is not hidden.
+    """
     if all(isinstance(each, dict) for each in (stored, before, after)):
-        kept = {name: each for name, each in stored.items() if name in after or name not in before}
+        kept = dict.fromkeys(name for name in after if name in before and name not in stored)
+        kept |= {name: each for name, each in stored.items() if name in after or name not in before}
         for name, new in after.items():
             is_known = name in stored and name in before
             kept[name] = (

@@ -159,6 +159,15 @@ class KeepUnknownTests(SynchronousTestCase):
         with self.assertRaisesRegex(ValueError, "the field user_name would not be read"):
             self.result(renaming)
 
+    def test_a_dict_key_in_another_spelling_is_not_hidden(self):
+        self.result(self.kv.put("k", '{"01":{"sku":"fig","count":1,"gift":true}}'))
+        old = self.kv.typed("", dict[int, Line], keep_unknown=True)
+        self.result(old.update("k", lambda lines: lines | {2: Line("kiwi")}))
+        newer = self.kv.typed("", dict[int, dict])
+        self.assertTrue(self.result(newer.get("k"))[1].get("gift"))
+        with self.assertRaisesRegex(ValueError, "the field 1.count would not be read"):
+            self.result(old.update("k", lambda lines: lines | {1: Line("fig", 2)}))
+
     def test_a_missing_key(self):
         order = self.result(self.orders.update("new", lambda old: old, default=Order("d")))
         self.assertEqual(order, Order("d"))
