@@ -1,5 +1,6 @@
 """``kvcli import`` of input that is cut off or damaged."""
 
+import errno
 import json
 from itertools import product
 from pathlib import Path
@@ -96,6 +97,14 @@ class DamageTests(test_import.ClusterCommandTestCase):
         self.assertEqual(json.loads(out)["written"], 0)
         self.assertEqual(self.command("import", "--strict", text="A=1\nB=2\nC=3\n")[0], 0)
         self.assertEqual(self.command("scan")[1], "A\t1\nB\t2\nC\t3\n")
+
+    def test_strict_with_a_full_standard_output(self):
+        def fail(*_):
+            raise OSError(errno.ENOSPC, "full")
+
+        self.patch(Printer, "object", fail)
+        code, _, err = self.command("import", "--strict", "--json", text="A=1\nB=2")
+        self.assertEqual((code, err), (74, "kvcli: cannot write the output: full\n"))
 
     def test_warning_comes_before_the_write(self):
         """For a file that is the first write, and for a pipe the write of that line."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import codecs
 import os
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, BinaryIO
 
 import click
@@ -149,6 +149,6 @@ def _previewed(
     try:
         transfer.preview(invocation.printer)
     except ConfigurationError as error:
-        sys.exit(report(error, invocation.printer, transfer.extent))
+        invocation.run_offline(partial(report, error, extent=transfer.extent))  # exits
     again.seek(start)
     return again

@@ -108,7 +108,7 @@ class Transfer:
             self._progress.clear()
         self._warn_of_damage(printer)
         if stop is not None and count:  # otherwise the error itself comes before any write
-            printer.error(f"warning: {stop}; the import will stop before that line")
+            printer.error(f"warning: {stop}; the import will write only a part of the input")
 
     def read_ahead(self) -> bool:
         """Read the first chunk now, while Ctrl-C still ends a wait for the input at once.
