@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.logger import Logger
@@ -16,7 +16,6 @@ from zope.interface import implementer
 from kvtwist.core.encoding import decode_text
 from kvtwist.errors import ConfigurationError, Forbidden, HelloRefused
 from kvtwist.tls_transport import TlsTransport
-from kvtwist.wire.certificate_chain import Chain, read_chain, renewal_fault
 from kvtwist.wire.certificate_files import CertificateFiles
 from kvtwist.wire.tls import (
     KeyMismatch,
@@ -27,6 +26,9 @@ from kvtwist.wire.tls import (
     own_uris,
     plain_pem,
 )
+
+if TYPE_CHECKING:
+    from kvtwist.wire.certificate_chain import Chain
 
 SECRET_BYTES_MAX: Final = 1024
 _FILE_BYTES_MAX: Final = 1 << 20
@@ -89,6 +91,8 @@ class ServerTls:
         return self._chain.end_seconds if self._chain else None
 
     def _reload(self) -> None:
+        from kvtwist.wire.certificate_chain import renewal_fault
+
         try:
             context, pem, chain = self._read_own()
             if fault := renewal_fault(self._chain, chain, lambda: _is_public(context)):
@@ -105,6 +109,8 @@ class ServerTls:
         self._pem, self._chain = pem, chain
 
     def _read_own(self) -> tuple[ssl.SSLContext, bytes, Chain | None]:
+        from kvtwist.wire.certificate_chain import read_chain
+
         context, data = _new_context(), _read("--tls-cert", self._path)
         try:
             load_own(context, self._path, data)

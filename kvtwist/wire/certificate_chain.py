@@ -1,7 +1,7 @@
 """Decides whether the clients of a node or proxy can accept its new certificate file.
 
 A server cannot see what its clients trust. So it compares the new file with the one that works.
-Import this module late: clients start without ``cryptography``.
+Import this module late: clients, and servers without TLS, start without ``cryptography``.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class Chain:
         self._is_self_signed = own.issuer == own.subject
         self._issuer = _issuer_of(own)
         self._issuers = [each for each in others if _as_authority(each).matches(self._issuer)]
-        present = [*map(_as_authority, others)]
-        names = {each.name for each in present}
+        self._present = [*map(_as_authority, others)]
+        names = {each.name for each in self._present}
         absent = [_issuer_of(each) for each in certificates if each.issuer not in names]
-        self._authorities = present + absent
+        self._authorities = self._present + absent
         self._roots = absent + [
             _as_authority(each) for each in others if each.issuer == each.subject
         ]
@@ -76,14 +76,17 @@ class Chain:
 
     def _change_fault(self, old: Chain, is_public: Callable[[], bool], is_node: bool) -> str | None:
         lost = sorted(name for name in old._names if not self._covers(name))
-        # The steps that replace a node's CA drop its extra names, which kvtwist's clients ignore.
-        if lost and not (is_node and not self._issuer.matches(old._issuer)):
+        if lost and not is_node:  # a node's clients expect only `NODE_HOST`, which it checks itself
             return f"the certificate lacks names that clients may use: {', '.join(lost)}"
         if old._may_serve and not self._may_serve:
             return "the certificate lacks the extended key usage serverAuth"
         if old._is_self_signed:  # each renewal needs a change at the clients
             return None
-        if not any(new.matches(each) for new in self._authorities for each in old._authorities):
+        # A node trusts only the CAs in its file, so a root that both files lack does not link them.
+        is_linked = _overlap(self._present, old._authorities) or _overlap(
+            self._authorities, old._present if is_node else old._authorities
+        )
+        if not is_linked:
             return None if is_public() else "it has no CA in common with the earlier file"
         if old._issuers and not self._issuers and not any(map(self._issuer.matches, old._roots)):
             return "it lacks the certificate of its intermediate CA"
@@ -134,6 +137,10 @@ def key_fault(pem: bytes) -> str | None:
     if not fits[0]:
         return "its chain is in the wrong order: put the key's own certificate before those of CAs"
     return None
+
+
+def _overlap(some: list[_Authority], others: list[_Authority]) -> bool:
+    return any(each.matches(other) for each in some for other in others)
 
 
 def _date_fault(certificate: x509.Certificate) -> str | None:

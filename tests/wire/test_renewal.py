@@ -1,5 +1,7 @@
 """Which new certificate files a node and a proxy take, and which they refuse."""
 
+import subprocess
+import sys
 from datetime import timedelta
 from pathlib import Path
 from typing import NamedTuple
@@ -102,7 +104,6 @@ class SharedChecks:
             (server(ended).file(ended, root), "of its CA has expired"),
             (server(other).file(other), "no CA in common"),
             (server(namesake).file(namesake), "no CA in common"),
-            (server(middle, hosts=()).file(middle), "names that clients may use: a.example"),
             (server(root, x509.ExtendedKeyUsage([Usage.CLIENT_AUTH])).file(root), "serverAuth"),
             (good.file(), "intermediate CA"),
             (good.key_pem + middle.pem + good.pem, "wrong order"),
@@ -135,10 +136,18 @@ class NodeTests(SharedChecks, SynchronousTestCase):
     def context(self):
         return self.tls.credentials().listening
 
-    def test_the_steps_to_a_new_ca_have_no_host_option(self):
-        new = authority("new")
-        self.start(server(self.root).file(self.root, new))
-        self.assertEqual(self.replace(server(new, hosts=()).file(new, self.root)), "")
+    def test_other_names_are_ignored(self):
+        """The alert's ``kvcli cert node NAME --force`` drops those of ``--host``."""
+        self.start(server(self.root).file(self.root))
+        self.assertEqual(self.replace(server(self.root, hosts=()).file(self.root)), "")
+
+    def test_intermediate_ca_without_its_root(self):
+        """The node trusts only that CA, so a sibling would shut out all of its clients."""
+        first, second = authority("first", self.root), authority("second", self.root)
+        self.start(server(first).file(first))
+        self.assertIn("no CA in common", self.replace(server(second).file(second)))
+        for data in (server(second).file(second, self.root), server(first).file(first)):
+            self.assertEqual(self.replace(data), "")
 
     def test_a_client_may_miss_the_steps_to_a_new_ca(self):
         self.start(Certificates().client().read_bytes())
@@ -164,6 +173,18 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
         self.assertIn("no CA in common", self.replace(server(third).file(third)))
         store.load_verify_locations(cadata=new_root.pem.decode())
         self.assertEqual(self.replace(server(third).file(third)), "")
+
+    def test_lost_name(self):
+        self.start(server(self.root).file())
+        error = self.replace(server(self.root, hosts=()).file())
+        self.assertIn("names that clients may use: a.example", error)
+
+    def test_without_tls_it_needs_no_cryptography(self):
+        code = (
+            "import sys; sys.modules['cryptography'] = None; "
+            "import kvtwist.http.server, kvtwist.redis.server, kvtwist.proxy.options"
+        )
+        subprocess.run((sys.executable, "-c", code), check=True)
 
     def test_private_ca_that_is_not_in_the_file(self):
         self.start(server(self.root).file(self.root))
