@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
 from kvtwist.api.operations import checked_bytes, checked_function
@@ -14,12 +15,13 @@ from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue
 from kvtwist.recipes.typed.comparing import Difference
 from kvtwist.recipes.typed.conversion import Conversion
-from kvtwist.recipes.typed.merging import merged
+from kvtwist.recipes.typed.merging import Merge
 
 T = TypeVar("T")
 Functions: TypeAlias = tuple[Callable[[T], bytes | str], Callable[[bytes], T]]
 """``(encode, decode)``: from an object to JSON text, and back."""
 ValueType: TypeAlias = type[T] | Functions[T]
+Encoder: TypeAlias = Callable[[Mapping[str, T | None]], dict[str, bytes | None]]
 
 REASON_CHARACTERS_MAX: Final = 300
 
@@ -69,14 +71,31 @@ class Codec(Generic[T]):
                 self._check_stable(value, stored, read)
         return stored
 
-    def encode_changed(self, key: str, value: T, stored: bytes, before: bytes) -> bytes:
-        """Return *stored*, with the changes that have turned its object into *value*.
+    def encode_all(self, changes: Mapping[str, T | None]) -> dict[str, bytes | None]:
+        """`encode` each object. ``None`` stands for a deleted key."""
+        return {key: None if new is None else self.encode(key, new) for key, new in changes.items()}
 
-        :param before: the `unchecked` JSON of that object.
-        """
-        after = self.encode(key, value)
+    def merging_encoder(self, olds: Mapping[str, tuple[bytes, T]]) -> Encoder[T]:
+        """Return an `encode_all` that changes only what differs from these stored texts and their
+        objects. Call it before a function modifies the objects."""
+        earlier = {}
+        for key, (stored, old) in olds.items():
+            with self._refusing(key):
+                earlier[key] = stored, self._text(old)
+        return partial(self._encode_merged, earlier)
+
+    def _encode_merged(
+        self, earlier: Mapping[str, tuple[bytes, bytes]], changes: Mapping[str, T | None]
+    ) -> dict[str, bytes | None]:
+        texts = self.encode_all(changes)
+        afters = {key: before for key, (_, before) in earlier.items()} | texts
+        with self._refusing(next(iter(texts), "")):
+            merge = Merge(earlier, {key: text for key, text in afters.items() if text is not None})
+        return {key: text and self._merged(key, merge, text) for key, text in texts.items()}
+
+    def _merged(self, key: str, merge: Merge, after: bytes) -> bytes:
         with self._refusing(key):
-            text = merged(stored, before, after)
+            text = merge.text(key)
             read = self._decode(text)
             if self._checks_round_trip and (change := self._change(self._decode(after), read)):
                 raise ValueError(
@@ -84,11 +103,6 @@ class Codec(Generic[T]):
                     "value has it under another name or in another form: replace it with put"
                 )
         return text
-
-    def unchecked(self, key: str, value: T) -> bytes:
-        """Return the JSON of an object that was just decoded."""
-        with self._refusing(key):
-            return self._text(value)
 
     def decode(self, key: str, stored: bytes) -> T:
         """Return the object in *stored*, or raise `InvalidValue`."""

@@ -2,18 +2,19 @@
 
 It is a three-way merge. *before* and *after* are the type's encodings of the object that the
 function got, and of the one that it returned. What *stored* has beyond *before* is unknown to the
-type, and stays unless the function has removed the part that contains it.
+type, and stays unless the function has removed the part that contains it. An unchanged object that
+moves to a free place takes its unknown parts along. Where that is unclear, the update fails.
 """
 
 from __future__ import annotations
 
 import json
-from collections import deque
-from collections.abc import Iterable
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kvtwist.recipes.typed.comparing import field_name
+from kvtwist.recipes.typed.comparing import MISSING, field_name
 
 _Path = tuple[object, ...]
 
@@ -25,61 +26,119 @@ class _Number:
     text: str
 
 
-def merged(stored: bytes, before: bytes, after: bytes) -> bytes:
-    """:raises ValueError: when it is unclear to which element of a list an unknown part belongs."""
-    found = _merged(_parse(stored), _parse(before), _parse(after), ())
-    return _text(found).encode(errors="backslashreplace")  # the JSON escape of a lone surrogate
+class Merge:
+    """One update of some keys.
 
-
-def _merged(stored: Any, before: Any, after: Any, path: _Path) -> Any:
-    """A field that the stored value lacks is added, so that a random default stays the same.
-
-    It comes first. If it is stored in another spelling, that one then wins, and is not hidden.
+    :param earlier: by key, the *stored* text and the one *before*.
+    :param afters: by key, the text *after*. A deleted key has none, an unchanged one its *before*.
     """
-    if all(isinstance(each, dict) for each in (stored, before, after)):
+
+    def __init__(
+        self, earlier: Mapping[str, tuple[bytes, bytes]], afters: Mapping[str, bytes]
+    ) -> None:
+        self._earlier = {key: (*map(_parse, texts),) for key, texts in earlier.items()}
+        self._afters = {key: _parse(text) for key, text in afters.items()}
+        self._movable = self._find_movable()
+
+    def text(self, key: str) -> bytes:
+        """:raises ValueError: when it is unclear to which object an unknown part belongs."""
+        stored, before = self._earlier.get(key, (MISSING, MISSING))
+        found = self._merged(stored, before, self._afters[key], ())
+        return _text(found).encode(errors="backslashreplace")  # the escape of a lone surrogate
+
+    def _find_movable(self) -> dict[str, list[Any]]:
+        """Return the stored forms of the objects that have unknown parts, by their text *before*.
+        An object of which there are more afterwards was added, and has not moved."""
+        if not any(_lacks_fields(before, stored) for stored, before in self._earlier.values()):
+            return {}
+        forms: dict[str, list[Any]] = {}
+        for pair in self._earlier.values():
+            for stored, before in _objects(*pair):
+                forms.setdefault(_text(before), []).append(stored)
+        afters = (each for after in self._afters.values() for each, _ in _objects(after, after))
+        counts = Counter(map(_text, afters))
+        return {
+            text: stored
+            for text, stored in forms.items()
+            if 0 < counts[text] <= len(stored)
+            and any(_lacks_fields(_parse(text), each) for each in stored)
+        }
+
+    def _merged(self, stored: Any, before: Any, after: Any, path: _Path) -> Any:
+        may_have_moved = self._movable and isinstance(after, dict) and before != after
+        if may_have_moved and (forms := self._movable.get(_text(after))):
+            if isinstance(before, dict) or any(each != forms[0] for each in forms):
+                raise ValueError(
+                    f"{field_name(path)} equals an object that has parts that the type does not "
+                    "know, and it is unclear whether they belong to it: move and change objects "
+                    "in separate updates, and only to a free place"
+                )
+            stored, before = forms[0], after
+        if before == after and not _lacks_fields(stored, before):
+            return stored
+        if not isinstance(after, dict | list):
+            return after
+        if not type(stored) is type(before) is type(after):
+            stored = before = type(after)()
+        merge = self._merged_object if isinstance(after, dict) else self._merged_list
+        return merge(stored, before, after, path)
+
+    def _merged_object(self, stored: Any, before: Any, after: Any, path: _Path) -> Any:
+        """A field that the stored value lacks is added, so that a random default stays the same.
+
+        It comes first. If it is stored in another spelling, that one then wins, and is not hidden.
+        """
         kept = dict.fromkeys(name for name in after if name in before and name not in stored)
         kept |= {name: each for name, each in stored.items() if name in after or name not in before}
         for name, new in after.items():
-            is_known = name in stored and name in before
-            kept[name] = (
-                _merged(stored[name], before[name], new, (*path, name)) if is_known else new
-            )
+            old = before.get(name, MISSING)
+            kept[name] = self._merged(stored.get(name, old), old, new, (*path, name))
         return kept
-    if before == after and not _lacks_fields(stored, before):
-        return stored
-    if all(isinstance(each, list) for each in (stored, before, after)):
-        return _merged_list(stored, before, after, path)
-    return after
+
+    def _merged_list(self, stored: Any, before: Any, after: Any, path: _Path) -> list[Any]:
+        """An unchanged element may move. A changed one must keep its index."""
+        if len(stored) != len(before):  # the type has dropped or added elements
+            if any(isinstance(each, dict) for each in stored):
+                raise ValueError(f"{field_name(path)} has other elements than are stored")
+            return [*after]
+        stored, sources = _in_order(stored, before), _equal_pairs(after, before)
+        gone = sorted({*range(len(before))} - {*sources.values()})
+        old = {at: _fields(before[at]) for at in gone}
+        new = {at: _fields(each) for at, each in enumerate(after) if at not in sources}
+        _check_removals(stored, before, old.keys() - new.keys(), sources.values(), path)
+        for at in old if new else ():
+            if _lacks_fields(before[at], stored[at]) and not _is_edited_in_place(at, old, new):
+                raise ValueError(
+                    f"{field_name((*path, at))} has parts that the type does not know, and it is "
+                    "unclear which new element they belong to: remove, change and add the elements "
+                    "of this list in separate updates"
+                )
+        sources |= {at: at for at in old.keys() & new.keys()}
+        earlier = {at: (stored[source], before[source]) for at, source in sources.items()}
+        return [
+            self._merged(*earlier.get(at, (MISSING, MISSING)), each, (*path, at))
+            for at, each in enumerate(after)
+        ]
 
 
-def _merged_list(stored: list[Any], before: list[Any], after: list[Any], path: _Path) -> list[Any]:
-    """An unchanged element may move. A changed one must keep its index."""
-    if len(stored) != len(before):  # the type has dropped or added elements
-        if any(isinstance(each, dict) for each in stored):
-            raise ValueError(f"{field_name(path)} has other elements than are stored")
-        return after
-    originals, sources = _equal_pairs(before, stored), _equal_pairs(after, before)
-    unequal = iter(sorted({*range(len(stored))} - {*originals.values()}))  # a set has no order
-    stored = [
+def _in_order(stored: list[Any], before: list[Any]) -> list[Any]:
+    """Return the stored elements in the order of their encodings, which differs in a set."""
+    originals = _equal_pairs(before, stored)
+    unequal = iter(sorted({*range(len(stored))} - {*originals.values()}))
+    return [
         stored[originals[at] if at in originals else next(unequal)] for at in range(len(before))
     ]
-    old = {at: _fields(before[at]) for at in sorted({*range(len(before))} - {*sources.values()})}
-    new = {at: _fields(each) for at, each in enumerate(after) if at not in sources}
-    _check_removals(stored, before, old.keys() - new.keys(), sources.values(), path)
-    for at in old if new else ():
-        if _lacks_fields(before[at], stored[at]) and not _is_edited_in_place(at, old, new):
-            raise ValueError(
-                f"{field_name((*path, at))} has parts that the type does not know, and it is "
-                "unclear which new element they belong to: remove, change and add the elements "
-                "of this list in separate updates"
-            )
-    sources |= {at: at for at in old.keys() & new.keys()}
-    return [
-        _merged(stored[sources[at]], before[sources[at]], each, (*path, at))
-        if at in sources
-        else each
-        for at, each in enumerate(after)
-    ]
+
+
+def _objects(stored: Any, before: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield the JSON objects at any depth, each in both forms."""
+    if isinstance(stored, dict) and isinstance(before, dict):
+        yield stored, before
+        for name in before.keys() & stored.keys():
+            yield from _objects(stored[name], before[name])
+    elif isinstance(stored, list) and isinstance(before, list) and len(stored) == len(before):
+        for pair in zip(_in_order(stored, before), before, strict=True):
+            yield from _objects(*pair)
 
 
 def _check_removals(
@@ -146,7 +205,7 @@ def _fields(element: Any) -> set[str]:
     return {_text([*each]) for each in (element.items() if isinstance(element, dict) else parts)}
 
 
-def _parse(text: bytes) -> Any:
+def _parse(text: bytes | str) -> Any:
     return json.loads(text, parse_int=_Number, parse_float=_Number, parse_constant=_Number)
 
 

@@ -14,6 +14,7 @@ from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.typed.codecs import (
     Codec,
+    Encoder,
     T,
     TypedChange,
     TypedItem,
@@ -238,14 +239,14 @@ class TypedView(Generic[F, T]):
         checked_function("change", change)
         absent = None if default is None else self._encode(key, default)
 
-        def change_record(record: Record | None) -> bytes:
+        def change_record(record: Record | None) -> bytes | None:
             if (stored := absent if record is None else record.value) is None:
                 raise KeyError(key)
             old = self._codec.decode(key, stored)
-            encode = self._encoder(key, stored, old)
+            encode = self._encoder({key: (stored, old)})
             if (value := change(old)) is None:
                 raise TypeError("change must return the new value, not None")
-            return encode(value)
+            return encode({key: value})[key]
 
         call = partial(
             self._client.update, _key(key), change_record, ttl_seconds=ttl_seconds, held=held
@@ -269,15 +270,10 @@ class TypedView(Generic[F, T]):
 
         def change_records(records: Mapping[str, Record | None]) -> dict[str, bytes | None]:
             old = self._decode_all(records)
-            encoders = {
-                key: self._encoder(key, each.value, old[key])
-                for key, each in records.items()
-                if each is not None
-            }
-            return {
-                key: None if new is None else encoders.get(key, partial(self._encode, key))(new)
-                for key, new in _items("the result of function", function(old))
-            }
+            found = ((key, each) for key, each in records.items() if each is not None)
+            encode = self._encoder({key: (each.value, old[key]) for key, each in found})
+            changes = _items("the result of function", function(old))
+            return encode({_key(key): new for key, new in changes})
 
         def decode_values(values: Mapping[str, bytes | None]) -> dict[str, T | None]:
             decode = self._codec.decode
@@ -363,12 +359,8 @@ class TypedView(Generic[F, T]):
     def _encode(self, key: str, value: T) -> bytes:
         return self._codec.encode(_key(key), value)
 
-    def _encoder(self, key: str, stored: bytes, old: Any) -> Callable[[T], bytes]:
-        """Return what encodes the successor of *old*. Call it before a function modifies that."""
-        if not self._keeps_unknown:
-            return partial(self._encode, key)
-        before = self._codec.unchecked(key, old)
-        return partial(self._codec.encode_changed, key, stored=stored, before=before)
+    def _encoder(self, olds: Mapping[str, tuple[bytes, Any]]) -> Encoder[T]:
+        return self._codec.merging_encoder(olds) if self._keeps_unknown else self._codec.encode_all
 
     def _item(self, key: str, record: Record | None) -> TypedItem[T] | None:
         if record is None:

@@ -146,6 +146,28 @@ class KeepUnknownTests(SynchronousTestCase):
         with self.assertRaisesRegex(ValueError, "unclear which of them was removed"):
             after(lambda lines: [lines[0], lines[2]])
 
+    def test_an_object_that_moves_takes_its_unknown_parts_along(self):
+        def move(order):
+            order.by_shop["y"] = order.lines.pop()
+
+        def rename(order):
+            order.lines.pop(0)
+            order.by_shop["y"] = order.by_shop.pop("x")
+
+        self.assertEqual(self.after(move)["by_shop"]["y"], KIWI)
+        with self.assertRaisesRegex(ValueError, "by_shop.y .* unclear"):  # which of the two figs?
+            self.after(rename)
+        added = self.after(lambda order: order.by_shop.update(y=Line("kiwi", 2)))
+        self.assertEqual(added["by_shop"]["y"], {"sku": "kiwi", "count": 2})
+
+    def test_values_that_move_between_keys(self):
+        lines, keys = self.kv.typed("{t}", Line, keep_unknown=True), ["a", "b", "c"]
+        self.result(self.kv.put_many({"{t}a": json.dumps(FIG), "{t}b": json.dumps(KIWI)}))
+        with self.assertRaisesRegex(ValueError, "unclear"):
+            self.result(lines.update_many(keys, lambda old: {"a": old["b"], "b": old["a"]}))
+        self.result(lines.update_many(keys, lambda old: {"a": None, "c": old["a"]}))
+        self.assertEqual(self.result(self.kv.get_json("{t}c")), FIG)
+
     def test_a_random_default_is_stored(self):
         tickets = self.kv.typed("", Ticket, keep_unknown=True)
         first = self.result(tickets.update("k", lambda ticket: ticket))
@@ -184,14 +206,14 @@ class ListPropertyTests(SynchronousTestCase):
         ]
         text = json.dumps(stored).encode()
         lines = codec.decode("k", text)
-        before = codec.unchecked("k", lines)
+        encode = codec.merging_encoder({"k": (text, lines)})
         lines = data.draw(st.permutations(lines))[: data.draw(st.integers(0, 5))]
         for line in lines:
             line.count += 100 * data.draw(st.integers(0, 1))
         if len(lines) == len(counts) and data.draw(st.booleans()):
             lines.insert(data.draw(st.integers(0, len(lines))), Line("added", 0))
         try:
-            found = json.loads(codec.encode_changed("k", lines, text, before))
+            found = json.loads(encode({"k": lines})["k"])
         except ValueError as error:
             self.assertIn("it is unclear", str(error))
             return

@@ -216,7 +216,7 @@ class RoundTripTests(SynchronousTestCase):
         made = codec(Annotated[list[int], AfterValidator(lambda each: list(set(each)))])
         stored = made.encode("k", [7, 15, 7])
         old = made.decode("k", stored)
-        stored = made.encode_changed("k", old, stored, made.unchecked("k", old))
+        stored = made.merging_encoder({"k": (stored, old)})({"k": old})["k"]
         self.assertCountEqual(made.decode("k", stored), [7, 15])
         reversing = Annotated[list[int], AfterValidator(lambda each: each[::-1])]
         self.assert_refused("would change each time", (reversing, [2, 1, 3]))
@@ -399,7 +399,7 @@ class PropertyTests(SynchronousTestCase):
         for _ in range(4):
             old = made.decode("k", stored)
             if keeps_unknown:
-                stored = made.encode_changed("k", old, stored, made.unchecked("k", old))
+                stored = made.merging_encoder({"k": (stored, old)})({"k": old})["k"]
             else:
                 stored = made.encode("k", old)
             self.assertEqual(leaves(made.decode("k", stored)), first)
