@@ -16,6 +16,7 @@ import os
 import shutil
 import sys
 import tempfile
+import threading
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -116,6 +117,8 @@ class _AfterExitHandlers:
 
 
 _finished_runs = ExitStack()
+_before_exit = getattr(threading, "_register_atexit", atexit.register)
+"""Calls a function before Python waits for the remaining threads, and runs its exit handlers."""
 
 
 def _stop_at_exit(processes: Processes) -> None:
@@ -164,6 +167,13 @@ class _Session:
                 self._cleanups.enter_context(self.redirected("test-0:"))
             except AssertionError as error:
                 raise pytest.UsageError(str(error)) from None
+            self._cleanups.callback(_before_exit, self._redirect_again)
+
+    def _redirect_again(self) -> None:
+        """Threads and exit handlers that tests have left behind may make new clients. Until then, a
+        program that has called `pytest.main` uses its own cluster."""
+        if self.processes.directory.exists():  # a later run removes these nodes
+            _finished_runs.enter_context(self.redirected("test-0:"))
 
     @cached_property
     def processes(self) -> Processes:

@@ -26,6 +26,20 @@ def test_delete(kvtwist_client, number):
     subprocess.run([sys.executable, "-c", child], check=True)
 """
 
+LEFT_BEHIND = """
+import atexit, os, threading
+from kvtwist.blocking import Client
+
+def write():
+    Client().put("leak", "")
+    Client(os.environ["REAL"]).delete("order:1")
+    print("written")
+
+def test_leave():
+    atexit.register(write)
+    threading.Thread(target=lambda: (threading.main_thread().join(), write())).start()
+"""
+
 NESTING = """
 import subprocess, sys
 
@@ -56,6 +70,12 @@ class ProcessesTests(PluginCase):
     def test_workers_are_redirected(self) -> None:
         (self.processes.directory / "pyproject.toml").write_text(GUIDE)
         self.assert_untouched(self.run_pytest(DELETING, "-n", "2", conftest=""), 4)
+
+    def test_new_clients_after_the_run(self) -> None:
+        (self.processes.directory / "pyproject.toml").write_text(GUIDE)
+        output = self.run_pytest(LEFT_BEHIND, conftest="")
+        self.assert_untouched(output, 1)
+        self.assertEqual(output.count("written"), 2, output)
 
     def test_a_pytest_that_a_test_starts(self) -> None:
         (self.processes.directory / "inner.py").write_text(DELETING)
