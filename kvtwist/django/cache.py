@@ -127,7 +127,7 @@ class KvtwistCache(BaseCache):  # type: ignore[misc]
             return [names[stored] for stored in failed.errors]
         return []
 
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+    def delete_many(self, keys: Iterable[Any] | None, version: int | None = None) -> None:
         self._kv.delete_many([self._key(key, version) for key in (() if keys is None else keys)])
 
     def clear(self) -> bool:

@@ -25,7 +25,7 @@ _UNREADABLE: Final = (
     x509.UnsupportedGeneralNameType,
 )
 _SERVING: Final = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
-_FORCE: Final = " (a restart forces the change)"
+_FORCE: Final = " (a restart skips this comparison)"
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
