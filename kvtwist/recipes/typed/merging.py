@@ -2,14 +2,15 @@
 
 It is a three-way merge. *before* and *after* are the type's encodings of the object that the
 function got, and of the one that it returned. What *stored* has beyond *before* is unknown to the
-type, and stays unless the function has removed the part that contains it. An unchanged object that
-moves to a free place takes its unknown parts along. Where that is unclear, the update fails.
+type, and stays unless the function has removed the part that contains it. An object that is
+removed, and added unchanged at a free place, has moved with its unknown parts. Where that is
+unclear, the update fails.
 """
 
 from __future__ import annotations
 
 import json
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -38,7 +39,7 @@ class Merge:
     ) -> None:
         self._earlier = {key: (*map(_parse, texts),) for key, texts in earlier.items()}
         self._afters = {key: _parse(text) for key, text in afters.items()}
-        self._movable = self._find_movable()
+        self._removed = self._find_removed()
 
     def text(self, key: str) -> bytes:
         """:raises ValueError: when it is unclear to which object an unknown part belongs."""
@@ -46,34 +47,29 @@ class Merge:
         found = self._merged(stored, before, self._afters[key], ())
         return _text(found).encode(errors="backslashreplace")  # the escape of a lone surrogate
 
-    def _find_movable(self) -> dict[str, list[Any]]:
-        """Return the stored forms of the objects that have unknown parts, by their text *before*.
-        An object of which there are more afterwards was added, and has not moved."""
-        if not any(_lacks_fields(before, stored) for stored, before in self._earlier.values()):
-            return {}
+    def _find_removed(self) -> dict[str, list[Any]]:
+        """Return the stored forms of the removed objects with unknown parts, by their text."""
         forms: dict[str, list[Any]] = {}
-        for pair in self._earlier.values():
-            for stored, before in _objects(*pair):
-                forms.setdefault(_text(before), []).append(stored)
-        afters = (each for after in self._afters.values() for each, _ in _objects(after, after))
-        counts = Counter(map(_text, afters))
+        for key, (stored, before) in self._earlier.items():
+            if _lacks_fields(before, stored):
+                for form, known in _removed(stored, before, self._afters.get(key, MISSING)):
+                    forms.setdefault(_text(known), []).append(form)
         return {
             text: stored
             for text, stored in forms.items()
-            if 0 < counts[text] <= len(stored)
-            and any(_lacks_fields(_parse(text), each) for each in stored)
+            if any(_lacks_fields(_parse(text), each) for each in stored)
         }
 
     def _merged(self, stored: Any, before: Any, after: Any, path: _Path) -> Any:
-        may_have_moved = self._movable and isinstance(after, dict) and before != after
-        if may_have_moved and (forms := self._movable.get(_text(after))):
-            if isinstance(before, dict) or any(each != forms[0] for each in forms):
+        is_added = isinstance(after, dict) and not isinstance(before, dict)
+        if is_added and self._removed and (forms := self._removed.get(_text(after))) is not None:
+            if not forms or any(each != forms[0] for each in forms):
                 raise ValueError(
-                    f"{field_name(path)} equals an object that has parts that the type does not "
-                    "know, and it is unclear whether they belong to it: move and change objects "
-                    "in separate updates, and only to a free place"
+                    f"{field_name(path)} equals a removed object with parts that the type does not "
+                    "know, and it is unclear whether they belong to it: move equal objects in "
+                    "separate updates"
                 )
-            stored, before = forms[0], after
+            stored, before = forms.pop(), after
         if before == after and not _lacks_fields(stored, before):
             return stored
         if not isinstance(after, dict | list):
@@ -98,7 +94,7 @@ class Merge:
     def _merged_list(self, stored: Any, before: Any, after: Any, path: _Path) -> list[Any]:
         """An unchanged element may move. A changed one must keep its index."""
         if len(stored) != len(before):  # the type has dropped or added elements
-            if any(isinstance(each, dict) for each in stored):
+            if {*map(_text, stored)} - {*map(_text, before)}:
                 raise ValueError(f"{field_name(path)} has other elements than are stored")
             return [*after]
         stored, sources = _in_order(stored, before), _equal_pairs(after, before)
@@ -106,7 +102,8 @@ class Merge:
         old = {at: _fields(before[at]) for at in gone}
         new = {at: _fields(each) for at, each in enumerate(after) if at not in sources}
         _check_removals(stored, before, old.keys() - new.keys(), sources.values(), path)
-        for at in old if new else ():
+        moved = {source for at, source in sources.items() if source != at}
+        for at in sorted({*old, *moved}) if old and new else ():  # a move may be two changes
             if _lacks_fields(before[at], stored[at]) and not _is_edited_in_place(at, old, new):
                 raise ValueError(
                     f"{field_name((*path, at))} has parts that the type does not know, and it is "
@@ -130,15 +127,21 @@ def _in_order(stored: list[Any], before: list[Any]) -> list[Any]:
     ]
 
 
-def _objects(stored: Any, before: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield the JSON objects at any depth, each in both forms."""
+def _removed(stored: Any, before: Any, after: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield the objects whose place has no object any more, each as stored and as *before*."""
     if isinstance(stored, dict) and isinstance(before, dict):
-        yield stored, before
+        if not isinstance(after, dict):
+            yield stored, before
+            after = {}
         for name in before.keys() & stored.keys():
-            yield from _objects(stored[name], before[name])
+            yield from _removed(stored[name], before[name], after.get(name, MISSING))
     elif isinstance(stored, list) and isinstance(before, list) and len(stored) == len(before):
-        for pair in zip(_in_order(stored, before), before, strict=True):
-            yield from _objects(*pair)
+        after = after if isinstance(after, list) else []
+        sources = _equal_pairs(after, before)
+        changed = {at: each for at, each in enumerate(after) if at not in sources}
+        stored = _in_order(stored, before)
+        for at in sorted({*range(len(before))} - {*sources.values()}):
+            yield from _removed(stored[at], before[at], changed.get(at, MISSING))
 
 
 def _check_removals(
@@ -161,7 +164,7 @@ def _check_removals(
 def _is_edited_in_place(at: int, old: dict[int, set[str]], new: dict[int, set[str]]) -> bool:
     """Whether the old and the new element at an index share at least as many fields with each other
     as with any other changed element."""
-    if at not in new:
+    if at not in old or at not in new:
         return False
     rivals = [
         *(old[at] & each for each in new.values()),

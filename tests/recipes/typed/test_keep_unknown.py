@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 from hypothesis import given
 from hypothesis import strategies as st
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, OnErrorOmit
 from twisted.trial.unittest import SynchronousTestCase
 
 import tests.properties  # noqa: F401
@@ -146,6 +146,18 @@ class KeepUnknownTests(SynchronousTestCase):
         with self.assertRaisesRegex(ValueError, "unclear which of them was removed"):
             after(lambda lines: [lines[0], lines[2]])
 
+    def test_changes_that_look_like_a_move_are_refused(self):
+        self.result(self.kv.put("k", '[{"sku":"a","count":1},{"sku":"a","count":2,"paid":true}]'))
+        lines = self.kv.typed("", list[Line], keep_unknown=True)
+        adding = lines.update("k", lambda old: [Line("a", each.count + 1) for each in old])
+        self.assertRaisesRegex(ValueError, "the field 1 has parts", self.result, adding)
+
+    def test_elements_that_the_type_skips_are_not_erased(self):
+        self.result(self.kv.put("k", '[1,"new"]'))
+        numbers = self.kv.typed("", list[OnErrorOmit[int]], keep_unknown=True)
+        adding = numbers.update("k", lambda old: [*old, 2])
+        self.assertRaisesRegex(ValueError, "other elements than are stored", self.result, adding)
+
     def test_an_object_that_moves_takes_its_unknown_parts_along(self):
         def move(order):
             order.by_shop["y"] = order.lines.pop()
@@ -163,10 +175,20 @@ class KeepUnknownTests(SynchronousTestCase):
     def test_values_that_move_between_keys(self):
         lines, keys = self.kv.typed("{t}", Line, keep_unknown=True), ["a", "b", "c"]
         self.result(self.kv.put_many({"{t}a": json.dumps(FIG), "{t}b": json.dumps(KIWI)}))
-        with self.assertRaisesRegex(ValueError, "unclear"):
-            self.result(lines.update_many(keys, lambda old: {"a": old["b"], "b": old["a"]}))
         self.result(lines.update_many(keys, lambda old: {"a": None, "c": old["a"]}))
         self.assertEqual(self.result(self.kv.get_json("{t}c")), FIG)
+
+    def test_a_changed_object_has_not_moved(self):
+        """Its earlier values may be the new ones of another object, as in a transfer."""
+        lines, keys = self.kv.typed("{t}", Line, keep_unknown=True), ["a", "b", "c"]
+        full, empty = {"sku": "", "count": 9, "of": "a"}, {"sku": "", "count": 0, "of": "b"}
+        self.result(self.kv.put_many({"{t}a": json.dumps(full), "{t}b": json.dumps(empty)}))
+        changes = {"a": Line("", 0), "b": Line("", 9), "c": Line("", 0)}
+        self.result(lines.update_many(keys, lambda _: changes))
+        found = [self.result(self.kv.get_json("{t}" + each)) for each in keys]
+        self.assertEqual(
+            found, [full | {"count": 0}, empty | {"count": 9}, {"sku": "", "count": 0}]
+        )
 
     def test_a_random_default_is_stored(self):
         tickets = self.kv.typed("", Ticket, keep_unknown=True)
