@@ -382,7 +382,8 @@ def _warning(reached: Iterable[str]) -> str:
     return (
         f"kvtwist: a client used {','.join(sorted(reached))}, which is not the test cluster, "
         "during an import or without kvtwist_cluster. To prevent that, run pytest with "
-        f"-p {__name__} -o kvtwist_autouse=true"
+        f"-p {__name__} -o kvtwist_autouse=true, and list in kvtwist_redirect the addresses that "
+        "an import sets"
     )
 
 
