@@ -1,4 +1,4 @@
-"""Judges an accusation: a peer's evidence that this node is an old copy, or has relied on one.
+"""Judges an accusation: a peer's evidence that this node is an old copy, or has run with one.
 
 The peer has seen a sync that this directory lacks, or it knows another version of some member's
 directory. It may be the witness of a rollback. Or it is a *clone*: it runs from a copy of a
@@ -105,10 +105,12 @@ class History(NamedTuple):
 
     def _compared(self, identity: str, peer: Peer) -> Lineage:
         """A lineage has only the latest runs, so all that *peer* knows may come after ours. Our
-        last run is then no predecessor of those if it still goes on."""
+        last run is then no predecessor of those if it still goes on. It may have ended unnoticed,
+        so that only counts against a peer that says that this node is behind."""
         own, told = self.known.get(identity, ()), peer.told.get(identity, ())
         goes_on = identity in self.running and identity != peer.identity
-        if goes_on and len(told) == RUNS_MAX and told[0].first > last_sync(own):
+        has_gap = len(told) == RUNS_MAX and told[0].first > last_sync(own)
+        if goes_on and has_gap and self.is_behind(peer):
             return (*own[:-1], own[-1]._replace(last=told[0].first))
         return own
 

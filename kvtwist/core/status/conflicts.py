@@ -75,7 +75,7 @@ def abstentions(answers: Iterable[Mapping[str, Any]]) -> Iterator[Summary]:
             "bad",
             f"{name} does not vote: {who} may have writes that it lacks (accusation "
             f"{ids(clones)}).",
-            f"If that is a real member, {name} runs from an old copy or has relied on one, and "
+            f"If that is a real member, {name} runs from an old copy or has run with one, and "
             "acknowledged writes may be lost: start the other members, and delete no directory. "
             "If you are sure that "
             f"it is a copy, stop it, and restart {names(accusers)} with "

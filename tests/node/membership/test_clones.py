@@ -440,6 +440,29 @@ class UnacceptedWitnessTests(CloneCase):
         self.assert_nothing_is_served()
 
 
+class SoundMemberTests(CloneCase):
+    groups = "one"
+
+    def test_it_has_missed_more_restarts_than_a_lineage_has(self):
+        """It has last heard node-2 in a run without a write, and meets node-3 first."""
+        for number in (2, 1, 3):  # the elections make node-2 sync
+            self.cluster.crash(number, kept=1000)
+            self.cluster.run(2.0)
+            self.restart(number)
+        links = [(ip_of(1), ip_of(each)) for each in (2, 3)]
+        self.cluster.network.cuts = frozenset((*links, *(each[::-1] for each in links)))
+        self.cluster.run(6.0)
+        for _ in range(10):
+            self.cluster.crash(2, kept=1000)
+            self.restart(2)
+            self.result(self.cluster.client(2, 3).put("k", "later"))
+        self.cluster.crash(2, kept=1000)
+        self.cluster.network.cuts = frozenset()
+        self.cluster.run(5.0)
+        self.assertEqual(self.cluster.nodes[1].trouble(), "")
+        self.assertEqual(self.get("k"), b"later")
+
+
 class SharedLogTests(CloneCase):
     groups = "one"
     assert_work_is_remembered = CloneTests.assert_work_is_remembered
