@@ -64,6 +64,8 @@ class KvtwistError(Exception):
 
     code: ClassVar[str] = ""
     detail_names: ClassVar[tuple[str, ...]] = ()
+    _optional_details: ClassVar[tuple[str, ...]] = ()
+    """These are details only if they are not empty."""
     _origin: frozenset[str] = frozenset()
     """The id and the addresses of the cluster whose client has raised it, if they are known."""
 
@@ -71,7 +73,8 @@ class KvtwistError(Exception):
         super().__init__(message)
 
     def details(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in self.detail_names}
+        optional = [name for name in self._optional_details if getattr(self, name)]
+        return {name: getattr(self, name) for name in (*self.detail_names, *optional)}
 
 
 class ConfigurationError(KvtwistError):
@@ -94,7 +97,8 @@ class HelloRefused(KvtwistError):
     """
 
     code = "HELLO_REFUSED"
-    detail_names = ("reason", "epoch", "lineages")
+    detail_names = ("reason", "epoch")
+    _optional_details = ("lineages",)
 
     def __init__(
         self, message: str = "", *, reason: str = "", epoch: int = 0, lineages: str = ""

@@ -108,7 +108,7 @@ def read_error(code: bytes, description: bytes) -> KvtwistError:
         return plain
     # The code that reads a detail relies on its type. So details with another type are left out.
     has_right_types = all(
-        type(detail) is type(plain.details()[name]) for name, detail in error.details().items()
+        type(detail) is type(getattr(plain, name)) for name, detail in error.details().items()
     )
     return error if has_right_types else plain
 
@@ -135,7 +135,8 @@ def _details(cls: type[KvtwistError], typed: str) -> dict[str, Any]:
     details = json.loads(typed) if typed else {}
     if not isinstance(details, dict):
         raise ValueError("the details are not a JSON object")
-    return {name: _printable(details[name]) for name in cls.detail_names if name in details}
+    names = (*cls.detail_names, *cls._optional_details)
+    return {name: _printable(details[name]) for name in names if name in details}
 
 
 def _printable(detail: Any) -> Any:
