@@ -58,7 +58,7 @@ def write_follows_a_seal(patch: Patch) -> None:
 @mutant
 def reported_before_synced(patch: Patch) -> None:
     """A node reports states that a crash would take back."""
-    patch.replace(MultiRaft, "sync", instead(lambda _: succeed(None)))
+    patch.replace(MultiRaft, "sync", instead(lambda _, is_numbered=True: succeed(None)))
 
 
 def _with_reports(patch: Patch, changed: Any) -> None:
