@@ -31,6 +31,12 @@ sys.addaudithook(report)
 """
 
 
+def _as_at_a_terminal() -> None:
+    """The tests may be a background job of a script, which ignores SIGQUIT."""
+    prepare()
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+
+
 class Terminal:
     """A terminal on which a person has started a command."""
 
@@ -43,7 +49,7 @@ class Terminal:
             stdout=other_end,
             stderr=other_end,
             env=environment() | {"HOME": home, "TERM": "dumb"},
-            preexec_fn=prepare,
+            preexec_fn=_as_at_a_terminal,
         )
         os.close(other_end)
 
