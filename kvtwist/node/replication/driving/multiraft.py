@@ -191,9 +191,13 @@ class MultiRaft:
         self._ticking.start(TICK_SECONDS, now=False).addErrback(self._ticking_failed)
 
     def stop(self, why: KvtwistError) -> None:
-        """The outcome of unanswered writes is unknown."""
+        """The outcome of unanswered writes is unknown.
+
+        The last batch is synced, so that a power cut after a stop loses no lineages and no state.
+        """
         if self._ticking.running:
             self._ticking.stop()
+        self._store.write(Batch()).addErrback(lambda failure: failure.trap(KvtwistError))
         self._is_save_due = True
         self._commit()
         self._stop_all(why)
