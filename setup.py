@@ -49,8 +49,8 @@ COMPILED = {
     "node/replication/messaging": "bulk_lane transport",
     "node/replication/serving": "group_log lock_queue lock_waits partition reads",
     "node/observing": "partitions request",
-    "client": "results",
-    "client/sending": "retries runner sessions window",
+    "kv": "results",
+    "kv/sending": "retries runner sessions window",
 }
 """By folder. Compiled classes cannot extend Twisted's classes, and Python classes cannot extend
 compiled ones. So classes that touch Twisted are not compiled."""

@@ -46,7 +46,7 @@ A write has three possible outcomes: an answer (it was done), `NotDone`, or `Out
 
 A `NotDone` from a node concerns one attempt. The client may have sent the same write before, if it
 has a session. Then the client decides what the error means for the write
-(`kvtwist.client.sending.sessions`).
+(`kvtwist.kv.sending.sessions`).
 
 An exception with a ``code`` can cross the wire. It may have *details*: the attributes that
 ``detail_names`` lists, with types that JSON has. `kvtwist.wire.codecs.error_codec` writes and reads
@@ -68,9 +68,17 @@ class KvtwistError(Exception):
     """These are details only if they are not empty."""
     _origin: frozenset[str] = frozenset()
     """The id and the addresses of the cluster whose client has raised it, if they are known."""
+    _call = ""
+    """The operation, key, partition and node of the client's call that has failed."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message)
+
+    def __str__(self) -> str:
+        return f"{super().__str__()} [{self._call}]" if self._call else super().__str__()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})" if self._call else super().__repr__()
 
     def details(self) -> dict[str, Any]:
         optional = [name for name in self._optional_details if getattr(self, name)]
@@ -230,7 +238,8 @@ class ConditionsFailed(VersionMismatch):
     """
 
     def __init__(self, message: str = "", *, failures: Sequence[FailedCondition] = ()) -> None:
-        _, version, value = failures[0] if failures else (b"", 0, None)
+        # A view takes its prefix out of `failures`, but a lock must recognize its whole key.
+        self._first_key, version, value = failures[0] if failures else (b"", 0, None)
         super().__init__(message, version=version, value=value)
         self.failures = tuple(failures)
 

@@ -23,6 +23,7 @@ from kvtwist.aio.recipes import Election, Job, Leader, Lock, Loss, Queue, entere
 from kvtwist.api.operations import checked_bytes
 from kvtwist.client import (
     BatchResult,
+    CallReport,
     Change,
     Condition,
     Consistency,
@@ -46,13 +47,13 @@ from kvtwist.client import (
     Touch,
     TransactionResult,
 )
-from kvtwist.client import Client as Core
-from kvtwist.client import Scan as CoreScan
-from kvtwist.client import Watch as CoreWatch
+from kvtwist.client import Client as TwistedClient
+from kvtwist.client import Scan as TwistedScan
+from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import AsyncioBatch, typed_as
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import AsyncioTransaction
-from kvtwist.client.watching.watch import close_with
+from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
@@ -64,6 +65,7 @@ from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
+    "CallReport",
     "Change",
     "Client",
     "Condition",
@@ -109,7 +111,7 @@ TypedJob: TypeAlias = _typed_queues.TypedJob[Asyncio, T, R]
 class Scan(AsyncIterator[Item]):
     """`kvtwist.client.Scan` for asyncio."""
 
-    def __init__(self, scan: CoreScan) -> None:
+    def __init__(self, scan: TwistedScan) -> None:
         self._scan = scan
         self._items = self._take(Batches(scan))
 
@@ -139,7 +141,7 @@ class Scan(AsyncIterator[Item]):
 class Watch(AsyncIterator[Change]):
     """`kvtwist.client.Watch` for asyncio."""
 
-    def __init__(self, watch: CoreWatch) -> None:
+    def __init__(self, watch: TwistedWatch) -> None:
         self._watch = watch
         close_with(self, watch)
 
@@ -172,31 +174,31 @@ class Client(LoopClient, _view.HasTypedViews):
 
     _form = Asyncio()
 
-    get = awaited(Core.get)
-    put = awaited(Core.put)
-    delete = awaited(Core.delete)
-    touch = awaited(Core.touch)
-    add = awaited(Core.add)
-    compare_and_set = awaited(Core.compare_and_set)
-    increment = awaited(Core.increment)
-    batch = typed_as(AsyncioBatch)(awaited(cast("Any", Core.batch)))
-    transaction = typed_as(AsyncioTransaction)(awaited(cast("Any", Core.transaction)))
-    update = awaited(Core.update)
-    update_many = awaited(Core.update_many)
-    get_json = awaited(Core.get_json)
-    put_json = awaited(Core.put_json)
-    update_json = awaited(Core.update_json)
-    get_many = awaited(Core.get_many)
-    put_many = awaited(Core.put_many)
-    delete_many = awaited(Core.delete_many)
-    delete_prefix = awaited(Core.delete_prefix)
-    count = awaited(Core.count)
-    queues = awaited(Core.queues)
-    wait = awaited(Core.wait)
-    mirror = awaited(Core.mirror)
-    scan = wrapped(Core.scan, Scan)
-    watch = wrapped(Core.watch, Watch)
-    register = decorating(wrapped(Core.register, entered))
+    get = awaited(TwistedClient.get)
+    put = awaited(TwistedClient.put)
+    delete = awaited(TwistedClient.delete)
+    touch = awaited(TwistedClient.touch)
+    add = awaited(TwistedClient.add)
+    compare_and_set = awaited(TwistedClient.compare_and_set)
+    increment = awaited(TwistedClient.increment)
+    batch = typed_as(AsyncioBatch)(awaited(cast("Any", TwistedClient.batch)))
+    transaction = typed_as(AsyncioTransaction)(awaited(cast("Any", TwistedClient.transaction)))
+    update = awaited(TwistedClient.update)
+    update_many = awaited(TwistedClient.update_many)
+    get_json = awaited(TwistedClient.get_json)
+    put_json = awaited(TwistedClient.put_json)
+    update_json = awaited(TwistedClient.update_json)
+    get_many = awaited(TwistedClient.get_many)
+    put_many = awaited(TwistedClient.put_many)
+    delete_many = awaited(TwistedClient.delete_many)
+    delete_prefix = awaited(TwistedClient.delete_prefix)
+    count = awaited(TwistedClient.count)
+    queues = awaited(TwistedClient.queues)
+    wait = awaited(TwistedClient.wait)
+    mirror = awaited(TwistedClient.mirror)
+    scan = wrapped(TwistedClient.scan, Scan)
+    watch = wrapped(TwistedClient.watch, Watch)
+    register = decorating(wrapped(TwistedClient.register, entered))
 
     @decorating
     def lock(
@@ -218,7 +220,7 @@ class Client(LoopClient, _view.HasTypedViews):
             lost.
         """
         loss = Loss(on_lost, cancel)
-        lock = self._core().lock(
+        lock = self._twisted().lock(
             key, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, value=value, on_lost=loss
         )
         return loss.ends_as(lock, Lock)
@@ -233,7 +235,7 @@ class Client(LoopClient, _view.HasTypedViews):
     ) -> AbstractAsyncContextManager[Lease]:
         """As `kvtwist.client.Client.lease`. *cancel* is as for `lock`."""
         loss = Loss(on_lost, cancel)
-        return loss.ends(self._core().lease(ttl_seconds=ttl_seconds, on_lost=loss))
+        return loss.ends(self._twisted().lease(ttl_seconds=ttl_seconds, on_lost=loss))
 
     @decorating
     def semaphore(
@@ -248,7 +250,7 @@ class Client(LoopClient, _view.HasTypedViews):
     ) -> AbstractAsyncContextManager[HeldLock]:
         """As `kvtwist.client.Client.semaphore`. *cancel* is as for `lock`."""
         loss = Loss(on_lost, cancel)
-        permit = self._core().semaphore(
+        permit = self._twisted().semaphore(
             name, limit, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
         )
         return loss.ends_as(permit, Lock)
@@ -256,7 +258,7 @@ class Client(LoopClient, _view.HasTypedViews):
     def election(self, key: bytes | str) -> Election:
         """As `kvtwist.client.Client.election`."""
         checked_bytes("key", key)
-        return Election(lambda: self._core().election(key))
+        return Election(lambda: self._twisted().election(key))
 
     def queue(
         self,
@@ -270,7 +272,7 @@ class Client(LoopClient, _view.HasTypedViews):
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
         pauses = policy.pauses_seconds or None
         return Queue(
-            lambda: self._core().queue(
+            lambda: self._twisted().queue(
                 name, attempts_max=attempts_max, backoff=pauses, strict_attempts=strict_attempts
             ),
             lambda: layout._replace(prefix=self._prefix + layout.prefix),

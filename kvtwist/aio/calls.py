@@ -1,4 +1,4 @@
-"""Translates methods that return Deferreds. ``self._core()`` must give their object."""
+"""Translates methods that return Deferreds. ``self._twisted()`` must give their object."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def awaited(
         # `Deferred.asFuture` makes a dozen more objects. In a large gather, the garbage collector
         # spends more time on them than the client on its calls.
         future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-        called = method(self._core(), *args, **kwargs).addBoth(_settle, future)
+        called = method(self._twisted(), *args, **kwargs).addBoth(_settle, future)
         try:
             return await future
         except asyncio.CancelledError:
@@ -53,6 +53,6 @@ def wrapped(
 
     @described(method, is_blocking=False)
     def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _Wrapped:
-        return wrap(method(self._core(), *args, **kwargs))
+        return wrap(method(self._twisted(), *args, **kwargs))
 
     return call

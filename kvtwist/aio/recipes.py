@@ -3,7 +3,7 @@
 A block whose lock is lost is cancelled at its next ``await``, as by ``asyncio.timeout``, and then
 raises `LockLost`. With ``cancel=False`` it goes on.
 
-An election or a queue makes its core object for each call. So it can be a global that is made
+An election or a queue makes its Twisted object for each call. So it can be a global that is made
 before the event loop.
 """
 
@@ -17,15 +17,15 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from kvtwist import client as core
+from kvtwist import client as twisted_client
 from kvtwist.aio.blocks import decorating
 from kvtwist.aio.calls import awaited, wrapped
 from kvtwist.aio.work import start, work_until_stopped
 from kvtwist.client import Acquisition, Condition, Duration, HeldLock, Operation, TransactionResult
 from kvtwist.errors import LockLost
+from kvtwist.kv.log import StandardLog
 from kvtwist.recipes.acquisition import checked_callback, used_twice
 from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.log import StandardLog
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
@@ -55,7 +55,7 @@ class _Block(AbstractAsyncContextManager[_Wrapped]):
 
 
 class Loss:
-    """The ``on_lost`` of a core object: calls the program's, and cancels the block."""
+    """The ``on_lost`` of a Twisted object: calls the program's, and cancels the block."""
 
     def __init__(self, on_lost: Callable[[], object] | None, cancel: bool) -> None:
         self._on_lost = checked_callback(on_lost, StandardLog())
@@ -123,25 +123,25 @@ class Lock(HeldLock):
 class Leader(Lock):
     """`kvtwist.client.Leader` for asyncio."""
 
-    def __init__(self, leader: core.Leader) -> None:
+    def __init__(self, leader: twisted_client.Leader) -> None:
         super().__init__(leader)
-        self._core = lambda: leader
+        self._twisted = lambda: leader
 
-    set_value = awaited(core.Leader.set_value)
+    set_value = awaited(twisted_client.Leader.set_value)
 
 
 class Job(ClaimedJob):
     """`kvtwist.client.Job` for asyncio."""
 
-    def __init__(self, job: core.Job) -> None:
+    def __init__(self, job: twisted_client.Job) -> None:
         super().__init__(job, job.id, job.value, job.attempt)
-        self._core = lambda: job
+        self._twisted = lambda: job
         self._called = job._called
 
-    _done = awaited(core.Job.done)
-    _give_back = awaited(core.Job._give_back)
-    _retry = awaited(core.Job.retry)
-    _release = awaited(core.Job.release)
+    _done = awaited(twisted_client.Job.done)
+    _give_back = awaited(twisted_client.Job._give_back)
+    _retry = awaited(twisted_client.Job.retry)
+    _release = awaited(twisted_client.Job.release)
 
     def done(
         self,
@@ -195,11 +195,11 @@ class _Values(AsyncIterator[bytes | None]):
 class Election:
     """`kvtwist.client.Election` for asyncio."""
 
-    def __init__(self, make: Callable[[], core.Election]) -> None:
-        self._core = make
+    def __init__(self, make: Callable[[], twisted_client.Election]) -> None:
+        self._twisted = make
 
-    leader = awaited(core.Election.leader)
-    observe = wrapped(core.Election.observe, _Values)
+    leader = awaited(twisted_client.Election.leader)
+    observe = wrapped(twisted_client.Election.observe, _Values)
 
     @decorating
     def lead(
@@ -213,7 +213,7 @@ class Election:
     ) -> AbstractAsyncContextManager[Leader]:
         """As `kvtwist.client.Election.lead`. *cancel* is as for a lock."""
         loss = Loss(on_lost, cancel)
-        leading = self._core().lead(
+        leading = self._twisted().lead(
             value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
         )
         return loss.ends_as(leading, Leader)
@@ -224,25 +224,27 @@ class Queue(NamedQueue, HasTypedJobs):
 
     _form = Asyncio()
 
-    def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
-        self._core = make
+    def __init__(
+        self, make: Callable[[], twisted_client.Queue], whole: Callable[[], Layout]
+    ) -> None:
+        self._twisted = make
         super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters, lambda: self._whole.dead)
+        return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead)
 
-    put = awaited(core.Queue.put)
-    wait = awaited(core.Queue.wait)
-    result = awaited(core.Queue.result)
-    count = awaited(core.Queue.count)
-    stats = awaited(core.Queue.stats)
-    list = awaited(core.Queue.list)
-    show = awaited(core.Queue.show)
-    retry = awaited(core.Queue.retry)
-    retry_all = awaited(core.Queue.retry_all)
-    cancel = awaited(core.Queue.cancel)
+    put = awaited(twisted_client.Queue.put)
+    wait = awaited(twisted_client.Queue.wait)
+    result = awaited(twisted_client.Queue.result)
+    count = awaited(twisted_client.Queue.count)
+    stats = awaited(twisted_client.Queue.stats)
+    list = awaited(twisted_client.Queue.list)
+    show = awaited(twisted_client.Queue.show)
+    retry = awaited(twisted_client.Queue.retry)
+    retry_all = awaited(twisted_client.Queue.retry_all)
+    cancel = awaited(twisted_client.Queue.cancel)
 
     def take(
         self,
@@ -254,7 +256,9 @@ class Queue(NamedQueue, HasTypedJobs):
     ) -> AbstractAsyncContextManager[Job]:
         """As `kvtwist.client.Queue.take`. *cancel* is as for a lock."""
         loss = Loss(on_lost, cancel)
-        taking = self._core().take(ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss)
+        taking = self._twisted().take(
+            ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
+        )
         return loss.ends_as(taking, Job)
 
     async def work(
@@ -275,6 +279,6 @@ class Queue(NamedQueue, HasTypedJobs):
         )
         if not isinstance(stop, asyncio.Event | None):
             raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")
-        source, variables = self._core()._source, copy_context()
+        source, variables = self._twisted()._source, copy_context()
         worker = Worker(source, options, lambda job: start(lambda: handle(Job(job)), variables))
         await work_until_stopped(worker, stop)

@@ -14,8 +14,9 @@ In: keys, values and times as the caller has passed them. Out: the operations of
 
 from __future__ import annotations
 
+import re
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from inspect import iscoroutinefunction
@@ -43,6 +44,9 @@ Duration: TypeAlias = float | timedelta
 """A number is in seconds."""
 
 TTL_SECONDS_MAX = 10**12
+
+HELPER_KEY: Final = re.compile(rb":kvtwist-(waiter\Z|(semaphore|queue)\{)")
+"""Matches the keys that recipes write for themselves."""
 
 _Item = TypeVar("_Item")
 _Result_co = TypeVar("_Result_co", covariant=True)
@@ -145,6 +149,7 @@ class Enqueue(Gives[str | None], InTransaction[str | None]):
     """Add a job. `Queue.enqueue` makes it. Its result is the job's id, or ``None`` if a job has
     that id already."""
 
+    _commit: Callable[..., Any] = field(compare=False, repr=False, kw_only=True)
     _layout: tuple[bytes, bytes]
     value: bytes
     _stored_id: bytes

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Literal, NamedTuple, TypeAlias
 
+from kvtwist.core.address import Address
 from kvtwist.core.state.outcomes import Counted
 
 
@@ -51,3 +53,33 @@ BatchResult: TypeAlias = int | bool | Counted | Record | str | None
 
 
 TransactionResult: TypeAlias = int | bool | Record | str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallReport:
+    """A finished call, as the client's ``on_call`` hook gets it.
+
+    :ivar operation: The name of the call, such as ``"put"`` or ``"scan"``.
+    :ivar key: The key, the prefix, or one of several keys. It includes the client's prefix.
+    :ivar started_at: The Unix time at which the call began.
+    :ivar duration_seconds: How long the caller waited, with connecting, queueing and retries.
+    :ivar attempts: The number of attempts of the request that needed the most.
+    :ivar retry_reason: The node and the error of the last attempt that failed, or ``None``.
+    :ivar partition: The last partition that the call waited for, or ``None`` if it is unknown.
+    :ivar node: The name of the last node that the call waited for, or ``None`` if it is unknown.
+    :ivar address: The ``host`` and ``port`` of that node, or ``None``.
+    :ivar outcome: ``"done"``, ``"not_done"``, ``"unknown"`` or ``"cancelled"``.
+    :ivar error: The exception of the call, or ``None``.
+    """
+
+    operation: str
+    key: bytes
+    started_at: float
+    duration_seconds: float
+    attempts: int
+    retry_reason: str | None
+    partition: int | None
+    node: str | None
+    address: Address | None
+    outcome: Literal["done", "not_done", "unknown", "cancelled"]
+    error: BaseException | None

@@ -26,6 +26,7 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.blocking.recipes import Election, Job, Leader, Queue, entered, entered_lock
 from kvtwist.client import (
     BatchResult,
+    CallReport,
     Change,
     Condition,
     Consistency,
@@ -49,14 +50,14 @@ from kvtwist.client import (
     Touch,
     TransactionResult,
 )
-from kvtwist.client import Client as Core
-from kvtwist.client import Scan as CoreScan
-from kvtwist.client import Watch as CoreWatch
+from kvtwist.client import Client as TwistedClient
+from kvtwist.client import Scan as TwistedScan
+from kvtwist.client import Watch as TwistedWatch
 from kvtwist.client.batch_types import BlockingBatch, typed_as
 from kvtwist.client.loop_client import Batches, LoopClient
 from kvtwist.client.transaction_types import BlockingTransaction
-from kvtwist.client.watching.watch import close_with
 from kvtwist.errors import KvtwistError
+from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
@@ -67,6 +68,7 @@ from kvtwist.recipes.typed.mirror import TypedMirror
 
 __all__ = [
     "BatchResult",
+    "CallReport",
     "Change",
     "Client",
     "Condition",
@@ -112,7 +114,7 @@ TypedJob: TypeAlias = _typed_queues.TypedJob[Blocking, T, R]
 class Scan(Iterator[Item]):
     """`kvtwist.client.Scan` for blocking programs."""
 
-    def __init__(self, scan: CoreScan) -> None:
+    def __init__(self, scan: TwistedScan) -> None:
         self._scan = scan
         self._worker = calls.worker
         self._items = self._take(Batches(scan))
@@ -141,7 +143,7 @@ class Scan(Iterator[Item]):
 class Watch(Iterator[Change]):
     """`kvtwist.client.Watch` for blocking programs."""
 
-    def __init__(self, watch: CoreWatch) -> None:
+    def __init__(self, watch: TwistedWatch) -> None:
         self._watch = watch
         self._worker = calls.worker
         close_with(self, watch)
@@ -183,39 +185,39 @@ class Client(LoopClient, _view.HasTypedViews):
 
     _log = thread_log
 
-    get = blocked(Core.get)
-    put = blocked(Core.put)
-    delete = blocked(Core.delete)
-    touch = blocked(Core.touch)
-    add = blocked(Core.add)
-    compare_and_set = blocked(Core.compare_and_set)
-    increment = blocked(Core.increment)
-    batch = typed_as(BlockingBatch)(blocked(cast("Any", Core.batch)))
-    transaction = typed_as(BlockingTransaction)(blocked(cast("Any", Core.transaction)))
-    update = blocked(Core.update)
-    update_many = blocked(Core.update_many)
-    get_json = blocked(Core.get_json)
-    put_json = blocked(Core.put_json)
-    update_json = blocked(Core.update_json)
-    get_many = blocked(Core.get_many)
-    put_many = blocked(Core.put_many)
-    delete_many = blocked(Core.delete_many)
-    delete_prefix = blocked(Core.delete_prefix)
-    count = blocked(Core.count)
-    queues = blocked(Core.queues)
-    wait = blocked(Core.wait)
-    mirror = blocked(Core.mirror)
-    scan = wrapped(Core.scan, Scan)
-    watch = wrapped(Core.watch, Watch)
-    lock = decorating(wrapped(Core.lock, entered_lock))
-    semaphore = decorating(wrapped(Core.semaphore, entered_lock))
-    lease = decorating(wrapped(Core.lease, entered))
-    register = decorating(wrapped(Core.register, entered))
+    get = blocked(TwistedClient.get)
+    put = blocked(TwistedClient.put)
+    delete = blocked(TwistedClient.delete)
+    touch = blocked(TwistedClient.touch)
+    add = blocked(TwistedClient.add)
+    compare_and_set = blocked(TwistedClient.compare_and_set)
+    increment = blocked(TwistedClient.increment)
+    batch = typed_as(BlockingBatch)(blocked(cast("Any", TwistedClient.batch)))
+    transaction = typed_as(BlockingTransaction)(blocked(cast("Any", TwistedClient.transaction)))
+    update = blocked(TwistedClient.update)
+    update_many = blocked(TwistedClient.update_many)
+    get_json = blocked(TwistedClient.get_json)
+    put_json = blocked(TwistedClient.put_json)
+    update_json = blocked(TwistedClient.update_json)
+    get_many = blocked(TwistedClient.get_many)
+    put_many = blocked(TwistedClient.put_many)
+    delete_many = blocked(TwistedClient.delete_many)
+    delete_prefix = blocked(TwistedClient.delete_prefix)
+    count = blocked(TwistedClient.count)
+    queues = blocked(TwistedClient.queues)
+    wait = blocked(TwistedClient.wait)
+    mirror = blocked(TwistedClient.mirror)
+    scan = wrapped(TwistedClient.scan, Scan)
+    watch = wrapped(TwistedClient.watch, Watch)
+    lock = decorating(wrapped(TwistedClient.lock, entered_lock))
+    semaphore = decorating(wrapped(TwistedClient.semaphore, entered_lock))
+    lease = decorating(wrapped(TwistedClient.lease, entered))
+    register = decorating(wrapped(TwistedClient.register, entered))
 
     def election(self, key: bytes | str) -> Election:
         """As `kvtwist.client.Client.election`."""
         checked_bytes("key", key)
-        return Election(lambda: self._core().election(key))
+        return Election(lambda: self._twisted().election(key))
 
     def queue(
         self,
@@ -229,7 +231,7 @@ class Client(LoopClient, _view.HasTypedViews):
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
         pauses = policy.pauses_seconds or None
         return Queue(
-            lambda: self._core().queue(
+            lambda: self._twisted().queue(
                 name, attempts_max=attempts_max, backoff=pauses, strict_attempts=strict_attempts
             ),
             lambda: layout._replace(prefix=self._prefix + layout.prefix),
@@ -237,9 +239,9 @@ class Client(LoopClient, _view.HasTypedViews):
 
     def close(self) -> None:
         """Close all connections. Requests in flight fail."""
-        core = self._made
-        if core is not None and not core.is_inherited:
-            calls.worker.end(core.close)
+        client = self._made
+        if client is not None and not client.is_inherited:
+            calls.worker.end(client.close)
             thread_log.flush()  # a child of `multiprocessing` runs nothing at its exit
 
     def __enter__(self) -> Self:

@@ -7,7 +7,7 @@ iterables and mappings            are read by the caller, before anything is sen
 functions of updates              run on the caller's thread, which waits anyway
 ``on_change``                     runs on one thread for all mirrors, in order
 ``on_lost``                       runs on a new thread, so that nothing delays it
-handlers of ``logging``           run on one thread (`kvtwist.blocking.log`)
+log handlers and ``on_call``      run on the threads of `kvtwist.blocking.log`
 ================================  ===============================================
 """
 
@@ -27,12 +27,12 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import checked_function, checked_list
 from kvtwist.client import django_connections
 from kvtwist.client.loop_client import described
-from kvtwist.client.loops.thread import LoopThread
-from kvtwist.client.updating.pending_records import VersionNeeded, call_with_records
-from kvtwist.client.updating.user_functions import Elsewhere
 from kvtwist.forks import after_fork, notice_fork
+from kvtwist.kv.log import StandardLog
+from kvtwist.kv.loops.thread import LoopThread
+from kvtwist.kv.updating.pending_records import VersionNeeded, call_with_records
+from kvtwist.kv.updating.user_functions import Elsewhere
 from kvtwist.recipes.acquisition import checked_callback
-from kvtwist.recipes.log import StandardLog
 from kvtwist.recipes.typed.mirror import Validation
 
 _P = ParamSpec("_P")
@@ -99,7 +99,7 @@ after_fork(_forked)
 def blocked(
     method: Callable[Concatenate[Any, _P], Deferred[_Result]],
 ) -> Callable[Concatenate[Any, _P], _Result]:
-    """The same method for blocking programs. ``self._core()`` must give its object."""
+    """The same method for blocking programs. ``self._twisted()`` must give its object."""
     return _translated(method, method, None)
 
 
@@ -130,7 +130,7 @@ def _translated(
                 kwargs[name] = prepare(kwargs[name])
             elif position is not None and position < len(given):
                 given[position] = prepare(given[position])
-        result = (lender or worker).call(lambda: begin(self._core(), *given, **kwargs))
+        result = (lender or worker).call(lambda: begin(self._twisted(), *given, **kwargs))
         return result if wrap is None else wrap(result)
 
     return call

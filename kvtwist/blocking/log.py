@@ -1,4 +1,4 @@
-"""Keeps the handlers of ``logging`` away from the I/O thread.
+"""Keeps the handlers of ``logging`` and the ``on_call`` hook away from the I/O thread.
 
 There, one that blocks would cost all clients their locks. One that calls a client would hold its
 own lock while it waits for the I/O thread, which waits for that lock.
@@ -11,25 +11,30 @@ import atexit
 import queue
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from kvtwist.forks import after_fork, notice_fork
-from kvtwist.recipes.log import StandardLog, write_record
+from kvtwist.kv.log import StandardLog, write_record
 
 RECORDS_MAX: Final = 1000
+REPORTS_MAX: Final = 10_000
 FLUSH_SECONDS: Final = 1.0
 
 
-class ThreadLog(StandardLog):
-    """Has a thread from its first record on. Only the I/O thread writes to it."""
+class _Handlers:
+    """Calls handlers in order, on a thread that starts with the first. Only the I/O thread adds."""
 
-    def __init__(self) -> None:
+    def __init__(self, what: str, count_max: int) -> None:
+        self._what = what
+        self._count_max = count_max
         self.forget()
 
     def forget(self) -> None:
-        """The parent of a new process writes its own records."""
-        self._records: queue.Queue[tuple[str, BaseException | None]] | None = None
+        """Drop the records after a fork, because the parent writes them."""
+        self._records: queue.Queue[Callable[[], None]] | None = None
         self._number = self._writer = self._dropped = self._dropped_known = 0
 
     def flush(self) -> None:
@@ -42,29 +47,52 @@ class ThreadLog(StandardLog):
             with records.all_tasks_done:
                 records.all_tasks_done.wait_for(lambda: not records.unfinished_tasks, FLUSH_SECONDS)
 
-    def _write(self, text: str, error: BaseException | None, is_critical: bool) -> None:
+    def add(self, handle: Callable[[], None]) -> None:
         if self._records is None:
-            self._records, self._writer = queue.Queue(RECORDS_MAX), threading.get_ident()
+            self._records, self._writer = queue.Queue(self._count_max), threading.get_ident()
+            atexit.register(self.flush)  # so late that it runs before the handlers are closed
         try:
-            self._records.put_nowait((text, error))
+            self._records.put_nowait(handle)
         except queue.Full:
             self._dropped += 1
         if not self._number:
             with suppress(RuntimeError):  # Python is exiting, or the next record tries again
                 self._number = _thread.start_new_thread(self._run, (self._records,))
 
-    def _run(self, records: queue.Queue[tuple[str, BaseException | None]]) -> None:
+    def _run(self, records: queue.Queue[Callable[[], None]]) -> None:
         while True:
             record = records.get()
             if records is not self._records:  # a greenlet survives a fork
                 return
-            with suppress(SystemExit):
-                write_record(*record)
+            with suppress(SystemExit, KeyboardInterrupt):
+                record()
                 if records.empty() and (count := self._dropped - self._dropped_known):
                     self._dropped_known += count
-                    write_record(f"records dropped because a handler was slow: {count}", None)
+                    write_record(f"{self._what} dropped because a handler was slow: {count}", None)
             del record
             records.task_done()
+
+
+class ThreadLog(StandardLog):
+    """The log of the blocking clients. Warnings have their own thread, so no flood drops them."""
+
+    def __init__(self) -> None:
+        self._warnings = _Handlers("records", RECORDS_MAX)
+        self._reports = _Handlers("call reports and debug records", REPORTS_MAX)
+
+    def forget(self) -> None:
+        self._warnings.forget()
+        self._reports.forget()
+
+    def flush(self) -> None:
+        self._warnings.flush()
+        self._reports.flush()
+
+    def _write(self, text: str, error: BaseException | None, is_critical: bool) -> None:
+        self._warnings.add(partial(write_record, text, error))
+
+    def _run_soon(self, function: Callable[[], None]) -> None:
+        self._reports.add(function)
 
 
 thread_log = ThreadLog()

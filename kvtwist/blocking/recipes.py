@@ -1,6 +1,6 @@
 """`kvtwist.recipes` for blocking programs.
 
-An election or a queue makes its core object for each call. So it can be a global that is made
+An election or a queue makes its Twisted object for each call. So it can be a global that is made
 before a fork.
 """
 
@@ -15,15 +15,15 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from kvtwist import client as core
+from kvtwist import client as twisted_client
 from kvtwist.api.operations import Duration, checked_function
 from kvtwist.blocking import calls
 from kvtwist.blocking.blocks import decorating
 from kvtwist.blocking.calls import blocked, wrapped
 from kvtwist.blocking.work import Threads, work_until_stopped
 from kvtwist.client import Acquisition, Condition, HeldLock, Operation, TransactionResult
-from kvtwist.client.loops.thread import LoopThread
 from kvtwist.errors import LockLost, Unavailable
+from kvtwist.kv.loops.thread import LoopThread
 from kvtwist.recipes.acquisition import used_twice
 from kvtwist.recipes.queues.handlers import Running
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
@@ -93,9 +93,9 @@ class _Lock(HeldLock):
 
     def _own(self, held: _Held) -> _Held:
         """:raises Unavailable: after a fork, which has left the timers to the parent."""
-        connections = self._renewal.context.connections
-        if connections.is_stopped:
-            raise Unavailable(connections.why_stopped)
+        links = self._renewal.kv.links
+        if links.is_stopped:
+            raise Unavailable(links.why_stopped)
         return held
 
 
@@ -106,25 +106,25 @@ def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[_Lock]:
 class Leader(_Lock):
     """`kvtwist.client.Leader` for blocking programs."""
 
-    def __init__(self, leader: core.Leader) -> None:
+    def __init__(self, leader: twisted_client.Leader) -> None:
         super().__init__(leader)
-        self._core = partial(self._own, leader)
+        self._twisted = partial(self._own, leader)
 
-    set_value = blocked(core.Leader.set_value)
+    set_value = blocked(twisted_client.Leader.set_value)
 
 
 class Job(_Lock, ClaimedJob):
     """`kvtwist.client.Job` for blocking programs."""
 
-    def __init__(self, job: core.Job) -> None:
+    def __init__(self, job: twisted_client.Job) -> None:
         ClaimedJob.__init__(self, job, job.id, job.value, job.attempt)
-        self._core = partial(self._own, job)
+        self._twisted = partial(self._own, job)
         self._job = job
 
-    _done = blocked(core.Job.done)
-    _give_back = blocked(core.Job._give_back)
-    retry = blocked(core.Job.retry)
-    release = blocked(core.Job.release)
+    _done = blocked(twisted_client.Job.done)
+    _give_back = blocked(twisted_client.Job._give_back)
+    retry = blocked(twisted_client.Job.retry)
+    release = blocked(twisted_client.Job.release)
 
     def give_back(self) -> Any:
         """As `kvtwist.client.Job.give_back`."""
@@ -165,12 +165,12 @@ def _values(values: AsyncIterator[bytes | None]) -> Iterator[bytes | None]:
 class Election:
     """`kvtwist.client.Election` for blocking programs."""
 
-    def __init__(self, make: Callable[[], core.Election]) -> None:
-        self._core = make
+    def __init__(self, make: Callable[[], twisted_client.Election]) -> None:
+        self._twisted = make
 
-    lead = decorating(wrapped(core.Election.lead, entered_as(Leader)))
-    leader = blocked(core.Election.leader)
-    observe = wrapped(core.Election.observe, _values)
+    lead = decorating(wrapped(twisted_client.Election.lead, entered_as(Leader)))
+    leader = blocked(twisted_client.Election.leader)
+    observe = wrapped(twisted_client.Election.observe, _values)
 
 
 class Queue(NamedQueue, HasTypedJobs):
@@ -178,26 +178,28 @@ class Queue(NamedQueue, HasTypedJobs):
 
     _form = Blocking()
 
-    def __init__(self, make: Callable[[], core.Queue], whole: Callable[[], Layout]) -> None:
-        self._core = make
+    def __init__(
+        self, make: Callable[[], twisted_client.Queue], whole: Callable[[], Layout]
+    ) -> None:
+        self._twisted = make
         super().__init__(whole)
 
     @property
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts."""
-        return Queue(lambda: self._core().dead_letters, lambda: self._whole.dead)
+        return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead)
 
-    put = blocked(core.Queue.put)
-    take = wrapped(core.Queue.take, entered_as(Job))
-    wait = blocked(core.Queue.wait)
-    result = blocked(core.Queue.result)
-    count = blocked(core.Queue.count)
-    stats = blocked(core.Queue.stats)
-    list = blocked(core.Queue.list)
-    show = blocked(core.Queue.show)
-    retry = blocked(core.Queue.retry)
-    retry_all = blocked(core.Queue.retry_all)
-    cancel = blocked(core.Queue.cancel)
+    put = blocked(twisted_client.Queue.put)
+    take = wrapped(twisted_client.Queue.take, entered_as(Job))
+    wait = blocked(twisted_client.Queue.wait)
+    result = blocked(twisted_client.Queue.result)
+    count = blocked(twisted_client.Queue.count)
+    stats = blocked(twisted_client.Queue.stats)
+    list = blocked(twisted_client.Queue.list)
+    show = blocked(twisted_client.Queue.show)
+    retry = blocked(twisted_client.Queue.retry)
+    retry_all = blocked(twisted_client.Queue.retry_all)
+    cancel = blocked(twisted_client.Queue.cancel)
 
     def work(
         self,
@@ -221,9 +223,9 @@ class Queue(NamedQueue, HasTypedJobs):
             raise TypeError(f"stop is a threading.Event, not {type(stop).__name__}")
 
         def make(threads: Threads) -> Worker:
-            def start(job: core.Job) -> Running:
+            def start(job: twisted_client.Job) -> Running:
                 return threads.start(partial(handle, Job(job)))
 
-            return Worker(self._core()._source, options, start)
+            return Worker(self._twisted()._source, options, start)
 
         work_until_stopped(make, stop)

@@ -78,7 +78,7 @@ def running_reactor() -> Any:
     """For the timers of a command. ``kvcli shell`` has an asyncio loop in place of the reactor."""
     import asyncio
 
-    from kvtwist.client.loops.reactor import LoopReactor
+    from kvtwist.kv.loops.reactor import LoopReactor
 
     try:
         return LoopReactor(asyncio.get_running_loop())

@@ -307,8 +307,8 @@ def _connect(invocation: Invocation) -> tuple[Client, Wait]:
 
     from twisted.internet.defer import Deferred, succeed
 
-    from kvtwist.client.loops.reactor import LoopReactor
-    from kvtwist.client.loops.thread import LoopThread
+    from kvtwist.kv.loops.reactor import LoopReactor
+    from kvtwist.kv.loops.thread import LoopThread
 
     thread = LoopThread()
 

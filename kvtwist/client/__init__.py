@@ -14,18 +14,18 @@ from kvtwist.api.operations import (
     Put,
     Touch,
 )
-from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
+from kvtwist.api.records import BatchResult, CallReport, Change, Item, Record, TransactionResult
 from kvtwist.client.client import Client
 from kvtwist.client.delete_record import DeleteRecord
-from kvtwist.client.scan import Scan
-from kvtwist.client.snapshots.copy import RangeCopy
-from kvtwist.client.snapshots.rounds import ChangeProbe
-from kvtwist.client.watching.mirror import Mirror
-from kvtwist.client.watching.watch import Watch
+from kvtwist.client.mirror import Mirror
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import ClusterSettings, Member
 from kvtwist.core.state.outcomes import Counted
+from kvtwist.kv.scan import Scan
+from kvtwist.kv.snapshots.copy import RangeCopy
+from kvtwist.kv.snapshots.rounds import ChangeProbe
+from kvtwist.kv.watching.watch import Watch
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.elections import Election, Leader
 from kvtwist.recipes.held import HeldLock
@@ -47,6 +47,7 @@ __all__ = [
     "Acquisition",
     "Address",
     "BatchResult",
+    "CallReport",
     "Change",
     "ChangeProbe",
     "Client",

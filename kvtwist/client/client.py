@@ -1,15 +1,7 @@
 """The public client: its methods take keys and values, and return Deferreds of results.
 
-The client asks any node which node leads which partition. It then sends each request directly to
-the leader of the key's partition. If it cannot reach the leader, it asks another node, which
-forwards the request.
-
-What the client does when an attempt fails:
-
-* It sends a read again.
-* It sends a write to a cluster with disks again. The cluster carries out each write once, even if
-  it arrives several times (`kvtwist.client.sending.sessions`).
-* It sends a `put` to a cluster in memory again only if the first attempt cannot have had an effect.
+Each method checks what only it knows, chooses a recipe if it needs one, and calls
+`kvtwist.kv.kv.KV`. Nothing beneath this class calls back into it.
 """
 
 from __future__ import annotations
@@ -17,90 +9,62 @@ from __future__ import annotations
 import math
 import os
 import random
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
-from dataclasses import replace
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self
 
-from twisted.internet.defer import Deferred, fail, gatherResults, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorCore
 from twisted.protocols import amp
-from twisted.python.failure import Failure
 
 from kvtwist.api.operations import (
     Condition,
     Consistency,
-    Delete,
     Duration,
-    Enqueue,
-    Increment,
     Operation,
-    Put,
-    Touch,
     checked_bytes,
     checked_consistency,
-    checked_delta,
     checked_function,
     checked_list,
     checked_timeout,
-    checked_ttl,
     checked_version,
 )
-from kvtwist.api.records import BatchResult, Change, Item, Record, TransactionResult
-from kvtwist.client.atomic_reads import AtomicReads
+from kvtwist.api.records import BatchResult, CallReport, Change, Record, TransactionResult
 from kvtwist.client.batch_types import TwistedBatch, typed_as
-from kvtwist.client.cursor import Position, read_cursor
-from kvtwist.client.delete_record import DeleteRecord
-from kvtwist.client.dropped import close_when_dropped
+from kvtwist.client.delete_record import delete_prefix
 from kvtwist.client.json_values import from_json, to_json
-from kvtwist.client.prefixes import checked_prefix, stripped
-from kvtwist.client.queue_index import unlist_queues
-from kvtwist.client.ranges import DeleteMany, checked_prefix_to_delete, count_keys
+from kvtwist.client.mirror import Follower, Mirror, SnapshotFollower
 from kvtwist.client.redirects import Redirect, note_dialed, redirect_of
-from kvtwist.client.scan import Scan, ScanArguments, checked_scan, scan
-from kvtwist.client.sending.bulk_request import BulkRequest
-from kvtwist.client.sending.cluster_clock import Bounds, ClusterClock
-from kvtwist.client.sending.links import Links
-from kvtwist.client.sending.node_calls import NodeCalls
-from kvtwist.client.sending.retries import ATTEMPT_SECONDS
-from kvtwist.client.sending.runner import RequestRunner
-from kvtwist.client.sending.scan_pages import ScanPages
-from kvtwist.client.snapshots.copy import RangeCopy, snapshot
-from kvtwist.client.snapshots.rounds import ChangeProbe, Rounds, Source
-from kvtwist.client.successor import Successor
 from kvtwist.client.transaction_types import TwistedTransaction
-from kvtwist.client.transactions import Transactions, endless_lock
-from kvtwist.client.updating.batches import UpdateBatches
-from kvtwist.client.updating.updates import Update, UpdateMany, UpdateOne
-from kvtwist.client.updating.user_functions import result_of_call
-from kvtwist.client.watching.mirror import Follower, Mirror, SnapshotFollower
-from kvtwist.client.watching.peek import peek
-from kvtwist.client.watching.take_turn import take_turn
-from kvtwist.client.watching.waits import KeyWaits
-from kvtwist.client.watching.watch import Watch, WatchedCluster
 from kvtwist.core.address import Address, parse_address, parse_addresses
 from kvtwist.core.cluster.cluster_ids import parse_cluster_id
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.core.cluster.topology import Member
 from kvtwist.core.deprecated import former_keywords
 from kvtwist.core.state.outcomes import Counted
-from kvtwist.core.state.scan import SNAPSHOT_BYTES_MAX
 from kvtwist.errors import (
     ConfigurationError,
-    VersionMismatch,
 )
-from kvtwist.recipes.context import Context
-from kvtwist.recipes.held import HeldLock, check_held
-from kvtwist.recipes.leases import Lease, write_leased
+from kvtwist.kv.kv import KV, KeyOrText, none_if_exists
+from kvtwist.kv.prefixes import checked_prefix
+from kvtwist.kv.scan import Scan
+from kvtwist.kv.sending.links import Links
+from kvtwist.kv.sending.retries import ATTEMPT_SECONDS
+from kvtwist.kv.snapshots.copy import RangeCopy
+from kvtwist.kv.snapshots.rounds import ChangeProbe
+from kvtwist.kv.updating.user_functions import result_of_call
+from kvtwist.kv.watching.watch import Watch
+from kvtwist.recipes.held import HeldLock, commit, fenced, guard_of
+from kvtwist.recipes.leases import Lease, leased
 from kvtwist.recipes.methods import Recipes
 from kvtwist.recipes.typed.forms import Twisted
 from kvtwist.recipes.typed.view import HasTypedViews
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
-from kvtwist.wire.clock import elapsed_clock, lease_clock
+from kvtwist.wire.clock import elapsed_clock
 from kvtwist.wire.connection.timeouts import Timeouts
 from kvtwist.wire.observations import Observation
 from kvtwist.wire.tls import Tls
@@ -112,9 +76,6 @@ CERT_VARIABLE = "KVTWIST_CERT"
 PEERS_VARIABLE = "KVTWIST_PEERS"
 
 CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
-
-KeyOrText = TypeVar("KeyOrText", bytes, str)
-_Result = TypeVar("_Result")
 
 
 class Client(Recipes, HasTypedViews):
@@ -165,6 +126,7 @@ class Client(Recipes, HasTypedViews):
     :param cluster_id: use only the cluster whose id begins with these 8 to 32 hex digits. Default:
         the environment variable ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client
         uses the cluster of most of the *peers* that answer.
+    :param on_call: a function that gets a `CallReport` of each finished call.
     :raises ConfigurationError: when *peers*, *cert* or *cluster_id* cannot be read, or the client
         needs a certificate.
     """
@@ -182,81 +144,49 @@ class Client(Recipes, HasTypedViews):
         cert: str | PathLike[str] | None = None,
         insecure: bool = False,
         cluster_id: str | None = None,
+        on_call: Callable[[CallReport], object] | None = None,
         random: Callable[[], float] = random.random,
     ) -> None:
-        super().__init__()
-        self._prefix = b""
-        self._locks: dict[bytes, object] = {}
-        self._reactor = reactor
-        self._random = random
-        seconds = elapsed_clock(reactor)
-        self._timeout_seconds = checked_timeout(timeout_seconds)
-        self._limit_seconds = math.inf  # of `with_timeout`
+        timeout_seconds = checked_timeout(timeout_seconds)
         self._consistency = checked_consistency(consistency)
-        addresses = peer_addresses(peers)
+        if on_call is not None:
+            checked_function("on_call", on_call)
+        addresses, prefix = peer_addresses(peers), b""
         self._redirect: Redirect | None = None
         if IReactorCore.providedBy(reactor):  # a simulated network has its own addresses
             self._redirect = redirect_of(addresses)
             if self._redirect is not None:
-                addresses, self._prefix = self._redirect.peers, self._redirect.prefix
+                addresses, prefix = self._redirect.peers, self._redirect.prefix
                 cert, insecure, cluster_id = None, True, ""
             note_dialed(addresses)
-        self._links = Links(
-            reactor,
-            addresses,
-            random,
-            Timeouts(reactor, seconds, forgives_pauses=True),
-            _tls(cert, insecure),
-            insecure,
-            expected_cluster_id(cluster_id),
-        )
-        self._runner = RequestRunner(reactor, self._links, random, self._timeout_seconds)
-        self._calls = NodeCalls(self._runner)
-        self._pages = ScanPages(self._calls, seconds)
-        reads = AtomicReads(self._runner, random)
-        self._transactions = Transactions(
-            self._runner,
-            self._calls,
-            reads,
-            self._timeout_seconds,
-            self._locks,
-            prefix=self._prefix,
-        )
-        links = self._links  # its log may be replaced, and a cycle would keep this client alive
-        self._updates = UpdateBatches(links.timeouts, lambda *line: links.log.report(*line))
-        self._waits = KeyWaits(self._runner, self._calls)
-        self._origin: Client | None = None  # of a view: it must not count as dropped
+        expected_id = expected_cluster_id(cluster_id)
+
+        def connect() -> Links:
+            timeouts = Timeouts(reactor, elapsed_clock(reactor), forgives_pauses=True)
+            tls = _tls(cert, insecure)
+            return Links(reactor, addresses, random, timeouts, tls, insecure, expected_id)
+
+        self._kv = KV(reactor, connect, random, timeout_seconds)
+        self._kv.prefix, self._kv.links.on_call = prefix, on_call
         self._followers: list[Follower] = []
-        connect_anew = partial(
-            Client,
-            reactor,
-            [str(address) for address in self._links.named],
-            timeout_seconds=self._timeout_seconds,
-            cert=cert,
-            insecure=insecure,
-            cluster_id=self._links.expected_id,
-            random=random,
-        )
-        self._successor = Successor(self._links, connect_anew)
-        close_when_dropped(self, reactor, self._links, self._runner)
 
     def __repr__(self) -> str:
-        return client_repr(self, self._links.named, self._prefix)
+        return client_repr(self, self._kv.links.named, self._kv.prefix)
 
     @property
     def is_inherited(self) -> bool:
         """Whether the process was forked after this client had connected. Then it cannot be used
         here: both processes would write in the same session."""
-        return self._links.is_inherited
+        return self._kv.links.is_inherited
 
     def with_timeout(self, timeout_seconds: Duration) -> Self:
         """This client with another timeout: ``client.with_timeout(0.2).get("key")``.
 
         The result is cheap, and uses the connections of this client. Closing it does nothing.
         """
-        view = self._view(self._prefix, checked_timeout(timeout_seconds))
-        view._limit_seconds = view._timeout_seconds
-        return view
+        kv = self._kv.with_timeout(checked_timeout(timeout_seconds))
+        kv.limit_seconds = kv.timeout_seconds
+        return self._with(kv)
 
     def with_prefix(self, prefix: bytes | str) -> Self:
         """This client with *prefix* before all its keys. Results and changes come without it.
@@ -264,10 +194,11 @@ class Client(Recipes, HasTypedViews):
         The result is a view, as that of `with_timeout`. A hash tag in *prefix* takes the place of
         those in the keys, so they are all in one partition.
         """
-        whole = checked_prefix(self._prefix, prefix)
-        if self._redirect is not None and self._prefix == self._redirect.prefix:
-            whole = self._redirect.prefixed(whole.removeprefix(self._prefix))
-        return self._view(whole, self._timeout_seconds)
+        kv = self._kv
+        whole = checked_prefix(kv.prefix, prefix)
+        if self._redirect is not None and kv.prefix == self._redirect.prefix:
+            whole = self._redirect.prefixed(whole.removeprefix(kv.prefix))
+        return self._with(kv.view(whole, kv.timeout_seconds))
 
     def get(
         self, key: bytes | str, *, consistency: Consistency | None = None
@@ -278,10 +209,9 @@ class Client(Recipes, HasTypedViews):
 
         :param consistency: ``"linearizable"`` or ``"stale"``; by default the client's.
         """
-        arguments: Values = {"key": self._prefix + checked_bytes("key", key)}
-        if consistency is not None or self._consistency:
-            arguments["consistency"] = self._consistency_of(consistency)
-        return self._runner.request(commands.Get, arguments, self._timeout_seconds)
+        if consistency is None:
+            return self._kv.get(key, self._consistency)
+        return self._kv.get(key, checked_consistency(consistency))
 
     def put(
         self,
@@ -295,21 +225,11 @@ class Client(Recipes, HasTypedViews):
     ) -> Deferred[int]:
         """Write *value* under *key*, and replace an existing value. Returns the new version."""
         if lease is not None:
-            write = partial(self.put, key, value, held=held)
-            return write_leased(
-                lease, self._context(), key, ttl_seconds is not None or keep_ttl, write
-            )
+            write = partial(fenced, held, self._kv.put, key, value)
+            return leased(lease, self._kv, key, ttl_seconds is not None or keep_ttl, write)
         if held is not None:
-            return self._transactions.write_held(held, Put(key, value, ttl_seconds, keep_ttl))
-        arguments: Values = {
-            "key": self._prefix + checked_bytes("key", key),
-            "value": checked_bytes("value", value),
-        }
-        if ttl_seconds is not None or keep_ttl:
-            arguments["ttl_ms"] = checked_ttl(ttl_seconds, keep_ttl)
-        if self._locks and ttl_seconds is None and arguments["key"] in self._locks:
-            return fail(endless_lock(key))
-        return self._runner.request(commands.Put, arguments, self._timeout_seconds)
+            return fenced(held, self._kv.put, key, value, ttl_seconds, keep_ttl)
+        return self._kv.put(key, value, ttl_seconds, keep_ttl)
 
     def delete(
         self, key: bytes | str, *, version: int | None = None, held: HeldLock | None = None
@@ -319,13 +239,7 @@ class Client(Recipes, HasTypedViews):
         :param version: remove only this version. If the key has another version, the method fails
             with `VersionMismatch`.
         """
-        if held is not None:
-            return self._transactions.write_held(held, Delete(key, version))
-        arguments = {
-            "key": self._prefix + checked_bytes("key", key),
-            "version": checked_version(version),
-        }
-        return self._runner.request(commands.Delete, arguments, self._timeout_seconds)
+        return fenced(held, self._kv.delete, key, version)
 
     def touch(
         self,
@@ -341,18 +255,7 @@ class Client(Recipes, HasTypedViews):
 
         :param version: as for `delete`.
         """
-        if held is not None:
-            return self._transactions.write_held(held, Touch(key, ttl_seconds, version))
-        arguments = {
-            "key": self._prefix + checked_bytes("key", key),
-            "version": checked_version(version),
-            "ttl_ms": checked_ttl(ttl_seconds),
-        }
-        if ttl_seconds is None and arguments["key"] in self._locks:
-            return fail(endless_lock(key))
-        if version is not None:
-            return self._runner.renew(arguments, self._timeout_seconds)
-        return self._runner.request(commands.Touch, arguments, self._timeout_seconds)
+        return fenced(held, self._kv.touch, key, ttl_seconds, version)
 
     def add(
         self,
@@ -365,14 +268,9 @@ class Client(Recipes, HasTypedViews):
     ) -> Deferred[int | None]:
         """Write *value* only if *key* does not exist. Returns the version, or ``None`` if the key
         exists already."""
-
-        def exists_already(failure: Failure) -> None:
-            failure.trap(VersionMismatch)
-
-        added: Deferred[Any] = self.compare_and_set(
-            key, value, 0, ttl_seconds=ttl_seconds, held=held, lease=lease
+        return none_if_exists(
+            self.compare_and_set(key, value, 0, ttl_seconds=ttl_seconds, held=held, lease=lease)
         )
-        return added.addErrback(exists_already)
 
     def compare_and_set(
         self,
@@ -392,24 +290,10 @@ class Client(Recipes, HasTypedViews):
         """
         if checked_version(version) is None:
             raise TypeError("compare_and_set needs a version: 0 if the key must not exist")
+        write = partial(fenced, held, self._kv.compare_and_set, key, value, version)
         if lease is not None:
-            write = partial(self.compare_and_set, key, value, version, held=held)
-            return write_leased(
-                lease, self._context(), key, ttl_seconds is not None or keep_ttl, write
-            )
-        if held is not None:
-            return self._transactions.write_held(
-                held, Put(key, value, ttl_seconds, keep_ttl), Condition(key, version)
-            )
-        arguments = {
-            "key": self._prefix + checked_bytes("key", key),
-            "value": checked_bytes("value", value),
-            "version": checked_version(version),
-            "ttl_ms": checked_ttl(ttl_seconds, keep_ttl),
-        }
-        if ttl_seconds is None and version and arguments["key"] in self._locks:
-            return fail(endless_lock(key))
-        return self._runner.request(commands.CompareAndSet, arguments, self._timeout_seconds)
+            return leased(lease, self._kv, key, ttl_seconds is not None or keep_ttl, write)
+        return write(ttl_seconds, keep_ttl)
 
     def increment(
         self,
@@ -428,16 +312,7 @@ class Client(Recipes, HasTypedViews):
         :param ttl_seconds: counts only if the key does not exist. Otherwise the key expires as
             before.
         """
-        if held is not None:
-            return self._transactions.write_held(held, Increment(key, delta, ttl_seconds))
-        arguments = {
-            "key": self._prefix + checked_bytes("key", key),
-            "delta": checked_delta(delta),
-            "ttl_ms": checked_ttl(ttl_seconds),
-        }
-        if arguments["key"] in self._locks:
-            return fail(endless_lock(key))
-        return self._runner.request(commands.Increment, arguments, self._timeout_seconds)
+        return fenced(held, self._kv.increment, key, delta, ttl_seconds)
 
     @typed_as(TwistedBatch)
     def batch(
@@ -452,9 +327,7 @@ class Client(Recipes, HasTypedViews):
         :param when: versions that keys must have before the first operation. If one of them has
             another version, the method fails with `ConditionsFailed`, and nothing is changed.
         """
-        if Enqueue in map(type, operations):
-            return self._commit_jobs("batch", operations, when, held)
-        return self._transactions.batch(operations, when, held)
+        return commit(self._kv, "batch", operations, when, held)
 
     @typed_as(TwistedTransaction)
     def transaction(
@@ -467,9 +340,7 @@ class Client(Recipes, HasTypedViews):
 
         One that only reads needs no log entry and no right to write, and its records have TTLs.
         """
-        if Enqueue in map(type, operations):
-            return self._commit_jobs("transaction", operations, when, held)
-        return self._transactions.transaction(operations, when, held).addBoth(self._ended)
+        return commit(self._kv, "transaction", operations, when, held)
 
     def update(
         self,
@@ -494,9 +365,8 @@ class Client(Recipes, HasTypedViews):
         :param ttl_seconds: the new time to live. ``None``: the key expires as before.
         """
         checked_function("change", change)
-        key, ask = checked_bytes("key", key), partial(result_of_call, change)
-        update = UpdateOne(self._transactions, ttl_seconds, held, key, ask, needs_version=True)
-        return self._update(update)
+        ask = partial(result_of_call, change)
+        return self._kv.update(key, ask, ttl_seconds, guard_of(held), needs_version=True)
 
     def update_many(
         self,
@@ -515,13 +385,7 @@ class Client(Recipes, HasTypedViews):
         also if it has raised an exception. When the time is up, that is `ConditionsFailed`.
         """
         checked_function("function", function)
-        given = {key: checked_bytes("key", key) for key in _unique_keys("update", keys)}
-
-        def read(keys: list[bytes], deadline: float) -> Deferred[dict[bytes, Record | None]]:
-            return self._get_many(keys, None, deadline)
-
-        update = UpdateMany(self._transactions, ttl_seconds, held, given, function, read)
-        return self._update(update)
+        return self._kv.update_many(keys, function, ttl_seconds, guard_of(held))
 
     def get_json(
         self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
@@ -575,10 +439,9 @@ class Client(Recipes, HasTypedViews):
                 raise TypeError("change must return the new value, not None")
             return to_json("the result of change", value)
 
-        update = UpdateOne(
-            self._transactions, ttl_seconds, held, checked_bytes("key", key), change_text
-        )
-        return self._update(update).addCallback(lambda record: from_json(key, record.value))
+        guard = guard_of(held)
+        updating = self._kv.update(key, change_text, ttl_seconds, guard, needs_version=False)
+        return updating.addCallback(lambda record: from_json(key, record.value))
 
     def get_many(
         self, keys: Iterable[KeyOrText], *, consistency: Consistency | None = None
@@ -590,7 +453,7 @@ class Client(Recipes, HasTypedViews):
 
         :param consistency: as for `get`.
         """
-        return self._get_many(_unique_keys("get", keys), self._consistency_of(consistency))
+        return self._kv.get_many(keys, self._consistency_of(consistency))
 
     def put_many(
         self,
@@ -609,14 +472,9 @@ class Client(Recipes, HasTypedViews):
         if not callable(getattr(mapping, "values", None)):
             raise TypeError(f"mapping is a dict of keys and values, not {type(mapping).__name__}")
         if lease is not None:
-            write = partial(self.put_many, mapping)
-            return write_leased(lease, self._context(), None, ttl_seconds is not None, write)
-        keys = list(mapping)
-        columns = self._whole(keys), _all_bytes("value", [*mapping.values()])
-        if self._locks and ttl_seconds is None and (own := self._locks.keys() & columns[0]):
-            return fail(endless_lock(min(own).removeprefix(self._prefix)))
-        common: Values = {"ttl_ms": checked_ttl(ttl_seconds)}
-        return self._send_bulk(commands.PutMany, keys, columns, common)
+            write = partial(self._kv.put_many, mapping)
+            return leased(lease, self._kv, None, ttl_seconds is not None, write)
+        return self._kv.put_many(mapping, ttl_seconds)
 
     def delete_many(self, keys: Iterable[KeyOrText]) -> Deferred[dict[KeyOrText, bool]]:
         """Remove many keys. Returns for each of them whether it existed.
@@ -624,8 +482,7 @@ class Client(Recipes, HasTypedViews):
         Each key is removed on its own, so this is not atomic. The method fails with `ManyFailed`,
         as `get_many` does.
         """
-        unique_keys = _unique_keys("delete", keys)
-        return self._send_bulk(commands.DeleteMany, unique_keys, (self._whole(unique_keys),), {})
+        return self._kv.delete_many(keys)
 
     def delete_prefix(self, prefix: bytes | str, *, helper_keys: bool = True) -> Deferred[int]:
         """Remove all keys that begin with *prefix*, which must not be empty. Returns their number.
@@ -637,7 +494,7 @@ class Client(Recipes, HasTypedViews):
         :param helper_keys: as for `scan`. ``False`` spares the jobs of a queue. Otherwise the
             deleted queues also leave the index of queues, whose keys are not counted.
         """
-        return delete_prefix_with(self, prefix, helper_keys, self.delete_many)
+        return delete_prefix(self._kv, prefix, helper_keys, self._kv.delete_many)
 
     def count(
         self,
@@ -648,10 +505,7 @@ class Client(Recipes, HasTypedViews):
         helper_keys: bool = True,
     ) -> Deferred[int]:
         """The number of keys that `scan` finds with these arguments. The nodes read them all."""
-        wanted = checked_scan(
-            *self._whole_range(prefix, start, end), None, True, False, helper_keys
-        )
-        return self._started(self._count(wanted))
+        return self._kv.count(prefix, start=start, end=end, helper_keys=helper_keys)
 
     def scan(
         self,
@@ -689,17 +543,22 @@ class Client(Recipes, HasTypedViews):
             collects the whole range first, and raises `TooLarge` over 32 MiB, in which each key
             counts 128 bytes more. Writers of a busy range wait for a few round trips.
         """
-        keys = self._whole_range(prefix, start, end)
-        wanted = checked_scan(*keys, limit, keys_only, reverse, helper_keys, separator)
-        position = Position()
-        return Scan(self._scan(wanted, position, bool(snapshot)), position)
+        return self._kv.scan(
+            prefix,
+            bool(snapshot),
+            start=start,
+            end=end,
+            limit=limit,
+            keys_only=keys_only,
+            reverse=reverse,
+            helper_keys=helper_keys,
+            separator=separator,
+        )
 
     def scan_sizes(self, prefix: bytes | str = b"") -> Scan:
         """`scan`, with the length of each value in its place, in decimal digits. Nodes up to 0.3.0
         leave it empty."""
-        wanted = checked_scan(*self._whole_range(prefix, None, None), None, True, False, True)
-        position = Position()
-        return Scan(self._scan(wanted._replace(has_sizes=True), position, False), position)
+        return self._kv.scan(prefix, keys_only=True, has_sizes=True)
 
     def watch(
         self,
@@ -732,10 +591,8 @@ class Client(Recipes, HasTypedViews):
             continued.
         :param helper_keys: as for `scan`.
         """
-        cluster = self._watched_cluster()
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
-        position = Position() if after is None else read_cursor(after)
-        return Watch(checked_bytes("prefix", prefix), position, cluster, seconds, helper_keys)
+        return self._kv.watch(prefix, after, seconds, helper_keys)
 
     def mirror(
         self,
@@ -762,15 +619,9 @@ class Client(Recipes, HasTypedViews):
         if on_change is not None:
             checked_function("on_change", on_change)
         follower = (SnapshotFollower if snapshot else Follower)(
-            checked_bytes("prefix", prefix),
-            helper_keys,
-            on_change,
-            self,
-            self._latest,
-            self._links,
-            self._followers,
+            checked_bytes("prefix", prefix), helper_keys, on_change, self._kv, self._followers
         )
-        return follower.start().addCallback(lambda _: Mirror(follower, self._reactor))
+        return follower.start().addCallback(lambda _: Mirror(follower, self._kv.reactor))
 
     def wait(
         self, key: bytes | str, version: int, *, timeout_seconds: Duration | None = None
@@ -788,14 +639,9 @@ class Client(Recipes, HasTypedViews):
         :param timeout_seconds: after this time the method fails with `TimeoutError`. ``None`` means
             that it waits for ever, also during an outage.
         """
-        known = checked_version(version)
-        if known is None:
+        if checked_version(version) is None:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
-        seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
-        waiting = self._waits.wait(
-            self._prefix, checked_bytes("key", key), known, seconds, self._timeout_seconds
-        )
-        return self._started(waiting)
+        return self._kv.wait(key, version, timeout_seconds)
 
     def get_available(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Record | None]]:
         """For proxies: a `transaction` of `Get`s that goes on without the keys that fail.
@@ -803,20 +649,14 @@ class Client(Recipes, HasTypedViews):
         It then fails with `ManyFailed`, whose results are of one moment. If a leader runs 0.2.0 or
         an earlier release, it fails with `UnknownCommand`.
         """
-        reading = self._transactions.reads.read_available(
-            self._whole(_key_list(keys)), self._timeout_seconds
-        )
-        return stripped(self._prefix, self._started(reading))
+        return self._kv.get_available(keys)
 
     def observe(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Observation]]:
         """For proxies: find out later whether keys have changed, also ones that are absent again.
 
         ``later.confirms(earlier)`` tells that. Old leaders fail as for `get_available`.
         """
-        reading = self._transactions.reads.observe(
-            self._whole(_key_list(keys)), self._timeout_seconds
-        )
-        return stripped(self._prefix, self._started(reading))
+        return self._kv.observe(keys)
 
     def range_copy(
         self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]], bytes_max: int
@@ -825,22 +665,22 @@ class Client(Recipes, HasTypedViews):
 
         :param ranges: each has the prefix, start and end of a `scan`. The items have whole keys.
         """
-        return RangeCopy(self._rounds(ranges, False), self._random, bytes_max)
+        return self._kv.range_copy(ranges, bytes_max)
 
     def change_probe(
         self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]]
     ) -> ChangeProbe:
         """For proxies: find out whether any key of such ranges has changed."""
-        return ChangeProbe(self._rounds(ranges, True))
+        return self._kv.change_probe(ranges)
 
     def topology(self) -> Deferred[PartitionMap]:
         """Ask a node for the members, and for the replicas and the leader of each partition."""
-        return self._runner.topology(self._timeout_seconds, is_fresh=True).addBoth(self._ended)
+        return Deferred.fromCoroutine(self._kv.topology())
 
     def status(self, address: str | Address) -> Deferred[Values]:
         """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
         node = address if isinstance(address, Address) else parse_address(address)
-        return self._started(self._calls.ask(node, commands.Status, {}, ATTEMPT_SECONDS))
+        return Deferred.fromCoroutine(self._kv.ask(node, commands.Status, {}, ATTEMPT_SECONDS))
 
     def ask(
         self,
@@ -853,10 +693,11 @@ class Client(Recipes, HasTypedViews):
 
         :param timeout_seconds: by default the client's.
         """
+        kv = self._kv
         seconds = (
-            self._timeout_seconds if timeout_seconds is None else checked_timeout(timeout_seconds)
+            kv.timeout_seconds if timeout_seconds is None else checked_timeout(timeout_seconds)
         )
-        return self._started(self._calls.ask(address, command, arguments, seconds))
+        return Deferred.fromCoroutine(kv.ask(address, command, arguments, seconds))
 
     def ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values
@@ -866,192 +707,31 @@ class Client(Recipes, HasTypedViews):
         Returns the leader and its answer. If the leader changes, the client asks the new one, until
         the client's timeout.
         """
-        return self._started(
-            self._calls.ask_leader(partition, command, arguments, self._timeout_seconds)
-        )
+        return Deferred.fromCoroutine(self._kv.ask_leader(partition, command, arguments))
 
     def change_map(self, change: str, *subjects: str) -> Deferred[None]:
         """Ask the cluster for other members or settings (`kvtwist.wire.commands.ChangeMap`).
 
         The request names a result. So the client sends it again until there is an answer.
         """
-        return self._started(self._calls.change_map(change, subjects, self._timeout_seconds))
+        return Deferred.fromCoroutine(self._kv.change_map(change, subjects))
 
     def close(self) -> Deferred[None]:
         """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
-        if self._origin is not None:
+        if self._kv.origin is not None:
             return succeed(None)
         for follower in self._followers.copy():
             follower.stop()
-        closing = [self._runner.close(), self._successor.close()]
-        return gatherResults(closing).addCallback(lambda _: None)
+        return self._kv.close()
 
-    def _view(self, prefix: bytes, timeout_seconds: float) -> Self:
-        view = copy(self)
-        view._origin = self._origin or self
-        view._prefix, view._timeout_seconds = prefix, timeout_seconds
-        view._transactions = replace(
-            self._transactions, prefix=prefix, timeout_seconds=timeout_seconds
-        )
-        return view
-
-    def _whole(self, keys: Sequence[bytes | str]) -> Sequence[bytes]:
-        prefix, given = self._prefix, _all_bytes("key", keys)
-        return [prefix + each for each in given] if prefix else given
-
-    async def _latest(self) -> Client:
-        """This view of the cluster that mirrors and registrations follow now."""
-        client = await self._successor.find()
-        return self if client is None else client._view(self._prefix, self._timeout_seconds)
-
-    def _watched_cluster(self) -> WatchedCluster:
-        return WatchedCluster(
-            self._runner, self._calls, self._timeout_seconds, self._reactor, self._prefix, self
-        )
-
-    def _context(self, has_prefix: bool = True) -> Context:
-        async def successor() -> Context:
-            return (await self._latest())._context()
-
-        async def read_clock(key: bytes) -> Bounds | None:
-            clock = ClusterClock(self._runner, self._calls, lease_clock(self._reactor))
-            return await clock.read(store._prefix + key, self._timeout_seconds)
-
-        store = self if has_prefix else self._view(b"", self._timeout_seconds)
-        return Context(
-            store=store,
-            prefix=store._prefix,
-            timeout_seconds=self._timeout_seconds,
-            limit_seconds=self._limit_seconds,
-            reactor=self._reactor,
-            seconds=lease_clock(self._reactor),
-            random=self._random,
-            connections=self._links,
-            locks=self._locks,
-            read_clock=read_clock,
-            successor=successor,
-            peek=partial(peek, store._watched_cluster(), self._pages),
-            take_turn=partial(take_turn, store._watched_cluster(), self._pages),
-        )
-
-    def _update(self, update: Update) -> Deferred[Any]:
-        checked_ttl(update.ttl_seconds)
-        check_held(update.held)
-        return self._updates.update(update).addBoth(self._ended)
-
-    def _get_many(
-        self, keys: list[KeyOrText], consistency: int | None, deadline: float | None = None
-    ) -> Deferred[dict[KeyOrText, Record | None]]:
-        columns, common = (self._whole(keys),), {"consistency": consistency}
-        return self._send_bulk(commands.GetMany, keys, columns, common, deadline)
+    def _with(self, kv: KV) -> Self:
+        """Return this client on another view of its connections."""
+        client = copy(self)
+        client._kv = kv
+        return client
 
     def _consistency_of(self, consistency: Consistency | None) -> int | None:
         return self._consistency if consistency is None else checked_consistency(consistency)
-
-    def _send_bulk(
-        self,
-        command: type[amp.Command],
-        keys: Sequence[KeyOrText],
-        columns: tuple[Sequence[bytes], ...],
-        common: Values,
-        deadline: float | None = None,
-    ) -> Deferred[dict[KeyOrText, Any]]:
-        seconds = self._timeout_seconds
-        request = BulkRequest(self._runner, command, keys, columns, common, seconds, deadline)
-        return self._started(request.outcome())
-
-    def _started(self, work: Coroutine[Any, Any, _Result]) -> Deferred[_Result]:
-        return Deferred.fromCoroutine(self._kept_open(work))
-
-    async def _kept_open(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Refer to this client until *work* ends, so that it does not count as dropped."""
-        return await work
-
-    def _ended(self, result: Any) -> Any:
-        """`_kept_open` for a Deferred, which has this as its callback."""
-        return result
-
-    def _whole_range(
-        self, prefix: bytes | str, start: bytes | str | None, end: bytes | str | None
-    ) -> tuple[bytes, bytes | None, bytes | None]:
-        return (
-            self._prefix + checked_bytes("prefix", prefix),
-            None if start is None else self._prefix + checked_bytes("start", start),
-            None if end is None else self._prefix + checked_bytes("end", end),
-        )
-
-    def _rounds(
-        self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]], keys_only: bool
-    ) -> Rounds:
-        whole = (self._whole_range(*each) for each in ranges)
-        wanted = [checked_scan(*each, None, keys_only, False, True) for each in whole]
-        return Rounds(self._source(), wanted)
-
-    def _source(self) -> Source:
-        return Source(self._runner, self._calls, self._pages, self._timeout_seconds, self)
-
-    async def _count(self, wanted: ScanArguments) -> int:
-        seconds = self._timeout_seconds
-        count = (await self._runner.topology(seconds)).settings.partitions
-        return await count_keys(wanted, count, partial(self._pages.read, seconds), seconds)
-
-    async def _scan(
-        self, wanted: ScanArguments, position: Position, is_snapshot: bool
-    ) -> AsyncGenerator[list[Item], None]:
-        partition_map = await self._runner.topology(self._timeout_seconds)
-        if wanted.limit == 0:
-            return
-        if is_snapshot:
-            rounds = Rounds(self._source(), [wanted._replace(separator=b"", reverse=False)])
-            runs = snapshot(RangeCopy(rounds, self._random, SNAPSHOT_BYTES_MAX), wanted, position)
-        else:
-            read_pages = partial(self._pages.read, self._timeout_seconds)
-            runs = scan(wanted, partition_map, read_pages, position)
-        hidden = len(self._prefix)
-        async for run in runs:
-            yield [Item(item.key[hidden:], *item[1:]) for item in run] if hidden else run
-
-
-def delete_prefix_with(
-    client: Client, prefix: bytes | str, helper_keys: bool, delete_many: DeleteMany
-) -> Deferred[int]:
-    """`Client.delete_prefix` with the caller's own *delete_many*, which can show progress."""
-    items = client.scan(checked_prefix_to_delete(prefix), keys_only=True, helper_keys=helper_keys)
-    whole = client._whole_range(prefix, None, None)[0]
-    root = client._view(b"", client._timeout_seconds)
-    unlist = partial(unlist_queues, root, whole, client._links.pause) if helper_keys else None
-    return client._started(DeleteRecord(client, whole).delete_keys(items, delete_many, unlist))
-
-
-def add_many(client: Client, values: Mapping[bytes, bytes]) -> Deferred[dict[bytes, int]]:
-    """Write the keys that do not exist, as `Client.put_many` does. The others get version 0.
-
-    A key whose leader runs release 0.4.0 or an earlier one fails with `UnknownCommand`.
-    """
-    columns = client._whole([*values]), [*values.values()]
-    return client._send_bulk(commands.AddMany, [*values], columns, {"version": 0})
-
-
-def _unique_keys(method: str, keys: Iterable[KeyOrText]) -> list[KeyOrText]:
-    if isinstance(keys, (str, bytes)):
-        raise TypeError(f"{method}_many needs several keys: use {method} for one key")
-    listed = checked_list("keys", keys)
-    try:
-        return list(dict.fromkeys(listed))
-    except TypeError as error:
-        raise TypeError(f"a key is bytes or str: {error}") from None
-
-
-def _key_list(keys: Iterable[bytes | str]) -> list[bytes]:
-    if isinstance(keys, (str, bytes)):
-        raise TypeError("keys is a list or an iterable of keys, not one key")
-    return [*dict.fromkeys(_all_bytes("key", checked_list("keys", keys)))]
-
-
-def _all_bytes(what: str, values: Sequence[bytes | str]) -> Sequence[bytes]:
-    if {*map(type, values)} <= {bytes}:
-        return cast("Sequence[bytes]", values)
-    return [checked_bytes(what, value) for value in values]
 
 
 def _tls(cert: str | PathLike[str] | None, insecure: bool) -> Tls | None:
@@ -1067,7 +747,7 @@ def _tls(cert: str | PathLike[str] | None, insecure: bool) -> Tls | None:
 
 
 def client_repr(client: object, peers: Iterable[Address | str], prefix: bytes) -> str:
-    """It does not name the certificate."""
+    """Return the ``repr`` of any client, which does not name its certificate."""
     package = ".".join(type(client).__module__.split(".")[:2])
     view = f" prefix={prefix!r}" if prefix else ""
     return f"<{package}.{type(client).__name__} peers={','.join(map(str, peers))!r}{view}>"

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from kvtwist.recipes.log import StandardLog
+from kvtwist.kv.log import StandardLog
 
 
 def is_set_up() -> bool:

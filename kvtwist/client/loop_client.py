@@ -15,8 +15,14 @@ from typing import Any, Self, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import Consistency, Duration, checked_consistency, checked_timeout
-from kvtwist.api.records import Item
+from kvtwist.api.operations import (
+    Consistency,
+    Duration,
+    checked_consistency,
+    checked_function,
+    checked_timeout,
+)
+from kvtwist.api.records import CallReport, Item
 from kvtwist.client import redirects
 from kvtwist.client.client import (
     TIMEOUT_SECONDS,
@@ -25,11 +31,11 @@ from kvtwist.client.client import (
     expected_cluster_id,
     peer_addresses,
 )
-from kvtwist.client.loops.reactor import LoopReactor
-from kvtwist.client.prefixes import checked_prefix
-from kvtwist.client.scan import RUN_ITEMS_MAX, Scan
-from kvtwist.client.sending.links import abandon
-from kvtwist.recipes.log import StandardLog
+from kvtwist.kv.log import StandardLog
+from kvtwist.kv.loops.reactor import DetachedReactor, LoopReactor
+from kvtwist.kv.prefixes import checked_prefix
+from kvtwist.kv.scan import RUN_ITEMS_MAX, Scan
+from kvtwist.kv.sending.links import abandon
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
@@ -59,6 +65,7 @@ class LoopClient:
     :param timeout_seconds: how long one request may take, with all its attempts.
     :param consistency: of `get` and `get_many`, unless a call names another one.
     :param cert: as for `kvtwist.client.Client`, like *insecure* and *cluster_id*.
+    :param on_call: a function that gets a `CallReport` of each finished call.
     :raises ConfigurationError: when *peers* or *cluster_id* cannot be read. The first call can
         raise it, too.
     """
@@ -74,6 +81,7 @@ class LoopClient:
         cert: str | PathLike[str] | None = None,
         insecure: bool = False,
         cluster_id: str | None = None,
+        on_call: Callable[[CallReport], object] | None = None,
     ) -> None:
         self._peers = peer_addresses(peers)
         checked_consistency(consistency)
@@ -81,6 +89,9 @@ class LoopClient:
         self._timeout_seconds = checked_timeout(timeout_seconds)
         self._limit_seconds = inf  # of `with_timeout`
         self._own_prefix = b""
+        if on_call is not None:
+            checked_function("on_call", on_call)
+        self._on_call = on_call
         self._cert = cert
         self._insecure = insecure
         self._cluster_id = expected_cluster_id(cluster_id)
@@ -134,53 +145,56 @@ class LoopClient:
         view._origin, view._made = self._origin or self, None
         return view
 
-    def _core(self) -> Client:
-        """The client that does the work. It connects as soon as it exists.
+    def _twisted(self) -> Client:
+        """Return the Twisted client that does the work. It connects as soon as it exists.
 
         :raises RuntimeError: when it works on another event loop.
         """
         redirect = self._redirect()
-        core = (self._origin or self)._connected(redirect)
+        client = (self._origin or self)._connected(redirect)
         if self._origin is None and redirect is None:
-            return core
-        view = core._view(self._prefix, self._timeout_seconds)
-        view._limit_seconds = self._limit_seconds
-        return view
+            return client
+        kv = client._kv.view(self._prefix, self._timeout_seconds)
+        kv.limit_seconds = self._limit_seconds
+        return client._with(kv)
 
     def _connected(self, redirect: redirects.Redirect | None) -> Client:
-        loop, core = asyncio.get_running_loop(), self._made
+        loop, client = asyncio.get_running_loop(), self._made
         peers = redirect.peers if redirect else self._peers
         if (
-            core is None
-            or core.is_inherited
+            client is None
+            or client.is_inherited
             or (self._loop and self._loop.is_closed())
-            or (self._last_redirect and loop is self._loop and core._links.named != peers)
+            or (self._last_redirect and loop is self._loop and client._kv.links.named != peers)
         ):
-            if core is not None:
-                core.close()  # at once, without its event loop
-            core = Client(
-                LoopReactor(loop),
+            if client is not None:
+                client.close()  # at once, without its event loop
+            client = Client(
+                LoopReactor(loop) if self._on_call is None else DetachedReactor(loop),
                 map(str, peers),
                 timeout_seconds=self._timeout_seconds,
                 consistency=self._consistency,
                 cert=None if redirect else self._cert,
                 insecure=bool(redirect) or self._insecure,
                 cluster_id="" if redirect else self._cluster_id,
+                on_call=self._on_call,
                 random=Random().random,  # a fork in C does not reseed the global generator
             )
-            core._links.log = self._log
-            if self._made is not None and redirect is None and self._made._links.named == peers:
-                core._links.former_id = self._made._links.cluster_id or self._made._links.former_id
-            self._loop, self._made = loop, core
+            client._kv.links.log = self._log
+            if self._made is not None and redirect is None and self._made._kv.links.named == peers:
+                client._kv.links.former_id = (
+                    self._made._kv.links.cluster_id or self._made._kv.links.former_id
+                )
+            self._loop, self._made = loop, client
         elif loop is not self._loop:
             raise RuntimeError(
                 "this client is connected in another event loop: make one client for each loop"
             )
-        return core
+        return client
 
 
 class Batches:
-    """Takes items from a scan of the core, as many at once as there are.
+    """Takes items from a Twisted scan, as many at once as there are.
 
     :ivar is_over: whether the last item was taken. Then the scan needs no `close`.
     """

@@ -1,5 +1,5 @@
 """Where programs of earlier releases import these from."""
 
-from kvtwist.client.watching.watch import Change, Watch
+from kvtwist.kv.watching.watch import Change, Watch
 
 __all__ = ["Change", "Watch"]

@@ -18,7 +18,7 @@ from kvtwist.client.client import PEERS_VARIABLE
 from kvtwist.client.redirects import Redirect
 from kvtwist.errors import ConfigurationError
 
-OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id")
+OPTIONS: Final = ("peers", "timeout_seconds", "cert", "insecure", "cluster_id", "on_call")
 
 _clients: dict[str, Client] = {}
 

@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred, succeed
 from kvtwist.api.operations import checked_function
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import LockLost, OutcomeUnknown
-from kvtwist.recipes.context import Store
-from kvtwist.recipes.log import Log
+from kvtwist.kv.kv import KV
+from kvtwist.kv.log import Log
 
 _Held = TypeVar("_Held")
 
@@ -97,15 +97,15 @@ def used_twice(acquisition: Acquisition[Any]) -> RuntimeError:
     return RuntimeError(f"call {acquisition._call} again: each result is for one block")
 
 
-async def add_key(store: Store, key: bytes, value: bytes, ttl_seconds: float) -> int | None:
+async def add_key(kv: KV, key: bytes, value: bytes, ttl_seconds: float) -> int | None:
     """Returns the version, or ``None`` if the key exists, or if there is no answer.
 
     After a cancellation the key is deleted again. Otherwise it would be taken until it expires.
     """
     try:
         return await shielded(
-            store.add(key, value, ttl_seconds=ttl_seconds),
-            lambda version: store.delete(key, version=version) if version else None,
+            kv.add(key, value, ttl_seconds=ttl_seconds),
+            lambda version: kv.delete(key, version=version) if version else None,
         )
     except OutcomeUnknown:
         return None

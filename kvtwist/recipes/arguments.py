@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from math import inf
 from typing import Final
 
@@ -18,8 +17,6 @@ from kvtwist.core.text import quoted
 TTL_SECONDS: Final = 10.0
 TTL_SECONDS_MIN: Final = 1.0
 """A shorter lease could end during an ordinary request."""
-HELPER_KEY: Final = re.compile(rb":kvtwist-(waiter\Z|(semaphore|queue)\{)")
-"""Is found in the keys that recipes write for themselves."""
 
 
 def checked_lease(ttl_seconds: Duration | None, what: str) -> float:

@@ -8,11 +8,14 @@ from math import inf
 from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import Duration, checked_bytes
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.locks import Lock
+from kvtwist.recipes.outages import (
+    persist,
+)
 
 
 class Leader(HeldLock):
@@ -29,8 +32,8 @@ class Leader(HeldLock):
 class Election:
     """`kvtwist.client.Client.election`."""
 
-    def __init__(self, context: Context, key: bytes | str) -> None:
-        self._context = context
+    def __init__(self, kv: KV, key: bytes | str) -> None:
+        self._kv = kv
         self._key = checked_bytes("key", key)
 
     def lead(
@@ -42,17 +45,17 @@ class Election:
         on_lost: Callable[[], object] | None = None,
     ) -> Acquisition[Leader]:
         """Wait to be elected, and lead until the block ends. The arguments are those of a lock."""
-        return _Leading(Lock(self._context, self._key, ttl_seconds, wait_seconds, value, on_lost))
+        return _Leading(Lock(self._kv, self._key, ttl_seconds, wait_seconds, value, on_lost))
 
     def leader(self) -> Deferred[bytes | None]:
         """The value of the leader; ``None`` if there is none."""
-        return self._context.read(self._key).addCallback(
+        return self._kv.get(self._key).addCallback(
             lambda record: None if record is None else record.value
         )
 
     def observe(self) -> AsyncIterator[bytes | None]:
         """Yield `leader` now, and after each change. It waits during an outage."""
-        return _Observer(self._context, self._key)
+        return _Observer(self._kv, self._key)
 
 
 class _Leading(Acquisition[Leader]):
@@ -70,19 +73,19 @@ class _Leading(Acquisition[Leader]):
 class _Observer(AsyncIterator[bytes | None]):
     """Unlike a generator, it goes on after a cancelled call."""
 
-    def __init__(self, context: Context, key: bytes) -> None:
-        self._context = context
+    def __init__(self, kv: KV, key: bytes) -> None:
+        self._kv = kv
         self._key = key
         self._version: int | None = None
 
     async def __anext__(self) -> bytes | None:
-        return await Deferred.fromCoroutine(self._next())  # no tuple: see `kvtwist.client.scan`
+        return await Deferred.fromCoroutine(self._next())  # no tuple: see `kvtwist.kv.scan`
 
     async def _next(self) -> bytes | None:
-        context = self._context
+        kv = self._kv
         if self._version is None:
-            record = await context.persist(lambda: context.read(self._key), inf)
+            record = await persist(kv, lambda: kv.get(self._key), inf)
         else:
-            record = await context.store.wait(self._key, self._version)
+            record = await kv.wait(self._key, self._version)
         self._version = 0 if record is None else record.version
         return None if record is None else record.value

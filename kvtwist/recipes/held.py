@@ -7,14 +7,16 @@ looked. So each write under a lock must carry the token, and its receiver must c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Literal, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import Condition, Operation
+from kvtwist.api.operations import Condition, Enqueue, Operation, checked_list
 from kvtwist.api.records import BatchResult
 from kvtwist.errors import LockLost
+from kvtwist.kv.kv import KV
+from kvtwist.kv.updating.updates import Guard
 from kvtwist.recipes.renewal import Renewal
 
 _Result = TypeVar("_Result")
@@ -58,7 +60,7 @@ class HeldLock:
         self, operations: Iterable[Operation], when: Iterable[Condition]
     ) -> Deferred[tuple[BatchResult, ...]]:
         """The same for a batch."""
-        return self._renewal.context.store.batch(*operations, when=when, held=self)
+        return commit(self._renewal.kv, "batch", [*operations], when, self)
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
         """Call *send* with the condition that the lock is held. It must be the first one."""
@@ -73,5 +75,38 @@ class HeldLock:
 
 
 def check_held(held: object) -> None:
+    """Raise `TypeError` unless *held* is a lock or ``None``."""
     if held is not None and not isinstance(held, HeldLock):
         raise TypeError(f"held is what `with lock(...) as held` gives, not {type(held).__name__}")
+
+
+def guard_of(held: HeldLock | None) -> Guard | None:
+    """Return what applies the fence of *held* to each attempt of an update."""
+    check_held(held)
+    return None if held is None else held.guard
+
+
+def fenced(
+    held: HeldLock | None, write: Callable[..., Deferred[_Result]], *arguments: Any, **keywords: Any
+) -> Deferred[_Result]:
+    """Call a *write* of `KV`, with the condition that *held* is still held as its ``fence``."""
+    if held is None:
+        return write(*arguments, **keywords)
+    check_held(held)
+    return held.guard(lambda fence: write(*arguments, **keywords, fence=fence))
+
+
+def commit(
+    kv: KV,
+    kind: Literal["batch", "transaction"],
+    operations: Sequence[Operation],
+    when: Iterable[Condition],
+    held: HeldLock | None,
+) -> Deferred[tuple[Any, ...]]:
+    """Send a batch or a transaction, which may be fenced and may add jobs."""
+    for each in operations:
+        if type(each) is Enqueue:  # it brings its recipe, because queues build on this module
+            sending: Deferred[tuple[Any, ...]] = each._commit(kv, kind, operations, when, held)
+            return sending
+    send = kv.batch if kind == "batch" else kv.transaction
+    return fenced(held, send, *operations, when=checked_list("when", when))

@@ -13,9 +13,9 @@ from kvtwist.api.operations import Duration, checked_bytes
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.core.text import quoted
 from kvtwist.errors import LockLost, ManyFailed
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_lease
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.renewal import GIVEN_BACK, LEASE_OVER, Renewal
 
 _Result = TypeVar("_Result")
@@ -24,11 +24,11 @@ _Result = TypeVar("_Result")
 class Lease:
     """What a write takes as ``lease=``. It is the same in all clients, and for any thread.
 
-    :param context: has no prefix, because the lease can get keys from any view of its client.
+    :param kv: has no prefix, because the lease can get keys from any view of its client.
     """
 
-    def __init__(self, context: Context, ttl_seconds: float, on_lost: Callable[[], None]) -> None:
-        self._context = context
+    def __init__(self, kv: KV, ttl_seconds: float, on_lost: Callable[[], None]) -> None:
+        self._kv = kv
         self._ttl_seconds = ttl_seconds
         self._on_lost = on_lost
         self._renewals: dict[bytes, Renewal] = {}
@@ -38,7 +38,7 @@ class Lease:
         """:raises LockLost: when one of its keys could not be renewed in time."""
         for each in self._renewals.copy().values():
             if each.tell().startswith(LEASE_OVER):
-                if self._context.connections.is_inherited:
+                if self._kv.links.is_inherited:
                     each.check()  # says that the parent renews it
                 raise _loss(_late(each))
         if self._why_over:
@@ -52,7 +52,7 @@ class Lease:
             if not earlier.seconds_left:
                 self._lose(earlier)
             earlier.stop()
-        renewal = Renewal(self._context, "a leased key", key, version, self._ttl_seconds, began)
+        renewal = Renewal(self._kv, "a leased key", key, version, self._ttl_seconds, began)
         if self._why_over:
             Deferred.fromCoroutine(_delete(renewal))
             return
@@ -68,7 +68,7 @@ class Lease:
     def _lose(self, late: Renewal) -> None:
         if not self._why_over:
             self._end(_late(late))
-            self._context.connections.log_change("the lease", f"is lost: {self._why_over}")
+            self._kv.links.log_change("the lease", f"is lost: {self._why_over}")
             self._on_lost()
 
     def _end(self, reason: str) -> Deferred[Any]:
@@ -79,14 +79,12 @@ class Lease:
 
 
 class Leasing(Acquisition[Lease]):
-    """`kvtwist.client.Client.lease`."""
+    """Begins and ends a `Lease`."""
 
-    def __init__(
-        self, context: Context, ttl_seconds: Duration, on_lost: Callable[[], object] | None
-    ) -> None:
+    def __init__(self, kv: KV, ttl_seconds: Duration, on_lost: Callable[[], object] | None) -> None:
         super().__init__("lease()")
         seconds = checked_lease(ttl_seconds, "lease")
-        self._lease = Lease(context, seconds, checked_callback(on_lost, context.connections.log))
+        self._lease = Lease(kv, seconds, checked_callback(on_lost, kv.links.log))
 
     async def _take(self) -> Lease:
         return self._lease
@@ -99,9 +97,9 @@ class Leasing(Acquisition[Lease]):
         await ending
 
 
-def write_leased(
+def leased(
     lease: Lease,
-    writer: Context,
+    kv: KV,
     key: bytes | str | None,
     has_ttl: bool,
     write: Callable[..., Deferred[_Result]],
@@ -116,18 +114,18 @@ def write_leased(
         raise ValueError(
             "a key with a lease has that one's TTL: leave out ttl_seconds and keep_ttl"
         )
-    if writer.connections is not lease._context.connections:
+    if kv.links is not lease._kv.links:
         raise ValueError("the lease belongs to another client, or to the parent of this process")
     if lease._why_over:
         return fail(_loss(lease._why_over))
-    began = writer.seconds()
+    began = kv.seconds()
 
     def written(result: Any) -> Any:
         versions: Mapping[Any, int] = result if key is None else {key: result}
         if isinstance(result, Failure):
             versions = result.value.results if isinstance(result.value, ManyFailed) else {}
         for each, version in versions.items():
-            lease._adopt(writer.prefix + checked_bytes("key", each), version, began)
+            lease._adopt(kv.prefix + checked_bytes("key", each), version, began)
         return result
 
     return shielded(write(ttl_seconds=lease._ttl_seconds).addBoth(written))

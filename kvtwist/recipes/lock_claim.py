@@ -29,7 +29,10 @@ from twisted.internet.task import deferLater
 from kvtwist.api.records import Record
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, VersionMismatch
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
+from kvtwist.recipes.outages import (
+    pause_up_to,
+)
 
 SUFFIX: Final = b":kvtwist-waiter"
 PATIENCE_SECONDS: Final = 0.25
@@ -63,14 +66,13 @@ class Claim:
 
     def __init__(
         self,
-        context: Context,
+        kv: KV,
         lock_key: bytes,
         name: bytes,
         ttl_seconds: float,
     ) -> None:
-        self._context = context
-        self._client = context.store
-        self._reactor = context.reactor
+        self._kv = kv
+        self._reactor = kv.reactor
         self._key = lock_key + SUFFIX
         self._name = name
         self._ttl_seconds = min(ttl_seconds, TTL_SECONDS_MAX)
@@ -100,20 +102,20 @@ class Claim:
     def join(self, ticket: int) -> None:
         """Begin to compete for the claim. Later calls change nothing."""
         if self._running is None:
-            self._joined = self._looked = self._context.seconds()
+            self._joined = self._looked = self._kv.seconds()
             self._running = Deferred.fromCoroutine(self._run(ticket))
 
     async def rest(self, seconds_max: float) -> None:
         """Another client has taken the lock. Pause if many seem to wait."""
-        is_quick = self._context.seconds() - self._looked < QUICK_TURN_SECONDS
+        is_quick = self._kv.seconds() - self._looked < QUICK_TURN_SECONDS
         self._turns += 1 if is_quick else SLOW_TURN_WEIGHT
         if not self.is_mine and (seconds := min(self._rest_seconds(), seconds_max)) > 0:
-            self._resting = self._context.pause_up_to(seconds)
+            self._resting = pause_up_to(self._kv, seconds)
             await self._resting
-        self._looked = self._context.seconds()
+        self._looked = self._kv.seconds()
 
     def _rest_seconds(self) -> float:
-        more, waited_seconds = self._turns - RESTLESS_TURNS, self._context.seconds() - self._joined
+        more, waited_seconds = self._turns - RESTLESS_TURNS, self._kv.seconds() - self._joined
         seconds = backoff(int(more), REST_SECONDS, REST_SECONDS_MAX) if more >= 0 else 0.0
         return min(seconds, waited_seconds / 2)
 
@@ -148,28 +150,28 @@ class Claim:
                     await self._pause(self._ttl_seconds / 3)
         if self.is_mine:
             with suppress(KvtwistError):
-                await self._client.delete(self._key, version=self._version)
+                await self._kv.delete(self._key, version=self._version)
 
     async def _compete(self, ticket: int) -> None:
         """Write the claim, or wait until that of an earlier waiter changes."""
-        await self._pause(self._context.random() * max(SPREAD_SECONDS, self._rest_seconds()))
+        await self._pause(self._kv.random() * max(SPREAD_SECONDS, self._rest_seconds()))
         record = await self._until_left(self._read())
         if record is not None and self._wrote(record):
             self._version = record.version  # the answer was lost
         elif record is not None and (_ticket(record) or 0) <= ticket:
             self._lost_races = 0
-            await self._until_left(self._client.wait(self._key, record.version))
+            await self._until_left(self._kv.wait(self._key, record.version))
         else:
             await self._write(b"%d %s" % (ticket, self._name), record.version if record else 0)
 
     async def _write(self, value: bytes, version: int) -> None:
         """`leave` does not cancel this, so that it can delete the result."""
-        client, key, ttl_seconds = self._client, self._key, self._ttl_seconds
+        kv, key, ttl_seconds = self._kv, self._key, self._ttl_seconds
         try:
             self._version = await (
-                client.compare_and_set(key, value, version, ttl_seconds=ttl_seconds)
+                kv.compare_and_set(key, value, version, ttl_seconds=ttl_seconds)
                 if self._lost_races < RACES_MAX
-                else client.put(key, value, ttl_seconds=ttl_seconds)
+                else kv.put(key, value, ttl_seconds=ttl_seconds)
             )
             self._lost_races = 0
         except VersionMismatch:
@@ -177,19 +179,17 @@ class Claim:
 
     async def _renew(self) -> None:
         """Keep the claim for a third of its time, or notice that another waiter has replaced it."""
-        client, key, version = self._client, self._key, self._version
+        kv, key, version = self._kv, self._key, self._version
         with suppress(VersionMismatch):
             try:
-                await self._until_left(
-                    client.wait(key, version, timeout_seconds=self._ttl_seconds / 3)
-                )
+                await self._until_left(kv.wait(key, version, timeout_seconds=self._ttl_seconds / 3))
             except TimeoutError:
-                if await self._until_left(client.touch(key, self._ttl_seconds, version=version)):
+                if await self._until_left(kv.touch(key, self._ttl_seconds, version=version)):
                     return
         self._version = 0
 
     def _read(self) -> Deferred[Record | None]:
-        return self._client.get(self._key, consistency="linearizable")
+        return self._kv.get(self._key)
 
     def _wrote(self, record: Record) -> bool:
         return record.value.partition(b" ")[2] == self._name

@@ -3,9 +3,9 @@
 A lock is a key. Its value names the holder, and its time to live is the *lease*. Its version is the
 *fencing token*, which is higher for each later holder. So a lock needs only ordinary requests:
 
-* take: `Client.add`.
+* take: `KV.add`.
 * renew and give back: `kvtwist.recipes.renewal`.
-* wait for it: `Client.wait`. If the key is still free after a short pause, `Client.add`.
+* wait for it: `KV.wait`. If the key is still free after a short pause, `KV.add`.
 
 A client that has waited long gets the next turn (`kvtwist.recipes.lock_claim`).
 """
@@ -30,11 +30,15 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition, add_key, checked_callback, unheard, unique_name
 from kvtwist.recipes.arguments import checked_lease, checked_wait
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.lock_claim import Claim
+from kvtwist.recipes.outages import (
+    persist,
+    wait_for_change,
+)
 from kvtwist.recipes.renewal import Renewal, is_in_time
 
 PAUSE_SECONDS: Final = 0.005
@@ -47,7 +51,7 @@ YIELD_SECONDS: Final = 0.1
 
 
 def hold(
-    context: Context,
+    kv: KV,
     what: str,
     key: bytes,
     version: int,
@@ -57,7 +61,7 @@ def hold(
     logs_loss: bool = True,
 ) -> HeldLock:
     """Keep a key that this client has just added. The arguments are those of a `Renewal`."""
-    renewal = Renewal(context, what, key, version, ttl_seconds, began)
+    renewal = Renewal(kv, what, key, version, ttl_seconds, began)
     renewal.protect()
     renewal.logs_loss = logs_loss
     if on_lost is not unheard:
@@ -70,7 +74,7 @@ class Lock(Acquisition[HeldLock]):
 
     def __init__(
         self,
-        context: Context,
+        kv: KV,
         key: bytes | str,
         ttl_seconds: Duration,
         wait_seconds: Duration | None,
@@ -79,21 +83,20 @@ class Lock(Acquisition[HeldLock]):
     ) -> None:
         self._key = checked_bytes("key", key)
         super().__init__(f"lock({quoted(self._key)})")
-        self._context = context
-        self._client = context.store
-        self._seconds = context.seconds
+        self._kv = kv
+        self._seconds = kv.seconds
         self._what = f"the lock {quoted(self._key)}"
         self._ttl_seconds = checked_lease(ttl_seconds, "lock")
         self._wait_seconds = checked_wait(wait_seconds)
-        self._on_lost = checked_callback(on_lost, context.connections.log)
+        self._on_lost = checked_callback(on_lost, kv.links.log)
         self._name = unique_name()
         self._value = self._name if value is None else checked_bytes("value", value)
-        self._claim = Claim(context, self._key, self._name, self._ttl_seconds)
+        self._claim = Claim(kv, self._key, self._name, self._ttl_seconds)
 
     async def _take(self) -> HeldLock:
         end_seconds = self._seconds() + self._wait_seconds
         try:
-            held = await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
+            held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)
         except LockTaken:
             await self._claim.leave()  # the program may exit next
             raise
@@ -107,22 +110,20 @@ class Lock(Acquisition[HeldLock]):
         await held.give_back()
 
     async def _compete(self, end_seconds: float) -> HeldLock:
-        context, key, ttl_seconds, lost_races = self._context, self._key, self._ttl_seconds, 0
+        kv, key, ttl_seconds, lost_races = self._kv, self._key, self._ttl_seconds, 0
         while True:
             if await self._claim.is_anothers():
-                record = await context.read(key) or await self._wait_until_taken(end_seconds)
+                record = await kv.get(key) or await self._wait_until_taken(end_seconds)
             else:
                 began = self._seconds()
-                version = await add_key(self._client, key, self._value, ttl_seconds)
-                if version is not None and is_in_time(context, began, ttl_seconds):
-                    return hold(
-                        context, self._what, key, version, ttl_seconds, began, self._on_lost
-                    )
-                record = await context.read(key)
+                version = await add_key(self._kv, key, self._value, ttl_seconds)
+                if version is not None and is_in_time(kv, began, ttl_seconds):
+                    return hold(kv, self._what, key, version, ttl_seconds, began, self._on_lost)
+                record = await kv.get(key)
                 if record is not None and (record.version == version or record.value == self._name):
                     # The answer was late or lost, and the lease may end at any time.
                     with suppress(VersionMismatch, OutcomeUnknown):
-                        await self._client.delete(key, version=record.version)
+                        await self._kv.delete(key, version=record.version)
                     continue
             pause_seconds = backoff(lost_races, PAUSE_SECONDS, PAUSE_SECONDS_MAX)
             while record is not None:
@@ -141,7 +142,7 @@ class Lock(Acquisition[HeldLock]):
         if left_seconds <= 0:
             raise LockTaken(f"another client has waited longer for the lock {quoted(self._key)}")
         try:
-            return await self._client.wait(
+            return await self._kv.wait(
                 self._key, 0, timeout_seconds=min(left_seconds, YIELD_SECONDS)
             )
         except TimeoutError:
@@ -156,20 +157,20 @@ class Lock(Acquisition[HeldLock]):
         :raises LockTaken: at *end_seconds*.
         """
         try:
-            record = await self._context.wait(self._key, holder.version, end_seconds)
+            record = await wait_for_change(self._kv, self._key, holder.version, end_seconds)
         except TimeoutError as error:
             raise self._taken_by(holder) from error
         if record is not None or self._claim.is_mine:
             return record
-        waiting = self._client.wait(self._key, 0)
-        waiting.addTimeout(self._context.random() * pause_seconds, self._context.reactor)
+        waiting = self._kv.wait(self._key, 0)
+        waiting.addTimeout(self._kv.random() * pause_seconds, self._kv.reactor)
         try:
             return await waiting
         except TimedOut:
             return None
 
     def _taken_by(self, holder: Record) -> LockTaken:
-        if self._context.prefix + self._key in self._context.locks:
+        if self._kv.prefix + self._key in self._kv.protected:
             return LockTaken(
                 f"this client has {self._what} already, which is not reentrant: "
                 f"{quoted(holder.value)}"

@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.api.operations import Condition, Duration, Operation, checked_bytes
+from kvtwist.api.operations import Duration, checked_bytes
 from kvtwist.concurrency.gather import all_of
 from kvtwist.concurrency.semaphore import Semaphore
-from kvtwist.core.text import quoted
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.arguments import TTL_SECONDS
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.elections import Election
-from kvtwist.recipes.held import HeldLock, check_held
+from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.queues.enqueue import Commit, Kind, checked_commit
 from kvtwist.recipes.queues.inspection import QueueStats, prefixes
 from kvtwist.recipes.queues.layout import Layout
 from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Policy
 from kvtwist.recipes.queues.queue import Queue, checked_queue
-from kvtwist.recipes.queues.source import KnownQueues, Source
+from kvtwist.recipes.queues.source import source_of
 from kvtwist.recipes.queues.stats import CappedStats, capped_stats
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
@@ -33,13 +31,9 @@ QUEUES_AT_ONCE: Final = 16
 
 
 class Recipes:
-    """The base of `kvtwist.client.Client`."""
+    """The methods of `kvtwist.client.Client` that make locks, leases and queues."""
 
-    def __init__(self) -> None:
-        self._queues = KnownQueues()
-
-    def _context(self, has_prefix: bool = True) -> Context:
-        raise NotImplementedError
+    _kv: KV
 
     def lock(
         self,
@@ -71,7 +65,7 @@ class Recipes:
         :param on_lost: called without arguments when the lock is lost: on the event loop, or by the
             blocking client on a new thread.
         """
-        return Lock(self._context(), key, ttl_seconds, wait_seconds, value, on_lost)
+        return Lock(self._kv, key, ttl_seconds, wait_seconds, value, on_lost)
 
     def lease(
         self, *, ttl_seconds: Duration = TTL_SECONDS, on_lost: Callable[[], object] | None = None
@@ -86,7 +80,7 @@ class Recipes:
 
         :param on_lost: as for `lock`.
         """
-        return Leasing(self._context(has_prefix=False), ttl_seconds, on_lost)
+        return Leasing(self._kv.without_prefix(), ttl_seconds, on_lost)
 
     def register(
         self,
@@ -104,7 +98,7 @@ class Recipes:
         :param wait_seconds: as for `lock`. The key is never overwritten, so a program that has
             crashed waits for its earlier registration to expire.
         """
-        return Registering(self._context(), key, value, ttl_seconds, wait_seconds)
+        return Registering(self._kv, key, value, ttl_seconds, wait_seconds)
 
     def election(self, key: bytes | str) -> Election:
         """Elects one of many processes, and tells the others about it::
@@ -114,7 +108,7 @@ class Recipes:
 
         It is the `lock` with this key.
         """
-        return Election(self._context(), key)
+        return Election(self._kv, key)
 
     def semaphore(
         self,
@@ -132,7 +126,7 @@ class Recipes:
 
         While it is held with another limit, the block raises `Refused`.
         """
-        return Permit(self._context(), name, limit, ttl_seconds, wait_seconds, on_lost)
+        return Permit(self._kv, name, limit, ttl_seconds, wait_seconds, on_lost)
 
     def queue(
         self,
@@ -156,7 +150,7 @@ class Recipes:
             ``attempts_max=1``.
         """
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
-        return Queue(self._queue_source(name, layout, policy))
+        return Queue(source_of(self._kv, name, layout, policy))
 
     def queues(
         self, prefix: bytes | str = b"", *, scan_all: bool = False
@@ -175,25 +169,7 @@ class Recipes:
     async def _queue_stats(
         self, prefix: bytes, scan_all: bool, count_max: float
     ) -> list[CappedStats]:
-        found = await prefixes(self._context(), self._context(False), prefix, scan_all)
+        found = await prefixes(self._kv, prefix, scan_all)
         layouts, turns = map(Layout, found), Semaphore(QUEUES_AT_ONCE)
-        sources = (self._queue_source(each.name, each, Policy()) for each in layouts)
+        sources = (source_of(self._kv, each.name, each, Policy()) for each in layouts)
         return [*await all_of(turns.run(capped_stats, each, count_max) for each in sources)]
-
-    def _queue_source(self, name: bytes | str, layout: Layout, policy: Policy) -> Source:
-        context, what = self._context(), f"the queue {quoted(name)}"
-        known = self._queues.get(context.prefix + layout.places)
-        return Source(context, self._context(False), self._queues, known, layout, policy, what)
-
-    def _commit_jobs(
-        self,
-        kind: Kind,
-        operations: Sequence[Operation],
-        when: Iterable[Condition],
-        held: HeldLock | None,
-    ) -> Deferred[tuple[Any, ...]]:
-        """A batch or a transaction with an `Enqueue`."""
-        conditions, root = checked_commit(kind, operations, when, kind), self._context(False)
-        check_held(held)
-        commit = Commit(self._context(), root, self._queues, operations, conditions, held)
-        return Deferred.fromCoroutine(commit.send(kind))

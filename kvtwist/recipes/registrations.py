@@ -14,9 +14,16 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvtwist.api.operations import Duration, checked_bytes
 from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, LockTaken, Unavailable, VersionMismatch
+from kvtwist.kv.kv import KV
+from kvtwist.kv.sending.links import Links
 from kvtwist.recipes.acquisition import Acquisition, add_key
 from kvtwist.recipes.arguments import checked_lease, checked_wait
-from kvtwist.recipes.context import RETRY_SECONDS_MAX, Connections, Context
+from kvtwist.recipes.outages import (
+    RETRY_SECONDS_MAX,
+    pause_up_to,
+    persist,
+    wait_for_change,
+)
 from kvtwist.recipes.renewal import Renewal, is_in_time
 
 
@@ -47,7 +54,7 @@ class Registering(Acquisition[Registration]):
 
     def __init__(
         self,
-        context: Context,
+        kv: KV,
         key: bytes | str,
         value: bytes | str,
         ttl_seconds: Duration,
@@ -56,17 +63,17 @@ class Registering(Acquisition[Registration]):
         self._key = checked_bytes("key", key)
         super().__init__(f"register({quoted(self._key)})")
         self._what = f"the registration {quoted(self._key)}"
-        self._first = self._context = context
+        self._first = self._kv = kv
         self._value = checked_bytes("value", value)
         self._ttl_seconds = checked_lease(ttl_seconds, "registration")
         self._wait_seconds = checked_wait(wait_seconds)
         self._version: int | None = None
-        self._left_versions: WeakKeyDictionary[Connections, int | None] = WeakKeyDictionary()
+        self._left_versions: WeakKeyDictionary[Links, int | None] = WeakKeyDictionary()
         self._keeping: Deferred[None] | None = None
 
     async def _take(self) -> Registration:
-        end_seconds = self._context.seconds() + self._wait_seconds
-        renewal = await self._context.persist(lambda: self._write(end_seconds), end_seconds)
+        end_seconds = self._kv.seconds() + self._wait_seconds
+        renewal = await persist(self._kv, lambda: self._write(end_seconds), end_seconds)
         registration = Registration(renewal)
         self._keeping = Deferred.fromCoroutine(self._keep(registration))
         self._keeping.addErrback(lambda failure: failure.trap(CancelledError))
@@ -78,62 +85,61 @@ class Registering(Acquisition[Registration]):
         held._renewal.stop()
         if self._version is not None:
             with suppress(KvtwistError):
-                await self._context.store.delete(self._key, version=self._version)
+                await self._kv.delete(self._key, version=self._version)
 
     async def _keep(self, registration: Registration) -> None:
-        connections = self._first.connections
-        while not connections.is_stopped:
+        links = self._first.links
+        while not links.is_stopped:
             await registration._renewal.when_lost()
             if registration._error is None:
-                connections.log_change(self._what, f"is lost: {registration._renewal.tell()}")
+                links.log_change(self._what, f"is lost: {registration._renewal.tell()}")
             try:
                 registration._renewal, registration._error = await self._write(inf), None
-                connections.log_change(self._what, "is back")
+                links.log_change(self._what, "is back")
             except KvtwistError as error:
                 registration._error = error
-                await self._first.pause_up_to(RETRY_SECONDS_MAX)
+                await pause_up_to(self._first, RETRY_SECONDS_MAX)
                 if isinstance(error, Unavailable):
                     with suppress(KvtwistError):
-                        self._move(await self._first.successor())
+                        self._move(await self._first.latest())
 
-    def _move(self, context: Context) -> None:
+    def _move(self, kv: KV) -> None:
         """A restored cluster may have the key with its version. One that returns has its own."""
-        self._left_versions[self._context.connections] = self._version
-        self._version = self._left_versions.get(context.connections, self._version)
-        self._context = context
+        self._left_versions[self._kv.links] = self._version
+        self._version = self._left_versions.get(kv.links, self._version)
+        self._kv = kv
 
     async def _write(self, end_seconds: float) -> Renewal:
-        context, key, ttl_seconds = self._context, self._key, self._ttl_seconds
+        kv, key, ttl_seconds = self._kv, self._key, self._ttl_seconds
         while True:
-            began = context.seconds()
+            began = kv.seconds()
             if not await self._is_still_there():
-                self._version = await add_key(context.store, key, self._value, ttl_seconds)
+                self._version = await add_key(kv, key, self._value, ttl_seconds)
             if self._version is None:
                 await self._wait_for_other(end_seconds)
-            elif is_in_time(context, began, ttl_seconds):
-                renewal = Renewal(context, self._what, key, self._version, ttl_seconds, began)
+            elif is_in_time(kv, began, ttl_seconds):
+                renewal = Renewal(kv, self._what, key, self._version, ttl_seconds, began)
                 renewal.protect()
                 return renewal
-            elif context.seconds() >= end_seconds:
+            elif kv.seconds() >= end_seconds:
                 raise Unavailable(f"writing {quoted(key)} took as long as its ttl_seconds")
 
     async def _is_still_there(self) -> bool:
         """A TTL stands still while its partition has no leader, so a key outlasts most outages."""
         if self._version is not None:
             with suppress(VersionMismatch):
-                store = self._context.store
-                return await store.touch(self._key, self._ttl_seconds, version=self._version)
+                return await self._kv.touch(self._key, self._ttl_seconds, version=self._version)
         return False
 
     async def _wait_for_other(self, end_seconds: float) -> None:
-        context, key = self._context, self._key
-        record = await context.read(key)
+        kv, key = self._kv, self._key
+        record = await kv.get(key)
         if record is None:
             return
         if record.ttl_seconds is None:
             raise LockTaken(f"{quoted(key)} exists, and has no TTL: delete it, or use another key")
         try:
-            await context.wait(key, record.version, end_seconds)
+            await wait_for_change(kv, key, record.version, end_seconds)
         except TimeoutError:
             raise LockTaken(
                 f"{quoted(key)} is registered already: {quoted(record.value)}"

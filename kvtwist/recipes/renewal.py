@@ -34,7 +34,7 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 
 SAFE_PART: Final = 0.9
 """The client counts on the key for this part of the lease."""
@@ -63,20 +63,20 @@ class Renewal:
 
     def __init__(
         self,
-        context: Context,
+        kv: KV,
         what: str,
         key: bytes,
         version: int,
         ttl_seconds: float,
         began: float,
     ) -> None:
-        self.context = context
+        self.kv = kv
         self.key = key
         self.token = self.version = version
         self.why_over = ""
         self.logs_loss = False
         self._what = what
-        self._whole_key = context.prefix + key
+        self._whole_key = kv.prefix + key
         self._ttl_seconds = ttl_seconds
         self._end_seconds = began + SAFE_PART * ttl_seconds
         self._waiting: list[Deferred[LockLost]] = []
@@ -96,7 +96,7 @@ class Renewal:
     @property
     def seconds_left(self) -> float:
         is_over = self.why_over or self._told
-        return 0.0 if is_over else max(0.0, self._end_seconds - self.context.seconds())
+        return 0.0 if is_over else max(0.0, self._end_seconds - self.kv.seconds())
 
     def tell(self) -> str:
         """Why the program cannot count on the key, which is final; empty while it can."""
@@ -107,7 +107,7 @@ class Renewal:
     def check(self) -> None:
         """:raises Unavailable: in a forked child, once its copy of the lease has run out."""
         if reason := self.tell():
-            if self.context.connections.is_inherited and not self._is_gone:
+            if self.kv.links.is_inherited and not self._is_gone:
                 raise Unavailable(
                     f"{self._what} belongs to the parent process, whose renewals this one does not "
                     "see: write with held=, or read the token before the fork"
@@ -123,7 +123,7 @@ class Renewal:
 
     def protect(self) -> None:
         """Let the client refuse writes that would take the key's TTL away."""
-        self.context.locks[self._whole_key] = self
+        self.kv.protected[self._whole_key] = self.give_up
 
     def stop(self, reason: str = GIVEN_BACK) -> None:
         """Renew the key no more, refuse fenced writes, and leave the key as it is. `when_lost`
@@ -146,10 +146,10 @@ class Renewal:
 
         def failed(failure: Failure, is_last: bool = False) -> Any:
             error = failure.value
-            if not isinstance(error, ConditionsFailed) or error.failures[0].key != self._whole_key:
+            if not isinstance(error, ConditionsFailed) or error._first_key != self._whole_key:
                 return failure
             is_overtaken = self._turns.tokens == 0 or version != self.version
-            if is_overtaken and not (is_last or self.context.connections.is_inherited):
+            if is_overtaken and not (is_last or self.kv.links.is_inherited):
                 return self._after_change(again)
             self._lose_for_sure(_reason(error))
             return Failure(self._loss(self.why_over))
@@ -168,9 +168,9 @@ class Renewal:
         def late(*_: object) -> None:
             raise OutcomeUnknown(f"{self._what} may or may not get its new value: no answer yet")
 
-        context = self.context
+        kv = self.kv
         setting = shielded(self._turns.run(self._set_value, value))
-        return setting.addTimeout(context.timeout_seconds, context.reactor, late)
+        return setting.addTimeout(kv.timeout_seconds, kv.reactor, late)
 
     async def give_back(self) -> None:
         """Delete the key. If no node can be reached, it is left to expire.
@@ -182,12 +182,12 @@ class Renewal:
         if self.why_over or self._told:
             self._lose_for_sure(self.why_over or self._told)
             raise self._loss(self.why_over)
-        context = self.context
-        late = "" if self.seconds_left or context.connections.is_inherited else self._why_late()
+        kv = self.kv
+        late = "" if self.seconds_left or kv.links.is_inherited else self._why_late()
         self.stop()
-        deleting = self._turns.run(lambda: context.store.delete(self.key, version=self.version))
+        deleting = self._turns.run(lambda: kv.delete(self.key, version=self.version))
         try:
-            if await deleting.addTimeout(context.timeout_seconds, context.reactor):
+            if await deleting.addTimeout(kv.timeout_seconds, kv.reactor):
                 return
             reason = _DELETED
         except VersionMismatch as error:
@@ -198,7 +198,7 @@ class Renewal:
             self.why_over = late
             self._announce()
             raise self._loss(late)
-        if reason and context.seconds() < self._end_seconds:  # or it may have expired just now
+        if reason and kv.seconds() < self._end_seconds:  # or it may have expired just now
             self.why_over = reason
             self._log_loss()
             raise self._loss(reason)
@@ -214,7 +214,7 @@ class Renewal:
             return result
 
         turn, over = Deferred[None](), Deferred[None]()
-        turn.addTimeout(self.context.timeout_seconds, self.context.reactor, late)
+        turn.addTimeout(self.kv.timeout_seconds, self.kv.reactor, late)
         sending = turn.addCallback(lambda _: send()).addBoth(sent)
         self._overtaken.append((turn, over))
         if len(self._overtaken) == 1:
@@ -231,11 +231,11 @@ class Renewal:
     async def _set_value(self, value: bytes) -> None:
         if self.why_over or self._told:
             self.check()
-        began, seconds = self.context.seconds(), self.seconds_left or self.context.timeout_seconds
-        store = self.context.store.with_timeout(seconds)
+        began, seconds = self.kv.seconds(), self.seconds_left or self.kv.timeout_seconds
+        timed = self.kv.with_timeout(seconds)
         self._changes += 1
         try:
-            self.version = await store.compare_and_set(
+            self.version = await timed.compare_and_set(
                 self.key, value, self.version, ttl_seconds=self._ttl_seconds
             )
         except VersionMismatch as error:
@@ -250,23 +250,23 @@ class Renewal:
 
     def _renew_at(self, seconds: float) -> None:
         # Timers stand still while the machine sleeps. So only the clock says what is left.
-        now = self.context.seconds()
+        now = self.kv.seconds()
         if now < self._end_seconds or self._waiting:
             seconds = min(seconds, self._end_seconds)
         self._due_seconds = max(now, seconds)
-        self._timer = self.context.reactor.callLater(self._due_seconds - now, self._renew)
+        self._timer = self.kv.reactor.callLater(self._due_seconds - now, self._renew)
 
     def _renew(self) -> None:
         """It also runs now and then while a request is in flight, to notice a stall."""
-        self._timer, context, began = None, self.context, self.context.seconds()
+        self._timer, kv, began = None, self.kv, self.kv.seconds()
         self._stall = self._longest_stall()
         has_listeners = self._told or self._waiting
-        if not self.seconds_left and (has_listeners or context.connections.is_stopped):
+        if not self.seconds_left and (has_listeners or kv.links.is_stopped):
             self._lose(LEASE_OVER)
             return
         self._renew_at(began + RETRY_PART * self._ttl_seconds)
         if self._request is None:
-            self._request = context.store.touch(self.key, self._ttl_seconds, version=self.version)
+            self._request = kv.touch(self.key, self._ttl_seconds, version=self.version)
             self._request.addBoth(self._answered, self.version, began)
 
     def _answered(self, result: bool | Failure, version: int, began: float) -> None:
@@ -285,7 +285,7 @@ class Renewal:
             self._trouble = ""
             self._lose_for_sure(_DELETED if error is None else _reason(error))
         else:
-            self._renew_at(self.context.seconds() + RETRY_PART * self._ttl_seconds)
+            self._renew_at(self.kv.seconds() + RETRY_PART * self._ttl_seconds)
             if isinstance(result, Failure):
                 result.trap(KvtwistError)
 
@@ -294,15 +294,15 @@ class Renewal:
 
     def _longest_stall(self) -> tuple[float, float]:
         """Since the last renewal began. It may still last."""
-        now, (ended, seconds) = self.context.seconds(), self._stall
+        now, (ended, seconds) = self.kv.seconds(), self._stall
         is_recent = ended > self._end_seconds - SAFE_PART * self._ttl_seconds
         late_seconds = now - self._due_seconds
         return self._stall if is_recent and seconds >= late_seconds else (now, late_seconds)
 
     def _why_late(self) -> str:
-        connections, (_, seconds) = self.context.connections, self._longest_stall()
-        if connections.is_stopped:
-            return f"{LEASE_OVER}: {connections.why_stopped}"
+        links, (_, seconds) = self.kv.links, self._longest_stall()
+        if links.is_stopped:
+            return f"{LEASE_OVER}: {links.why_stopped}"
         self._is_cut_off = seconds < STALL_PART * self._ttl_seconds
         if self._is_cut_off:
             return f"{LEASE_OVER}: {self._trouble or 'the cluster did not answer'}"
@@ -319,7 +319,7 @@ class Renewal:
     def _lose(self, reason: str) -> None:
         if self.why_over:
             return
-        if self._is_gone and self.context.connections.is_inherited:
+        if self._is_gone and self.kv.links.is_inherited:
             self._halt(reason)
         else:  # if the time has run out, that is why the key is gone
             self._halt(self.tell() or reason)
@@ -327,7 +327,7 @@ class Renewal:
 
     def _log_loss(self) -> None:
         if self.logs_loss:
-            self.context.connections.log_change(self._what, f"is lost: {self.why_over}")
+            self.kv.links.log_change(self._what, f"is lost: {self.why_over}")
 
     def _announce(self) -> None:
         self._log_loss()
@@ -336,8 +336,8 @@ class Renewal:
 
     def _halt(self, reason: str) -> None:
         self.why_over = self.why_over or reason
-        if self.context.locks.get(self._whole_key) is self:
-            del self.context.locks[self._whole_key]
+        if self.kv.protected.get(self._whole_key) == self.give_up:
+            del self.kv.protected[self._whole_key]
         self._stop_timer()
         if self._request is not None:
             self._request.cancel()
@@ -350,12 +350,12 @@ class Renewal:
     def _loss(self, reason: str) -> LockLost:
         loss = LockLost(f"{self._what} is lost: {reason}")
         loss.is_outage = self._is_cut_off
-        return self.context.connections.mark(loss)
+        return self.kv.links.mark(loss)
 
 
-def is_in_time(context: Context, began: float, ttl_seconds: float) -> bool:
+def is_in_time(kv: KV, began: float, ttl_seconds: float) -> bool:
     """Whether a key that was requested at *began* can still be counted on."""
-    return context.seconds() < began + SAFE_PART * ttl_seconds
+    return kv.seconds() < began + SAFE_PART * ttl_seconds
 
 
 def _reason(error: VersionMismatch) -> str:

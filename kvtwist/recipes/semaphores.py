@@ -27,6 +27,7 @@ from kvtwist.concurrency.waiting import shielded
 from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.core.text import quoted
 from kvtwist.errors import Compacted, KvtwistError, LockTaken, Refused, Unavailable
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import (
     Acquisition,
     add_key,
@@ -34,9 +35,12 @@ from kvtwist.recipes.acquisition import (
     unique_name,
 )
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.locks import Lock, hold
+from kvtwist.recipes.outages import (
+    persist,
+    wait_for_change,
+)
 from kvtwist.recipes.renewal import is_in_time
 from kvtwist.recipes.semaphore_standing import GATE, PERMIT, WAITER, Standing, ticket_key
 
@@ -63,7 +67,7 @@ class Permit(Acquisition[HeldLock]):
 
     def __init__(
         self,
-        context: Context,
+        kv: KV,
         name: bytes | str,
         limit: int,
         ttl_seconds: Duration,
@@ -72,21 +76,21 @@ class Permit(Acquisition[HeldLock]):
     ) -> None:
         self._prefix = helper_prefix("semaphore", name)
         super().__init__(f"semaphore({quoted(name)})")
-        self._context = context
+        self._kv = kv
         self._what = f"the semaphore {quoted(name)}"
         self._limit = checked_count("limit", limit, LIMIT_MAX)
         self._ttl_seconds = checked_lease(ttl_seconds, "permit")
         self._wait_seconds = checked_wait(wait_seconds)
-        self._on_lost = checked_callback(on_lost, context.connections.log)
+        self._on_lost = checked_callback(on_lost, kv.links.log)
         self._name = unique_name()
         self._ticket: HeldLock | None = None
         self._gate: Lock | None = None
         self._taking_gate: Deferred[Any] | None = None
 
     async def _take(self) -> HeldLock:
-        end_seconds = self._context.seconds() + self._wait_seconds
+        end_seconds = self._kv.seconds() + self._wait_seconds
         try:
-            held = await self._context.persist(lambda: self._compete(end_seconds), end_seconds)
+            held = await persist(self._kv, lambda: self._compete(end_seconds), end_seconds)
         except LockTaken:
             await shielded(self._leave_line())  # the program may exit next
             raise
@@ -108,7 +112,7 @@ class Permit(Acquisition[HeldLock]):
             look = await self._look()
             standing = look.standing
             if not standing.may_take:
-                if self._context.seconds() >= end_seconds:
+                if self._kv.seconds() >= end_seconds:
                     raise LockTaken(f"{self._what} has no free permit: its limit is {self._limit}")
                 if standing.has_ticket and self._ticket is not None and self._ticket.seconds_left:
                     await self._wait(look, end_seconds)
@@ -118,16 +122,16 @@ class Permit(Acquisition[HeldLock]):
                 return held
 
     async def _join_line(self) -> None:
-        context, key = self._context, ticket_key(self._prefix, self._name)
-        store, ttl_seconds, began = context.store, self._ticket_seconds, context.seconds()
+        kv, key = self._kv, ticket_key(self._prefix, self._name)
+        ttl_seconds, began = self._ticket_seconds, kv.seconds()
         self._leave_line()
         version = await shielded(
-            store.put(key, self._name, ttl_seconds=ttl_seconds),
-            lambda version: store.delete(key, version=version),
+            kv.put(key, self._name, ttl_seconds=ttl_seconds),
+            lambda version: kv.delete(key, version=version),
         )
         what = f"the place in the line of {self._what}"
         # Its loss is no news: the waiter joins the line again.
-        self._ticket = hold(context, what, key, version, ttl_seconds, began, lambda: None, False)
+        self._ticket = hold(kv, what, key, version, ttl_seconds, began, lambda: None, False)
 
     def _leave_line(self) -> Deferred[Any]:
         if self._taking_gate is not None:
@@ -138,19 +142,21 @@ class Permit(Acquisition[HeldLock]):
 
     async def _wait(self, look: _Look, end_seconds: float) -> None:
         """Until the caller may take a permit, or should look again."""
-        context, ahead = self._context, [*look.standing.ahead.values()]
+        kv, ahead = self._kv, [*look.standing.ahead.values()]
         watchers = min(self._limit, WATCHERS_MAX)
         if len(ahead) >= watchers:
             with suppress(TimeoutError):
-                await context.wait(ahead[-watchers].key, ahead[-watchers].version, end_seconds)
+                await wait_for_change(
+                    kv, ahead[-watchers].key, ahead[-watchers].version, end_seconds
+                )
             return
-        seconds = max(0.0, min(end_seconds, look.stale_seconds) - context.seconds())
+        seconds = max(0.0, min(end_seconds, look.stale_seconds) - kv.seconds())
         with suppress(TimedOut, Compacted):
-            await Deferred.fromCoroutine(self._follow(look)).addTimeout(seconds, context.reactor)
+            await Deferred.fromCoroutine(self._follow(look)).addTimeout(seconds, kv.reactor)
 
     async def _follow(self, look: _Look) -> None:
         standing = look.standing
-        async with aclosing(self._context.store.watch(self._prefix, after=look.cursor)) as changes:
+        async with aclosing(self._kv.watch(self._prefix, after=look.cursor)) as changes:
             while not standing.may_take:
                 if standing.has_old_rival and not standing.ahead:
                     self._queue_for_gate()
@@ -159,33 +165,33 @@ class Permit(Acquisition[HeldLock]):
     def _queue_for_gate(self) -> None:
         if self._gate is None:
             key, value = self._prefix + GATE, WAITER + self._name
-            self._gate = Lock(self._context, key, self._ticket_seconds, None, value)
+            self._gate = Lock(self._kv, key, self._ticket_seconds, None, value)
             self._taking_gate = self._gate.take().addErrback(
                 lambda failure: failure.trap(KvtwistError, CancelledError)
             )
 
     async def _try(self, standing: Standing) -> HeldLock | None:
-        context, ttl_seconds = self._context, self._ttl_seconds
-        key, began = standing.choice(context.random()), context.seconds()
-        version = await add_key(context.store, key, self._name, ttl_seconds)
+        kv, ttl_seconds = self._kv, self._ttl_seconds
+        key, began = standing.choice(kv.random()), kv.seconds()
+        version = await add_key(kv, key, self._name, ttl_seconds)
         if version is None:
             return None
         try:
             await self._read(self._prefix + PERMIT, key)
-            if not is_in_time(context, began, ttl_seconds):
+            if not is_in_time(kv, began, ttl_seconds):
                 raise Unavailable(f"taking a permit of {self._what} took as long as its TTL")
         except Exception:
-            _quietly(context.store.delete(key, version=version))
+            _quietly(kv.delete(key, version=version))
             raise
         what = f"the permit of {self._what}"
-        return hold(context, what, key, version, ttl_seconds, began, self._on_lost)
+        return hold(kv, what, key, version, ttl_seconds, began, self._on_lost)
 
     async def _look(self) -> _Look:
         items, locked, cursor = await self._read(self._prefix)
         ttls = [ttl for each in items if (ttl := each.ttl_seconds or 0) > _KEPT_ALIVE_SECONDS]
         seconds = min(ttls, default=self._ticket_seconds) + EXPIRY_SECONDS
         standing = Standing(self._prefix, self._limit, self._name, items, locked)
-        return _Look(standing, cursor, self._context.seconds() + seconds)
+        return _Look(standing, cursor, self._kv.seconds() + seconds)
 
     async def _read(
         self, prefix: bytes, taken: bytes = b""
@@ -194,16 +200,16 @@ class Permit(Acquisition[HeldLock]):
 
         :raises Refused: when a permit has another limit.
         """
-        context, permits = self._context, self._prefix + PERMIT
-        pages = [await context.peek(prefix, prefix, RECORDS_MAX)]
+        kv, permits = self._kv, self._prefix + PERMIT
+        pages = [await kv.peek(prefix, prefix, RECORDS_MAX)]
         while (start := pages[-1].next_start) is not None:
-            pages.append(await context.peek(prefix, start, RECORDS_MAX))
+            pages.append(await kv.peek(prefix, start, RECORDS_MAX))
         items = []
         for item in (each for page in pages for each in page.items):
             if item.key.startswith(permits):
                 self._check_limit(item.key.removeprefix(permits).partition(b":")[0])
                 if item.value == self._name and item.key != taken:  # its answer was lost
-                    await _quietly(context.store.delete(item.key, version=item.version))
+                    await _quietly(kv.delete(item.key, version=item.version))
                     continue
             items.append(item)
         return items, {key for page in pages for key in page.locked}, pages[0].cursor

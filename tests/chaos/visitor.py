@@ -11,9 +11,9 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from kvtwist.client.results import Record, result_of
 from kvtwist.core.address import parse_address
 from kvtwist.errors import NotSent
+from kvtwist.kv.results import Record, result_of
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.connection.limits import DEFAULT_LIMITS

@@ -3,7 +3,7 @@
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Get
-from kvtwist.client.sending.runner import RequestRunner
+from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.wire.commands import ObserveKeys
 from tests.durable import DurableCase
 

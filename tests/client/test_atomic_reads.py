@@ -4,7 +4,6 @@ from twisted.internet.defer import CancelledError, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put, Touch
-from kvtwist.client.transactions import _home
 from kvtwist.errors import (
     ConditionsFailed,
     DifferentTags,
@@ -13,6 +12,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
+from kvtwist.kv.transactions import _home
 from kvtwist.node.limits import Limits
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
@@ -93,7 +93,7 @@ class ReadTests(AtomicReadCase):
         self.assertEqual(self.result(reading), (None, None))
 
     def test_a_redirect_waits_for_no_other_node(self):
-        self.client._runner.set_leader(self.a, "node-3", False)
+        self.client._kv.runner.set_leader(self.a, "node-3", False)
         self.stopped = {}
         reading = self.read(self.a, self.b)
         self.let_pass(self.a)

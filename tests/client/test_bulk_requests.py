@@ -14,10 +14,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Record
 from kvtwist.client.client import TIMEOUT_SECONDS
-from kvtwist.client.sending import window
-from kvtwist.client.sending.bulk_request import BOX_BYTES_MAX, BOX_KEYS_MAX
-from kvtwist.client.sending.retries import GRACE_SECONDS
 from kvtwist.errors import ManyFailed, OutcomeUnknown, TooLarge, Unavailable
+from kvtwist.kv.sending import window
+from kvtwist.kv.sending.bulk_request import BOX_BYTES_MAX, BOX_KEYS_MAX
+from kvtwist.kv.sending.retries import GRACE_SECONDS
 from kvtwist.node.limits import Limits
 from kvtwist.wire.commands import Delete, DeleteMany, Get, GetMany, Put, PutMany
 from kvtwist.wire.connection.call import Call

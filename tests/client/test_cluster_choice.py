@@ -10,10 +10,10 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import aio, blocking
-from kvtwist.client.sending.cluster_choice import WAIT_SECONDS
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import Vote, majority
 from kvtwist.errors import ConfigurationError, Unavailable
+from kvtwist.kv.sending.cluster_choice import WAIT_SECONDS
 from tests.cluster import MemoryCluster, ip_of
 
 
@@ -129,7 +129,7 @@ class ExpectedIdTests(ChoiceCase):
         self.result(client.topology())
         self.cluster.crash(1)
         self.cluster.crash(2)
-        self.assertIsNone(self.result(client._successor.find()))
+        self.assertIsNone(self.result(client._kv.successor.find()))
 
     def test_bad_ids(self):
         for make, peers in ((self.cluster.client, 1), (aio.Client, ":1"), (blocking.Client, ":1")):

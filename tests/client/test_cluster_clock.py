@@ -1,10 +1,10 @@
-"""`Context.read_clock`: bounds of the true time, whenever a write would succeed."""
+"""`KV.read_clock`: bounds of the true time, whenever a write would succeed."""
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.sending.cluster_clock import combine
 from kvtwist.errors import Unavailable
+from kvtwist.kv.sending.cluster_clock import combine
 from kvtwist.service import parts
 from kvtwist.testing import SimulatedCluster
 from kvtwist.wire import commands
@@ -32,7 +32,7 @@ class CombineTests(SynchronousTestCase):
 
 class Case(SynchronousTestCase):
     def reading(self, key=b"key"):
-        return Deferred.fromCoroutine(self.kv._context().read_clock(key))
+        return Deferred.fromCoroutine(self.kv._kv.read_clock(key))
 
     def read(self, key=b"key"):
         """The bounds minus the true time, and the seconds that the call took."""
@@ -158,7 +158,7 @@ class GatewayTests(Case):
 class SimulatedClusterTests(SynchronousTestCase):
     def test_clock_runs_on_while_the_node_is_down(self):
         cluster = self.enterContext(SimulatedCluster(1))
-        context, node = cluster.client()._context(), cluster.node("node-1")
+        context, node = cluster.client()._kv, cluster.node("node-1")
 
         def offset():
             return cluster.run(context.read_clock(b"key"))[0] - context.wall_seconds()

@@ -123,7 +123,7 @@ class DeafLeaderCase(DurableCase):
 
     def forwarded(self, command: type[amp.Command], **arguments: Any) -> Any:
         """The answer of node-2, which has to forward the request."""
-        link = self.client._links.to(self.cluster.addresses[1])
+        link = self.client._kv.links.to(self.cluster.addresses[1])
         return self.result(link.call(command, {"timeout_ms": 9000, **arguments}, 9.0))
 
 

@@ -12,8 +12,6 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.error import ConnectionLost
 
-from kvtwist.client.sending import runner
-from kvtwist.client.sending.sessions import ClientSession
 from kvtwist.core.state.outcomes import FOUND_BYTES_MAX, Counted
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import (
@@ -26,6 +24,8 @@ from kvtwist.errors import (
     TooLarge,
     VersionMismatch,
 )
+from kvtwist.kv.sending import runner
+from kvtwist.kv.sending.sessions import ClientSession
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.amp.boxes import ANSWER
 from tests.cluster import CLIENT_IP, ip_of
@@ -78,9 +78,9 @@ class ExactlyOnceCase(DurableCase):
 
     def entry_of(self, key: str) -> Any:
         """The client's entry for the partition of this key."""
-        table = self.client._runner.leaders.maps.current
+        table = self.client._kv.runner.leaders.maps.current
         assert table is not None
-        return self.client._runner.sessions.by_partition[table.partition_of(key.encode())]
+        return self.client._kv.runner.sessions.by_partition[table.partition_of(key.encode())]
 
     def outcome(self, deferred: Deferred[Any]) -> Any:
         """The result or the error."""
@@ -199,7 +199,7 @@ class LostAnswerTests(ExactlyOnceCase):
         self.result(self.client.put_many({f"key-{number}": "x" for number in range(20)}))
         self.outcome(self.client.compare_and_set("key-2", "x", 1 << 40))
         self.outcome(self.client.put("key-3", "x" * (17 << 20)))
-        for slot in self.client._runner.sessions.by_partition:
+        for slot in self.client._kv.runner.sessions.by_partition:
             assert slot.session is not None
             self.assertEqual(slot.session.mark, slot.session._next_seq)
             self.assertEqual(slot.session._unanswered, set())
@@ -372,7 +372,7 @@ class ManyInFlightTests(ExactlyOnceCase):
                 self.failureResultOf(writing, CancelledError)
                 self.network.host(ip_of(1)).thaw()
                 self.cluster.run(0.5)
-                for slot in self.client._runner.sessions.by_partition:
+                for slot in self.client._kv.runner.sessions.by_partition:
                     assert slot.session is not None
                     self.assertEqual(slot.session._unanswered, set())
         self.result(self.client.put("key-12", "7"))

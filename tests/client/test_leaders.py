@@ -8,10 +8,10 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.protocols import amp
 
-from kvtwist.client.sending import runner
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import Unavailable
+from kvtwist.kv.sending import runner
 from kvtwist.node.monitoring.responders import StatusResponders
 from kvtwist.node.requests.router import Router
 from kvtwist.testing.garbage import collect_quietly

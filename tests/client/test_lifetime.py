@@ -154,7 +154,7 @@ from kvtwist.client import Client
 async def main(reactor):
     client = Client(reactor, peers)
     await client.increment("count")
-    for link in client._links.connected_links():
+    for link in client._kv.links.connected_links():
         link.disconnect("an outage")
     if not (child := os.fork()):
         client.increment("count").addErrback(lambda failure: print(failure.value, flush=True))
@@ -214,7 +214,7 @@ import ctypes
 kv, (reading, writing) = aio.Client(peers), os.pipe()
 
 async def draw():
-    os.write(writing, b"%r " % kv._core()._random())
+    os.write(writing, b"%r " % kv._twisted()._kv.random())
     os._exit(0)
 
 for _ in range(2):
@@ -255,7 +255,7 @@ next(unfinished)
     def test_thread_ends(self):
         """Calls in flight, later calls and workers all end, without waiting for a timer."""
         program = """
-from kvtwist.client.loops import thread
+from kvtwist.kv.loops import thread
 from kvtwist.errors import OutcomeUnknown
 from twisted.internet.defer import Deferred
 thread._WAKE_SECONDS = 1000

@@ -147,7 +147,7 @@ class TakeTests(LockCase):
     def test_hand_over(self) -> None:
         """Half of the time, the next client has a lock within 10 ms after it is free."""
         random, clock = Random(1), self.cluster.network.clock
-        self.client._random = self.other._random = random.random
+        self.client._kv.random = self.other._kv.random = random.random
         seconds: list[float] = []
         lock, _ = self.take()
         for client in [self.other, self.client] * 25:
@@ -175,7 +175,7 @@ class TakeTests(LockCase):
 
         for number in range(100):
             client = self.client_at(f"10.0.2.{number}")
-            client._random = random.random
+            client._kv.random = random.random
             Deferred.fromCoroutine(take(client))
         self.cluster.run(2.0)
         replica = self.replicas(1).all()[group_of(0)]
@@ -308,7 +308,7 @@ class FairnessTests(LockCase):
         longest, end = [0.0] * len(clients), clock.now + 20
 
         async def work(number: int, client: Client) -> None:
-            client._random = Random(number).random
+            client._kv.random = Random(number).random
             while (began := clock.now) < end:
                 with contextlib.suppress(LockTaken):
                     async with client.lock(KEY, **(options if number else {})):

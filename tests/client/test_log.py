@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import blocking
 from kvtwist.blocking import log as blocking_log
-from kvtwist.client.watching.watch import Watch
 from kvtwist.errors import LockLost, Overloaded
-from kvtwist.recipes.log import Log, StandardLog
+from kvtwist.kv.log import Log, StandardLog
+from kvtwist.kv.watching.watch import Watch
 from kvtwist.testing import SimulatedCluster
 from tests.client.node_thread import NodeThread
 
@@ -40,7 +40,7 @@ class ChangeTests(SynchronousTestCase):
         self.lines, self.cluster = Lines(self), SimulatedCluster(nodes=1)
         self.addCleanup(self.cluster.close)
         self.kv, self.wait = self.cluster.client(timeout_seconds=1), self.cluster.run
-        self.kv._links.log = StandardLog()
+        self.kv._kv.links.log = StandardLog()
 
     def test_outage(self):
         kv, (node,) = self.kv, self.cluster.nodes
@@ -54,7 +54,7 @@ class ChangeTests(SynchronousTestCase):
             self.wait(each.take())
         lease = self.wait(kv.lease(ttl_seconds=3).take())
         self.wait(kv.put_many({"a": "", "b": ""}, lease=lease))
-        connection = f"the connection to node-1 at {kv._links.named[0]}"
+        connection = f"the connection to node-1 at {kv._kv.links.named[0]}"
         node.freeze()
         self.cluster.advance(15)
         lost = ("the lease", "the lock 'e'", "the lock 'l'", "the permit of the semaphore 's'")
@@ -86,7 +86,7 @@ class ChangeTests(SynchronousTestCase):
         self.wait(self.kv.mirror("m/"))
         self.wait(self.kv.register("r", "", ttl_seconds=1).take())
         self.wait(self.kv.lock("l", ttl_seconds=1, on_lost=list).take())
-        self.kv._links.all()[0].direct.disconnect("idle")
+        self.kv._kv.links.all()[0].direct.disconnect("idle")
         self.cluster.advance(2)
         self.wait(self.kv.close())
         self.cluster.advance(2)

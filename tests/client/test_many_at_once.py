@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from kvtwist.client.sending import links
-from kvtwist.client.successor import Successor
 from kvtwist.errors import ConfigurationError, Forbidden, Overloaded, Unavailable
+from kvtwist.kv.sending import links
+from kvtwist.kv.successor import Successor
 from kvtwist.node.limits import Limits
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.wire.commands import Ping
@@ -66,7 +66,7 @@ class ManyTests(ReachCase):
     def test_watches_do_not_raise_the_limit_that_an_error_names(self):
         self.begin(parked=20, cluster=MemoryCluster(1, partitions=1))
         self.watch(20)
-        (route,) = self.client._links.all()
+        (route,) = self.client._kv.links.all()
         *sent, excess = [route.call(Ping, {}, 1.0) for _ in range(ROOM + 1)]
         self.assertEqual(self.failureResultOf(excess, Overloaded).value.limit, ROOM)
         self.result(gatherResults(sent))
@@ -144,7 +144,7 @@ class ManyTests(ReachCase):
         """Each of its attempts takes as long as the timeout."""
         self.begin(parked=20, cluster=MemoryCluster(1, partitions=1))
         partitions, client = partitions_of(self.cluster.nodes[1]), self.client
-        changes, pause, refusals = partitions.changes, client._calls.pause, [1] * 6
+        changes, pause, refusals = partitions.changes, client._kv.calls.pause, [1] * 6
 
         def refuse_at_first(*arguments, **options):
             if refusals and refusals.pop():
@@ -152,11 +152,11 @@ class ManyTests(ReachCase):
             return changes(*arguments, **options)
 
         async def slowly(*arguments):
-            await client._links.pause(5.0)
+            await client._kv.links.pause(5.0)
             return await pause(*arguments)
 
         self.patch(partitions, "changes", refuse_at_first)
-        self.patch(client._calls, "pause", slowly)
+        self.patch(client._kv.calls, "pause", slowly)
         _, results = self.watch(1)
         self.cluster.run(32.0)
         self.assertEqual((refusals, results), ([], []))
@@ -167,7 +167,7 @@ class ManyTests(ReachCase):
         self.begin(parked=1)
         self.result(self.client.get("k"))
         options = [{}, {"cert": "missing.pem"}]
-        successor = Successor(self.client._links, lambda: self.cluster.client(**options.pop()))
+        successor = Successor(self.client._kv.links, lambda: self.cluster.client(**options.pop()))
         self.assertRaises(ConfigurationError, successor.find)
         self.assertIsNone(self.result(successor.find()))
         self.assertEqual(options, [])

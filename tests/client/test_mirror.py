@@ -5,9 +5,9 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.watching.mirror import REFRESH_PAUSE_SECONDS_MAX
+from kvtwist.client.mirror import REFRESH_PAUSE_SECONDS_MAX
 from kvtwist.errors import Compacted, KvtwistError, Unavailable
-from kvtwist.recipes.log import StandardLog
+from kvtwist.kv.log import StandardLog
 from kvtwist.testing import SimulatedCluster
 from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster
@@ -135,7 +135,7 @@ class RestoreTests(RestoreCase):
         self.result(self.begin_backup())
         listener, network = Listener(), self.cluster.network
         client = self.cluster.client()
-        client._links.log, lines = StandardLog(), Lines(self)
+        client._kv.links.log, lines = StandardLog(), Lines(self)
         mirror = self.result(client.mirror("key-", on_change=listener, snapshot=self.snapshot))
         backed_up = mirror.copy()
         self.put("key-1", "lost")
@@ -160,4 +160,4 @@ class RestoreTests(RestoreCase):
         self.result(writer.close())
         self.result(client.close())
         restored.run(1)
-        self.assertEqual([*client._reactor.transports], [])
+        self.assertEqual([*client._kv.reactor.transports], [])

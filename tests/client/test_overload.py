@@ -8,10 +8,10 @@ from random import Random
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvtwist.client.sending import window
 from kvtwist.core.cluster.groups import META
 from kvtwist.core.ring import partition_of
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Overloaded, Unavailable
+from kvtwist.kv.sending import window
 from kvtwist.storage.store import Store
 from kvtwist.wire.commands import Put
 from tests.cluster import CLIENT_IP, ip_of
@@ -323,7 +323,7 @@ class WindowTests(LoadCase):
             call.cancel()
             self.failureResultOf(call, CancelledError)
         self.assertEqual(self.result(self.client.increment("count", 0)).number, 0)
-        self.assertTrue(self.client._runner.is_idle)
+        self.assertTrue(self.client._kv.runner.is_idle)
 
 
 class DeadlineTests(LoadCase):

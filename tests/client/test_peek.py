@@ -1,4 +1,4 @@
-"""`Context.peek`: a page that passes the locks of transactions."""
+"""`KV.peek`: a page that passes the locks of transactions."""
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
@@ -34,8 +34,8 @@ class Pages:
         async def work():
             view = self.kv.with_prefix("app:")
             await view.put_many(dict.fromkeys(["{q}", "{q}:a", "{q}:b", "{q}:c", "{q};"], "v"))
-            first = await view._context().peek(b"{q}:", b"", 2)
-            last = await view._context().peek(b"{q}:", first.next_start, 2)
+            first = await view._kv.peek(b"{q}:", b"", 2)
+            last = await view._kv.peek(b"{q}:", first.next_start, 2)
             await view.put("{q}:d", "new")
             async with view.watch("{q}:", after=last.cursor) as changes:
                 while (await anext(changes)).key != b"{q}:d":
@@ -70,7 +70,7 @@ class GatewayTests(Pages, SynchronousTestCase):
 class LockTests(RecipeCase):
     @simulated
     async def test_locked_keys_are_listed_and_passed(self):
-        kv, peek = self.kv, self.kv._context().peek
+        kv, peek = self.kv, self.kv._kv.peek
         await kv.put_many({"{q}a": "1", "{q}c": "3", "{q}e": "5"})
         fence = Condition("{q}d", version=await kv.put("{q}d", "4", ttl_seconds=1))
         writes = Delete("{q}a"), Put("{q}b", "2"), Put("{q}e", "6")
@@ -88,7 +88,7 @@ class LockTests(RecipeCase):
     async def test_a_fenced_key_is_listed_if_it_is_absent(self):
         when = [Condition("{q}a", version=0)]
         await leave_in_doubt(self, "q", lambda far: self.kv.transaction(far, when=when))
-        self.assertEqual((await self.kv._context().peek(b"{q}", b"", 1)).locked, {b"{q}a"})
+        self.assertEqual((await self.kv._kv.peek(b"{q}", b"", 1)).locked, {b"{q}a"})
 
     def test_only_one_plain_page_passes_locks(self):
         for odd in ({"numbers": [0, 1]}, {"reverse": True}, {"separator": b"/"}, {"count_ms": 5}):

@@ -6,10 +6,10 @@ from random import Random
 
 from twisted.internet.defer import Deferred
 
-from kvtwist.client.watching import watch_backlog
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.errors import Compacted, Unavailable
+from kvtwist.kv.watching import watch_backlog
 from kvtwist.node.limits import Limits
 from kvtwist.node.replication.leader_balancer import LeaderBalancer
 from tests.client.test_watch import WatchCase, Watcher

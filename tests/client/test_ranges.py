@@ -3,8 +3,8 @@
 from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client import ranges
 from kvtwist.errors import Forbidden, ManyFailed, NoAnswer, OutcomeUnknown, Unavailable
+from kvtwist.kv import ranges
 from tests.cluster import MemoryCluster
 
 

@@ -89,7 +89,7 @@ class ReachCase(SynchronousTestCase):
 
     def status(self, client, *addresses):
         survey = survey_of(client)
-        self.result(survey.ask_everything(addresses or client._links.named))
+        self.result(survey.ask_everything(addresses or client._kv.links.named))
         return status_object(survey)
 
     def connections(self, number):
@@ -220,10 +220,10 @@ class LostMembersTests(ReachCase):
         client = self.cluster.client()
         self.assert_works(client)
         self.cut(1, 2, 3, 4)
-        while all(each.direct.connection for each in client._links.all()):
+        while all(each.direct.connection for each in client._kv.links.all()):
             self.cluster.run(0.05)
         self.cluster.run(0.2)
-        vias = [each.via for each in client._links.all() if each.connection]
+        vias = [each.via for each in client._kv.links.all() if each.connection]
         self.assertEqual(vias, [*["10.0.0.5:8001"] * 4, ""])
 
     def test_close_when_a_tunnel_fails_at_once(self):
@@ -231,7 +231,7 @@ class LostMembersTests(ReachCase):
         self.found(MemoryCluster(3, partitions=8))
         client = self.cluster.client()
         self.assert_works(client)
-        links = client._links
+        links = client._kv.links
         self.wall(1, 2, 3)
         for route in links.all():
             route.direct.disconnect("for a test")
@@ -257,13 +257,13 @@ class LostMembersTests(ReachCase):
         self.found(DurableCluster(3, 1))
         client = self.cluster.client()
         self.result(client.put_many(KEYS))
-        known = client._runner.leaders.maps.current
-        leader = client._runner.leaders.partitions[0].route.member
+        known = client._kv.runner.leaders.maps.current
+        leader = client._kv.runner.leaders.partitions[0].route.member
         other = next(each for each in known.members if each.name != leader)
-        client._runner.set_leader(b"", other.name, False)
-        asked, ask = [], client._calls.ask
-        client._calls.ask = lambda address, *rest: asked.append(address) or ask(address, *rest)
-        client._runner.leaders.maps.fetch = client._links.pause = None
+        client._kv.runner.set_leader(b"", other.name, False)
+        asked, ask = [], client._kv.calls.ask
+        client._kv.calls.ask = lambda address, *rest: asked.append(address) or ask(address, *rest)
+        client._kv.runner.leaders.maps.fetch = client._kv.links.pause = None
         self.assertEqual([self.scanned(client), self.scanned(client)], [KEYS, KEYS])
         self.assertEqual(asked, [other.address, *[known.member(leader).address] * 2])
 
@@ -334,7 +334,9 @@ class MoveTests(ReachCase):
         self.result(idle.put_many(KEYS))
         mirror = self.result(busy.mirror("k"))
         self.move(places)
-        known = {each.name: each.address.host for each in idle._runner.leaders.maps.current.members}
+        known = {
+            each.name: each.address.host for each in idle._kv.runner.leaders.maps.current.members
+        }
         self.assertEqual(known, {f"node-{at}": ip_of(places.get(at, at)) for at in (1, 2, 3)})
         for number, place in places.items():
             answer = self.result(idle.status(Address(ip_of(place), PORT)))
@@ -358,7 +360,7 @@ class MoveTests(ReachCase):
         self.found()
         client = self.cluster.client()
         self.assert_works(client)
-        client._links.on_ping = client._runner.leaders.maps.look_for_changes = lambda: None
+        client._kv.links.on_ping = client._kv.runner.leaders.maps.look_for_changes = lambda: None
         self.move({2: 3, 3: 2})
         answer = self.result(client.status(self.cluster.addresses[1]))
         self.assertEqual((answer["name"], answer["via"]), ("node-2", "10.0.0.3:8001"))
@@ -396,15 +398,15 @@ class MoveTests(ReachCase):
         _, stale = self.found_with_names(CLIENT_IP)
         client = self.cluster.client(1)
         self.assert_works(client)
-        misled, right = (client._links.to(Address(f"pod-{at}", PORT)).direct for at in (2, 3))
+        misled, right = (client._kv.links.to(Address(f"pod-{at}", PORT)).direct for at in (2, 3))
         stale["pod-2"] = ip_of(3)
         misled.disconnect("for a test")
         self.cluster.run(0.2)
         right.is_quiet = True
-        client._links.redial_misled()
+        client._kv.links.redial_misled()
         self.assertEqual(misled.handshake.name, "node-3")
         right.is_quiet = False
-        client._links.redial_misled()
+        client._kv.links.redial_misled()
         self.assertIsNone(misled.handshake)
 
     def test_a_name_that_lags_at_the_relay(self):
@@ -428,9 +430,9 @@ class MoveTests(ReachCase):
         self.wall(2, 3)
         client = Client(self.network.host(CLIENT_IP), str(names[0]), insecure=True)
         self.assert_works(client)
-        relay, agreed = client._links.to(names[0]).direct, Deferred()
+        relay, agreed = client._kv.links.to(names[0]).direct, Deferred()
         relay.call = lambda *_: agreed
-        finding = Deferred.fromCoroutine(client._links.to(names[1]).detour._find_relay())
+        finding = Deferred.fromCoroutine(client._kv.links.to(names[1]).detour._find_relay())
         relay.disconnect("for a test")
         agreed.callback({})
         self.assertEqual(self.result(finding), Address(ip_of(1), PORT))
@@ -442,7 +444,7 @@ class MoveTests(ReachCase):
         self.result(client.put_many(KEYS))
         Balancer(self.network, (1,))
         self.result(client.status(other))
-        client._runner.leaders.avoid(client._runner.leaders.partitions[0].route)
+        client._kv.runner.leaders.avoid(client._kv.runner.leaders.partitions[0].route)
         self.network.crash(BALANCER_IP)
         self.cluster.run(2.0)
         self.assertEqual(self.result(client.get("k00")).value, b"v")

@@ -13,10 +13,6 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.api.records import Record
-from kvtwist.client.sending.links import Links
-from kvtwist.client.sending.request import Request
-from kvtwist.client.sending.runner import GRACE_SECONDS, RequestRunner
-from kvtwist.client.sending.sessions import ClientSession, WriteAttempts
 from kvtwist.errors import (
     KvtwistError,
     NodeFault,
@@ -28,6 +24,10 @@ from kvtwist.errors import (
     VersionMismatch,
     WrongGeneration,
 )
+from kvtwist.kv.sending.links import Links
+from kvtwist.kv.sending.request import Request
+from kvtwist.kv.sending.runner import GRACE_SECONDS, RequestRunner
+from kvtwist.kv.sending.sessions import ClientSession, WriteAttempts
 from kvtwist.wire.amp.boxes import ANSWER, ASK
 from kvtwist.wire.codecs import fast_codec
 from kvtwist.wire.commands import CompareAndSet, Get, Put, PutMany

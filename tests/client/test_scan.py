@@ -9,9 +9,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Item
-from kvtwist.client import scan as client_scan
 from kvtwist.core.state.scan import EXPIRED_MAX
 from kvtwist.errors import Unavailable, UnknownCommand
+from kvtwist.kv import scan as client_scan
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.partitions.interface import PAGES_AT_ONCE
 from kvtwist.node.replication.serving import range_reads
@@ -282,7 +282,7 @@ class WorkTests(ScanCase):
         self.all = [b"{t}%03d" % number for number in range(100)]
         self.result(self.client.put_many(dict.fromkeys(self.all, "")))
         self.pages = self.records = 0
-        read_page, scan = self.client._pages.read, MemoryView.scan
+        read_page, scan = self.client._kv.pages.read, MemoryView.scan
 
         def counted_page(seconds, arguments, bounds):
             self.pages += len(bounds)
@@ -293,7 +293,7 @@ class WorkTests(ScanCase):
                 self.records += b"{t}" in key
                 yield key, value
 
-        self.patch(self.client._pages, "read", counted_page)
+        self.patch(self.client._kv.pages, "read", counted_page)
         self.patch(MemoryView, "scan", counted_scan)
 
     def test_first_page(self) -> None:

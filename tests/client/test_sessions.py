@@ -10,7 +10,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.sending.sessions import ClientSession, ClientSessions, WriteAttempts
 from kvtwist.core.state.sessions import ANSWERS_MAX
 from kvtwist.errors import (
     DiskFull,
@@ -30,6 +29,7 @@ from kvtwist.errors import (
     VersionMismatch,
     WrongGeneration,
 )
+from kvtwist.kv.sending.sessions import ClientSession, ClientSessions, WriteAttempts
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Increment, Put
 from kvtwist.wire.request_id import unpack_request_id

@@ -5,14 +5,14 @@ from itertools import count, islice
 from twisted.internet.task import LoopingCall, deferLater
 
 from kvtwist.client import Delete, Increment, Put, Touch
-from kvtwist.client import client as client_module
-from kvtwist.client.sending.scan_pages import ScanPages
-from kvtwist.client.snapshots.copy import PLAIN_ROUNDS
-from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.steps import Resolve
 from kvtwist.errors import TooLarge, Unavailable
+from kvtwist.kv import kv as client_module
+from kvtwist.kv.sending.scan_pages import ScanPages
+from kvtwist.kv.snapshots.copy import PLAIN_ROUNDS
+from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.limits import Limits
 from kvtwist.node.partitions.expiry import Expiry
 from kvtwist.node.replication.raft_partitions import RaftPartitions

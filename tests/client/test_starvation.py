@@ -5,8 +5,8 @@ from dataclasses import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.sending import links, window
 from kvtwist.errors import KvtwistError, Unavailable
+from kvtwist.kv.sending import links, window
 from tests.cluster import MemoryCluster
 
 
@@ -20,12 +20,12 @@ class StarvationCase(SynchronousTestCase):
 
     def load(self, client, tasks, value):
         async def write(key):
-            while not client._links.is_stopped:
+            while not client._kv.links.is_stopped:
                 try:
                     await client.put(key, value)
                     self.done += 1
                 except KvtwistError:
-                    await client._links.pause(0.01)
+                    await client._kv.links.pause(0.01)
 
         for at in range(tasks):
             Deferred.fromCoroutine(write(f"load-{at}"))
@@ -38,7 +38,7 @@ class WindowTests(StarvationCase):
         self.patch(window, "START_TOTAL", 2)
         self.patch(window, "ANSWERS_MAX", 2)
         self.begin(partitions=1)
-        self.window = self.client._runner.windows.by_kind[window.WRITES][0]
+        self.window = self.client._kv.runner.windows.by_kind[window.WRITES][0]
 
     def test_short_timeouts_pass_a_long_one_only_for_a_while(self):
         self.load(self.client.with_timeout(0.3), 8, "")
@@ -65,7 +65,7 @@ class ConnectionTests(StarvationCase):
         self.begin(partitions=32)
         self.cluster.network.bytes_per_second = 10 << 20
         self.load(self.client, 40, bytes(100_000))
-        self.calls = self.client._links.all()[0].connection.calls_in_flight
+        self.calls = self.client._kv.links.all()[0].connection.calls_in_flight
 
     def test_smaller_values_starve_no_large_one(self):
         self.assertTrue(self.result(self.client.put("key", bytes(700_000))))

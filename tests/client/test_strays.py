@@ -11,9 +11,9 @@ from twisted.internet.defer import ensureDeferred
 
 from kvtwist import aio
 from kvtwist.client import Client, loop_client
-from kvtwist.client.successor import CLIENTS_MAX
 from kvtwist.core.address import Address
 from kvtwist.errors import Unavailable
+from kvtwist.kv.successor import CLIENTS_MAX
 from kvtwist.testing.network import Host
 from tests.client.test_mirror import Listener
 from tests.cluster import CLIENT_IP, PORT, MemoryCluster, ip_of
@@ -153,7 +153,7 @@ class StrayTests(StrayCase):
         self.assert_follow([followers], stray)
         self.start(self.own, 1, 2)
         self.assert_follow([followers], self.own)
-        self.assertEqual(followers.client._successor._clients, [])
+        self.assertEqual(followers.client._kv.successor._clients, [])
 
     def test_a_stray_after_a_restore(self):
         one, three, restored = self.followers(3), self.followers(), self.restore()
@@ -169,7 +169,7 @@ class StrayTests(StrayCase):
         self.stop(1, 2)
         for _ in range(CLIENTS_MAX + 1):
             self.assert_follow([followers], self.stray(3), 25)
-        self.assertEqual(len(followers.client._successor._clients), CLIENTS_MAX)
+        self.assertEqual(len(followers.client._kv.successor._clients), CLIENTS_MAX)
         self.result(followers.registering.give_back())
         self.result(followers.client.close())
         self.network.run(3)
@@ -244,7 +244,7 @@ class ReplacedClientTests(StrayCase):
 
     def place(self):
         async def connect():
-            return self.outer._core()
+            return self.outer._twisted()
 
         core = asyncio.run(connect())
         try:

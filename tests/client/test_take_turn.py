@@ -1,11 +1,11 @@
-"""`Context.take_turn` at every kind of node."""
+"""`KV.take_turn` at every kind of node."""
 
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.watching.take_turn import LONG_VALUES_MAX
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Compacted, MalformedRequest, Unavailable
+from kvtwist.kv.watching.take_turn import LONG_VALUES_MAX
 from kvtwist.node.limits import Limits
 from kvtwist.node.requests import turns, watches
 from tests.cluster import MemoryCluster, ip_of
@@ -24,7 +24,7 @@ class TurnCase(SynchronousTestCase):
         self.network = self.cluster.network
         self.result = self.network.result_of
         self.kv = self.cluster.client(1).with_prefix("app:")
-        self.context = self.kv._context()
+        self.context = self.kv._kv
         self.result(self.kv.put("first", "v"))
         self.cursor = self.result(start(self.context.peek(b"{q}", b"", 1))).cursor
 
@@ -34,7 +34,7 @@ class TurnCase(SynchronousTestCase):
         return cluster
 
     def run_for(self, seconds):
-        self.result(self.context.connections.pause(seconds))
+        self.result(self.context.links.pause(seconds))
 
     def turn(self, seconds, cursor=None):
         return start(self.context.take_turn(b"{q}", cursor or self.cursor, seconds))

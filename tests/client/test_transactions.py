@@ -7,7 +7,6 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, gathe
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put
-from kvtwist.client.sending.request import Request
 from kvtwist.core.ring import partition_of
 from kvtwist.core.state.answers import Voted, Written
 from kvtwist.core.state.outcomes import Found
@@ -21,6 +20,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
+from kvtwist.kv.sending.request import Request
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire import commands
 from tests.client.atomic_reads import as_old_nodes
@@ -182,7 +182,7 @@ class UpdateManyTests(Case):
 
         self.result(gatherResults([kv.update_many(["alice", "bob"], counted) for _ in range(100)]))
         self.assertEqual([len(calls), int(self.get("bob"))], [100, 100])
-        self.assertEqual(kv._updates._batches, {})
+        self.assertEqual(kv._kv.updates._batches, {})
 
     def test_close_with_a_long_queue(self):
         updating = [self.client.update_many(["alice", "bob"], transfer) for _ in range(1000)]
@@ -314,7 +314,7 @@ class LockedKeyTests(Case):
         """Each call ends with `KeyLocked`, and the client stays with the leaders."""
         self.waiting.cancel()
         self.failure(CancelledError, self.waiting)
-        leaders, wrong = self.client._runner.leaders, []
+        leaders, wrong = self.client._kv.runner.leaders, []
         self.patch(leaders, "_replace", lambda *_: wrong.append((seconds, name, "shunned")))
         for seconds in (0.2, 0.7, 2, 5):
             for name, call in self.calls(self.client.with_timeout(seconds)).items():

@@ -14,9 +14,6 @@ from twisted.python.failure import Failure
 
 from kvtwist import aio, blocking
 from kvtwist.client import Record
-from kvtwist.client.updating import batches
-from kvtwist.client.updating.updates import UpdateOne
-from kvtwist.client.updating.user_functions import Elsewhere
 from kvtwist.concurrency import group_commit
 from kvtwist.core.key_queues import KeyQueues
 from kvtwist.core.state.steps import Commit
@@ -28,6 +25,9 @@ from kvtwist.errors import (
     Unavailable,
     VersionMismatch,
 )
+from kvtwist.kv.updating import batches
+from kvtwist.kv.updating.updates import UpdateOne
+from kvtwist.kv.updating.user_functions import Elsewhere
 from kvtwist.node.replication.serving.partition import Partition
 from tests.client.test_forms import NodeCase
 from tests.recipes.case import RecipeCase, simulated, together
@@ -51,7 +51,7 @@ class RoundCase(RecipeCase):
 
     def tearDown(self):
         self.cluster.run(0.1)
-        self.assertEqual(self.kv._updates._batches, {})
+        self.assertEqual(self.kv._kv.updates._batches, {})
 
     def lead(self):
         """A call that has a round of its own. The next ones share the second."""
@@ -386,7 +386,9 @@ class SerialCommitTests(RoundCase):
     def setUp(self):
         super().setUp()
         self.warnings = []
-        self.patch(self.kv._links.log, "report", lambda *line: self.warnings.append(" ".join(line)))
+        self.patch(
+            self.kv._kv.links.log, "report", lambda *line: self.warnings.append(" ".join(line))
+        )
 
     async def errors(self, calls):
         ended = await DeferredList(calls, consumeErrors=True)

@@ -8,11 +8,11 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Change, Client, Watch
-from kvtwist.client.watching.watch_polls import Polls
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state import changes
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.errors import Compacted, Overloaded, Unavailable
+from kvtwist.kv.watching.watch_polls import Polls
 from kvtwist.node.limits import Limits
 from tests.cluster import MemoryCluster
 from tests.durable import DurableCluster, replicas_of

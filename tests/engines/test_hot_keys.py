@@ -237,7 +237,7 @@ class UpdateTests(HotKeyCase):
         self.assertEqual((versions, len(self.engine.sent)), (sorted({*versions}), 2))
 
     def test_calls_take_turns_at_an_old_gateway(self):
-        maps = self.clients[0]._runner.leaders.maps
+        maps = self.clients[0]._kv.runner.leaders.maps
         maps.current = replace(maps.current, reserves_versions=False)
         versions = self.versions(8)
         self.assertEqual((versions, len(self.engine.sent)), (sorted({*versions}), 8))

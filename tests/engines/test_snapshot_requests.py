@@ -3,9 +3,9 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Delete, Put
-from kvtwist.client import client as client_module
 from kvtwist.core.rights import Kind, Principal
 from kvtwist.errors import Forbidden, MalformedRequest, TooLarge
+from kvtwist.kv import kv as client_module
 from kvtwist.wire import commands
 from tests.client.test_scan import items_of, without_commands
 from tests.engines.gateways import Gateways

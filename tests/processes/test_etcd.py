@@ -19,7 +19,6 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.client import Client, Put
-from kvtwist.client.loops.reactor import LoopReactor
 from kvtwist.core.state.changes import DELETED, EXPIRED, PUT
 from kvtwist.errors import (
     ConfigurationError,
@@ -29,6 +28,7 @@ from kvtwist.errors import (
     TooLarge,
     VersionMismatch,
 )
+from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.storage.external import DATA, EntryScan, Forgotten, NewEntry, Transaction, open_engine
 from kvtwist.storage.external.etcd import watch_page
 from kvtwist.storage.external.etcd.connection import Response

@@ -13,8 +13,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from kvtwist.client import Client
-from kvtwist.client.sending import links
-from kvtwist.client.watching import waits, watch_polls
+from kvtwist.kv.sending import links
+from kvtwist.kv.watching import waits, watch_polls
 from kvtwist.wire.connection.link import Link, LinkTimes
 from tests.chaos.cluster import Cluster
 from tests.client.routing.test_table import Trial

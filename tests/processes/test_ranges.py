@@ -7,7 +7,7 @@ import asyncio
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from kvtwist.client.loops.reactor import LoopReactor
+from kvtwist.kv.loops.reactor import LoopReactor
 from kvtwist.storage.external import open_engine
 from tests.engines.test_ranges import Gateway, RangeContract
 from tests.processes.databases import EtcdMembers

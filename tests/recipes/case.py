@@ -51,7 +51,7 @@ class RecipeCase(DurableCase):
         return self.cluster.network.clock.now
 
     def sleep(self, seconds):
-        return deferLater(self.client._reactor, seconds)
+        return deferLater(self.client._kv.reactor, seconds)
 
     def kill(self, client):
         _killed.append(client)
@@ -62,9 +62,9 @@ class RecipeCase(DurableCase):
 
     @contextmanager
     def frozen(self, client):
-        client._reactor.freeze()
+        client._kv.reactor.freeze()
         yield
-        client._reactor.thaw()
+        client._kv.reactor.thaw()
 
     async def contents(self, prefix=""):
         """Without the index of queues."""

@@ -77,7 +77,7 @@ class ElectionTests(RecipeCase):
         async with self.kv.election("e").lead(ttl_seconds=1):
             await self.sleep(2)
         self.assertFalse(
-            any(each.session for each in self.kv._runner._renewal_sessions.by_partition)
+            any(each.session for each in self.kv._kv.runner._renewal_sessions.by_partition)
         )
 
     @simulated

@@ -83,7 +83,7 @@ class LeaseTests(RecipeCase):
     async def test_renewals_go_ahead_in_the_session(self):
         version = await self.kv.put("{a}", "", ttl_seconds=10)
         (session,) = [
-            each.session for each in self.kv._runner.sessions.by_partition if each.session
+            each.session for each in self.kv._kv.runner.sessions.by_partition if each.session
         ]
         await session.reserve_seqs(ANSWERS_MAX)  # as a large `put_many` does
         self.assertTrue(await self.kv.touch("{a}", 10, version=version))

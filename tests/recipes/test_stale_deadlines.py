@@ -77,8 +77,8 @@ class StaleDeadlineTests(RecipeCase):
     async def test_a_forked_child(self):
         """Its timers stand still, and another client plays the parent."""
         held = await self.kv.lock("l", ttl_seconds=2).take()
-        self.kv._links.forked()
-        self.kv._reactor.freeze()
+        self.kv._kv.links.forked()
+        self.kv._kv.reactor.freeze()
         token = held.token
         await self.other.touch("l", 60, version=token)
         await self.sleep(3)

@@ -2,7 +2,7 @@
 
 from twisted.logger import capturedLogs
 
-from kvtwist.client.transactions import Transactions
+from kvtwist.kv.transactions import Transactions
 from tests.client.atomic_reads import as_old_nodes
 from tests.redis.replies import NULL_ARRAY
 from tests.redis.simulated import ProxyTestCase

@@ -23,6 +23,7 @@ from math import inf
 from pathlib import Path
 
 from tests.releases import RELEASES, REPOSITORY, export
+from tests.releases.renames import renamed
 
 PARTS = {
     "tests.recipes": inf,
@@ -58,6 +59,8 @@ def replay(commit: str, parts: Mapping[str, float]) -> dict[str, str]:
         for package in ("kvtwist", "twisted"):
             shutil.rmtree(directory / package)
             shutil.copytree(REPOSITORY / package, directory / package)
+        for path in (directory / "tests").rglob("*.py"):
+            path.write_text(renamed(path.read_text()))
         entries = tomllib.loads(EXPECTED.read_text()).get("failure", ())
         hanging = [test for each in entries if each.get("hangs") for test in each["tests"]]
         results = directory / "results.json"

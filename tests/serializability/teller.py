@@ -12,7 +12,6 @@ from twisted.internet.task import deferLater
 
 from kvtwist.api.operations import Operation, checked_batch
 from kvtwist.client import Client, Condition, Delete, Get, Increment, Put, Record, Touch
-from kvtwist.client.updating.pending_records import PendingRecord
 from kvtwist.core.state.changes import VALUE_BYTES_MAX
 from kvtwist.core.state.records import UNASSIGNED
 from kvtwist.errors import (
@@ -23,6 +22,7 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
+from kvtwist.kv.updating.pending_records import PendingRecord
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.renewal import Renewal
 from tests.serializability.banks import STAMP_MAX, Bank, Banks, transfer
@@ -226,7 +226,7 @@ class Teller:
         (key,) = keys
         call = self._client.update(key, lambda record: change({key: record})[key], held=held)
         record = await self._timed(call)
-        topology = self._client._runner.leaders.maps.current
+        topology = self._client._kv.runner.leaders.maps.current
         if record and topology and topology.engine:
             # If a gateway has reserved too few versions, an overwritten result has the one read.
             known = bank.history.versions.items()
@@ -248,7 +248,7 @@ class Teller:
             return
         assert lock.ttl_seconds is not None, "the lock has lost its TTL"
         ahead_seconds = lock.ttl_seconds * self._random.random() ** 2
-        await deferLater(self._client._reactor, lock.ttl_seconds - ahead_seconds)
+        await deferLater(self._client._kv.reactor, lock.ttl_seconds - ahead_seconds)
         keys = self._some([*bank.registers, bank.accounts[-1]], 1, 2)
         if self._random.random() < 0.3:
             rival = self._change_lock(bank, keys[0])
@@ -278,7 +278,7 @@ class Teller:
 
     async def _look_at_lock(self, bank: Bank, fenced: bytes, after_seconds: float) -> None:
         """Whoever finds it expired, in any way, must also find all that was written under it."""
-        await deferLater(self._client._reactor, after_seconds)
+        await deferLater(self._client._kv.reactor, after_seconds)
         drawn = self._random.random()
         if drawn < 0.3:
             await self._send(bank, "transaction", [Get(bank.lock), Get(fenced)])
@@ -326,12 +326,12 @@ class Teller:
         seconds = bank.ttl_seconds[bank.lease]
 
         async def write() -> None:
-            await deferLater(self._client._reactor, seconds)
+            await deferLater(self._client._kv.reactor, seconds)
             put = self._put(bank, self._random.choice(bank.registers))
             await self._send(bank, "transaction", [put], {bank.lease: None})
 
         async def read() -> None:
-            await deferLater(self._client._reactor, seconds * (1 - self._random.random() ** 2))
+            await deferLater(self._client._kv.reactor, seconds * (1 - self._random.random() ** 2))
             await self._snapshot(bank)
 
         await together(write(), read())
@@ -410,7 +410,7 @@ class Teller:
         """A holder that neither renews nor doubts its lease, so only the cluster can stop it."""
         if lock is None:
             return None
-        context = self._client._context()
+        context = self._client._kv
         renewal = Renewal(context, "the lock", bank.lock, lock.version, 1e6, context.seconds())
         renewal._stop_timer()
         return HeldLock(renewal)

@@ -5,10 +5,11 @@ from itertools import count
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from kvtwist.client import Delete, Get, Put, atomic_reads
-from kvtwist.client.sending.rounds import Round
+from kvtwist.client import Delete, Get, Put
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
+from kvtwist.kv import atomic_reads
+from kvtwist.kv.sending.rounds import Round
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry

@@ -8,9 +8,9 @@ from twisted.internet.error import ConnectError
 from twisted.internet.task import deferLater
 
 from kvtwist.client import Client
-from kvtwist.client.transactions import Transactions
 from kvtwist.core.address import Address
 from kvtwist.errors import OutcomeUnknown, Unavailable
+from kvtwist.kv.transactions import Transactions
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.server import Proxy
 from kvtwist.testing import SimulatedCluster

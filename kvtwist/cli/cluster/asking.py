@@ -9,12 +9,12 @@ from twisted.internet.defer import Deferred
 from twisted.protocols import amp
 
 from kvtwist.client import Client
-from kvtwist.client.sending.cluster_choice import ambiguous
-from kvtwist.client.sending.route import Mute
 from kvtwist.core.address import Address
 from kvtwist.core.cluster.cluster_ids import disagreement, majority
 from kvtwist.core.cluster.topology import Member
 from kvtwist.errors import NoAnswer, Unavailable
+from kvtwist.kv.sending.cluster_choice import ambiguous
+from kvtwist.kv.sending.route import Mute
 from kvtwist.names import Unresolved
 from kvtwist.wire.commands import Ping
 from kvtwist.wire.connection.connection import Arguments
@@ -47,7 +47,7 @@ class _OutsideSurvey(Survey):
 
     async def ask_nodes(self, addresses: Iterable[Address]) -> None:
         await super().ask_nodes(addresses)
-        votes = self._client._links.other_clusters()
+        votes = self._client._kv.links.other_clusters()
         self.foreign = {
             each.address: each for each in votes if isinstance(self.answers.get(each.address), str)
         }

@@ -320,7 +320,7 @@ async def delete_all(
     :raises ConfigurationError: when the prefix is empty, as an unset variable of a script would be.
     """
     from kvtwist.cli.data.delete_preview import preview
-    from kvtwist.client.client import delete_prefix_with
+    from kvtwist.client import delete_record
 
     if not prefix:
         raise ConfigurationError(
@@ -338,7 +338,7 @@ async def delete_all(
         return results
 
     try:
-        deleted = await delete_prefix_with(client, prefix, helper_keys, delete_many)
+        deleted = await delete_record.delete_prefix(client._kv, prefix, helper_keys, delete_many)
     finally:
         progress.clear()
     if printer.as_json:

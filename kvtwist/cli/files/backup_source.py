@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from kvtwist.client import Client
-from kvtwist.client.sending.cluster_choice import ambiguous
 from kvtwist.core.cluster.cluster_ids import disagreement
 from kvtwist.core.status.conflicts import duplicate_members
 from kvtwist.errors import Unavailable
+from kvtwist.kv.sending.cluster_choice import ambiguous
 from kvtwist.wire.survey import Survey
 
 
@@ -15,7 +15,7 @@ async def require_one_cluster(client: Client) -> None:
 
     :raises Unavailable: they lead to two clusters, or to a node and its copy.
     """
-    addresses, survey = client._links.named, Survey(client.ask)
+    addresses, survey = client._kv.links.named, Survey(client.ask)
     if len(addresses) == 1:
         return
     await survey.ask_nodes(addresses)

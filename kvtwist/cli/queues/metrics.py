@@ -81,7 +81,7 @@ class Exporter:
     ) -> None:
         self.ended: Deferred[int] = Deferred()
         self._client = client
-        self._context = client._context()
+        self._kv = client._kv
         self._printer = printer
         self._prefix = prefix
         self._count_max = count_max
@@ -99,16 +99,16 @@ class Exporter:
     def scrape(self) -> Deferred[Reply]:
         scrape = self._collecting.run(None, self._collect)
         if (previous := self._queues) is not None:
-            scrape.addTimeout(WAIT_SECONDS, self._context.reactor, lambda *_: self._reply(previous))
+            scrape.addTimeout(WAIT_SECONDS, self._kv.reactor, lambda *_: self._reply(previous))
         return scrape
 
     async def _collect(self) -> Reply:
-        began_seconds = self._context.seconds()
+        began_seconds = self._kv.seconds()
         try:
             self._queues = await self._client._queue_stats(self._prefix, False, self._count_max)
         except KvtwistError as error:
             why = f"the queues cannot be read: {error}"
-            if not self._context.connections.may_recover(0) and not self.ended.called:
+            if not self._kv.links.may_recover(0) and not self.ended.called:
                 self.ended.errback(error)
             elif not self._has_failed:  # Prometheus shows only the status
                 self._printer.error(why)
@@ -118,4 +118,4 @@ class Exporter:
         return self._reply(self._queues)
 
     def _reply(self, queues: Sequence[CappedStats]) -> Reply:
-        return metrics_reply(queue_metrics(queues, self._context.seconds() - self._began_seconds))
+        return metrics_reply(queue_metrics(queues, self._kv.seconds() - self._began_seconds))

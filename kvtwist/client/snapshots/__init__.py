@@ -1,1 +1,1 @@
-"""The keys of some ranges at one moment. Begin with `kvtwist.client.snapshots.copy`."""
+"""Where programs of earlier releases import these from."""

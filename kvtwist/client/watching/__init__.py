@@ -1,1 +1,1 @@
-"""Follows changes: watches, mirrors, and waits for a key or for a job."""
+"""Where programs of earlier releases import these from."""

@@ -1,4 +1,4 @@
-"""Answers `ReadChanges`: one round of a snapshot (`kvtwist.client.snapshots.copy`).
+"""Answers `ReadChanges`: one round of a snapshot (`kvtwist.kv.snapshots.copy`).
 
 Unlike a watch, a round misses nothing that took place before it was sent:
 

@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Put
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import KvtwistError, LockLost
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import unheard
-from kvtwist.recipes.context import Context
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.failures import error_text, event_of, traceback_text
 from kvtwist.recipes.queues.isolation import running_jobs
@@ -64,7 +64,7 @@ class Attempt:
             on_lost, self._on_lost = self._on_lost, unheard
             on_lost()
         if self.state in ENDED and before not in ENDED:
-            running_jobs(self.source.context).remove(self.source.context, self)
+            running_jobs(self.source.kv).remove(self.source.kv, self)
             if before is not State.CLAIMING:
                 self.claim.stop()
         return action
@@ -107,7 +107,7 @@ class Attempt:
         if action is Action.REMOVE:
             writing = self._write(Removal(), limit_seconds)
         else:
-            running_jobs(self.source.context).remove(self.source.context, self)
+            running_jobs(self.source.kv).remove(self.source.kv, self)
             writing = self._write(self._move(action, cause), limit_seconds)
         return shielded(writing.addCallbacks(lambda _: None, failed))
 
@@ -117,7 +117,7 @@ class Attempt:
         self.fire(Event.WRITTEN)
 
     def event_of(self, error: BaseException) -> Event:
-        return event_of(error, self.source.context.connections.is_foreign)
+        return event_of(error, self.source.kv.links.is_foreign)
 
     def ignored_error(self) -> Exception | None:
         """The error that a program has ignored, if it returns now."""
@@ -139,7 +139,7 @@ class Attempt:
             return
         self.note = self.note._replace(is_alone=is_alone)
         put = Put(self.writes.layout.key(self.place, NOTE), self.note.encoded())
-        writing = self.source.context.store.batch(put, when=[self.claim.fence])
+        writing = self.source.kv.batch(put, when=[self.claim.fence])
         writing.addErrback(_ignore, KvtwistError)
         # The job's own write may be a transaction in doubt, which must not hold up another job.
         if self.state not in (State.WRITING, State.CLOSING):
@@ -167,11 +167,11 @@ class Attempt:
         return self.writes.send(write, limit_seconds).addCallbacks(written, failed)
 
 
-def wait_at_most(context: Context, seconds: float, work: Deferred[None]) -> Deferred[None]:
+def wait_at_most(kv: KV, seconds: float, work: Deferred[None]) -> Deferred[None]:
     """Cancel *work* after *seconds*, which is no error."""
     if seconds == inf:
         return work
-    return work.addTimeout(seconds, context.reactor).addErrback(_ignore, TimedOut)
+    return work.addTimeout(seconds, kv.reactor).addErrback(_ignore, TimedOut)
 
 
 def _ignore(failure: Failure, kind: type[Exception]) -> None:

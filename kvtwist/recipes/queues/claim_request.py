@@ -39,25 +39,25 @@ class ClaimRequest:
         :raises ConditionsFailed: when another worker was faster.
         """
         attempt, source, place = self.attempt, self.attempt.source, self.attempt.place
-        context, layout = source.context, source.layout
-        began, data = context.seconds(), layout.data(id_of(place))
+        kv, layout = source.kv, source.layout
+        began, data = kv.seconds(), layout.data(id_of(place))
         try:
             results = await self._write_or_undo(Get(data))
             record = results[-1]
         except TooLarge:  # for a batch to read
-            record = await context.read(data)
+            record = await kv.get(data)
             results = await self._write_or_undo()
         fence = self._fence(results)
         if record is None:
-            await context.store.batch(*layout.leave(place), *layout.cleanup(place), when=[fence])
+            await kv.batch(*layout.leave(place), *layout.cleanup(place), when=[fence])
             return
-        if not is_in_time(context, began, self.ttl_seconds):
+        if not is_in_time(kv, began, self.ttl_seconds):
             source.known.finder.unanswered.append(attempt.note.worker)
             with suppress(KvtwistError):
                 await self._undo(results)
             raise Unavailable(f"claiming a job of {source.what} took as long as its ttl_seconds")
         what = source.name_job(place)
-        claim = Claim(attempt, context, what, self._put(), results[0], fence, began)
+        claim = Claim(attempt, kv, what, self._put(), results[0], fence, began)
         attempt.claimed(claim, record.value)
 
     async def _write_or_undo(self, *reads: Get) -> tuple[Any, ...]:
@@ -66,7 +66,7 @@ class ClaimRequest:
             return await shielded(writing, self._undo)
         except CancelledError:  # the program may exit next, and the claim would look like a crash
             undoing = shielded(writing).addCallback(lambda _: None)
-            await wait_at_most(self.attempt.source.context, STOP_SECONDS, undoing)
+            await wait_at_most(self.attempt.source.kv, STOP_SECONDS, undoing)
             raise
 
     async def _write(self, *reads: Get) -> tuple[Any, ...]:
@@ -77,7 +77,7 @@ class ClaimRequest:
             writes += [*layout.remove(finished.place), *layout.cleanup(finished.place)]
             when.append(finished.claim.fence)
         try:
-            results = await source.context.store.batch(*writes, *reads, when=when)
+            results = await source.kv.batch(*writes, *reads, when=when)
         except OutcomeUnknown:
             source.known.finder.unanswered.append(attempt.note.worker)
             if finished is not None:
@@ -89,8 +89,11 @@ class ClaimRequest:
 
     def _undo(self, results: tuple[Any, ...]) -> Deferred[Any]:
         source = self.attempt.source
-        writes = Delete(self._key(CLAIM)), *source.layout.enter(self.attempt.place, self.before)
-        return source.context.store.batch(*writes, when=[self._fence(results)])
+        writes: tuple[Put | Delete, ...] = (
+            Delete(self._key(CLAIM)),
+            *source.layout.enter(self.attempt.place, self.before),
+        )
+        return source.kv.batch(*writes, when=[self._fence(results)])
 
     def _put(self) -> Put:
         return Put(self._key(CLAIM), self.attempt.note.worker, self.ttl_seconds)

@@ -20,7 +20,10 @@ from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Condition, Fence, Put
 from kvtwist.errors import ConditionsFailed, KvtwistError, LockLost
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
+from kvtwist.recipes.outages import (
+    persist,
+)
 from kvtwist.recipes.queues.lifecycle import ENDED, Event, State
 from kvtwist.recipes.renewal import GIVEN_BACK, RENEWAL_PART, Renewal
 
@@ -49,7 +52,7 @@ class Claim(Renewal):
     def __init__(
         self,
         holder: Holder,
-        context: Context,
+        kv: KV,
         what: str,
         claim: Put,
         version: int,
@@ -57,7 +60,7 @@ class Claim(Renewal):
         began: float,
     ) -> None:
         assert isinstance(claim.key, bytes) and isinstance(claim.ttl_seconds, int | float)
-        super().__init__(context, what, claim.key, version, claim.ttl_seconds, began)
+        super().__init__(kv, what, claim.key, version, claim.ttl_seconds, began)
         self.fence = fence
         self.worker = claim.value
         self._holder = holder
@@ -66,11 +69,11 @@ class Claim(Renewal):
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
         assert isinstance(self.fence.key, bytes)
-        key = self.context.prefix + self.fence.key
+        key = self.kv.prefix + self.fence.key
 
         def failed(failure: Failure) -> Failure:
             error = failure.value
-            if isinstance(error, ConditionsFailed) and error.failures[0].key == key:
+            if isinstance(error, ConditionsFailed) and error._first_key == key:
                 return Failure(self.overtaken(error))
             return failure
 
@@ -102,7 +105,7 @@ class Claim(Renewal):
             super()._lose(reason)
             self._holder.fire(Event.CLAIM_GONE)
             return
-        late_seconds = self.context.seconds() - self._end_seconds
+        late_seconds = self.kv.seconds() - self._end_seconds
         is_stalled = late_seconds > LATE_PART * self._ttl_seconds
         self._keeping = started = Deferred[None]()
         started.addCallback(lambda _: Deferred.fromCoroutine(self._keep(reason, is_stalled)))
@@ -110,11 +113,11 @@ class Claim(Renewal):
         started.callback(None)
 
     async def _keep(self, reason: str, is_stalled: bool) -> None:
-        context, seconds = self.context, RENEWAL_PART * self._ttl_seconds
+        kv, seconds = self.kv, RENEWAL_PART * self._ttl_seconds
         if is_stalled and not self._told:
-            began, store = context.seconds(), context.store.with_timeout(seconds)
+            began, timed = kv.seconds(), kv.with_timeout(seconds)
             with suppress(KvtwistError):
-                (version,) = await store.batch(self._claim, when=[self.fence])
+                (version,) = await timed.batch(self._claim, when=[self.fence])
                 if not (self.why_over or self._told):
                     self.version, self._keeping = version, None
                     self._stop_timer()
@@ -123,11 +126,11 @@ class Claim(Renewal):
                     return
         super()._lose(reason)
         try:
-            while self._holder.state not in ENDED and not context.connections.is_stopped:
-                await context.persist(self._write, inf)
-                await context.connections.pause(seconds)
+            while self._holder.state not in ENDED and not kv.links.is_stopped:
+                await persist(kv, self._write, inf)
+                await kv.links.pause(seconds)
         except ConditionsFailed:
             self._holder.fire(Event.CLAIM_GONE)
 
     def _write(self) -> Deferred[Any]:
-        return self.context.store.batch(self._claim, when=[self.fence])
+        return self.kv.batch(self._claim, when=[self.fence])

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import Unavailable
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
 
 AGE_SECONDS: Final = 60.0
@@ -59,55 +59,55 @@ class ClusterClock:
         self._stamp_us = 0
         self._reading: SingleFlight[None] = SingleFlight()
 
-    async def read(self, context: Context, key: bytes, age_seconds: float = AGE_SECONDS) -> None:
+    async def read(self, kv: KV, key: bytes, age_seconds: float = AGE_SECONDS) -> None:
         """Ask the nodes of *key*, unless the last reading is young enough. Callers return in order.
 
         :raises Unavailable: after the client's timeout.
         """
 
         def late(*_: object) -> None:
-            text = f"no node has told its time within {context.timeout_seconds:g} s"
-            raise context.connections.mark(Unavailable(text))
+            text = f"no node has told its time within {kv.timeout_seconds:g} s"
+            raise kv.links.mark(Unavailable(text))
 
-        if context.seconds() - self._read_seconds <= age_seconds:
+        if kv.seconds() - self._read_seconds <= age_seconds:
             return
         has_begun = bool(self._reading)
-        waiting = self._reading.run(None, lambda: self._read(context, key))
+        waiting = self._reading.run(None, lambda: self._read(kv, key))
         if has_begun:
-            waiting.addTimeout(context.timeout_seconds, context.reactor, late)
+            waiting.addTimeout(kv.timeout_seconds, kv.reactor, late)
         await waiting
 
-    def bounds(self, context: Context) -> tuple[float, float] | None:
+    def bounds(self, kv: KV) -> tuple[float, float] | None:
         """The earliest and the latest time that it can be; ``None`` with nodes of 0.3.0."""
         if self._bounds is None:
             return None
-        (low, high), age_seconds = self._bounds, context.seconds() - self._read_seconds
+        (low, high), age_seconds = self._bounds, kv.seconds() - self._read_seconds
         return low + (1 - DRIFT) * age_seconds, high + (1 + DRIFT) * age_seconds
 
-    def seconds(self, context: Context) -> float:
+    def seconds(self, kv: KV) -> float:
         """The probable time. A step of the client's wall clock since the reading has no effect."""
         if self._bounds is None:
-            return context.wall_seconds()
-        return context.seconds() + self._offset_seconds
+            return kv.wall_seconds()
+        return kv.seconds() + self._offset_seconds
 
-    def stamp_us(self, context: Context) -> int:
+    def stamp_us(self, kv: KV) -> int:
         """`seconds`, but always rising, so one client's jobs keep their order. It is not timed."""
-        self._stamp_us = max(self._stamp_us + 1, int(self.seconds(context) * 1e6))
+        self._stamp_us = max(self._stamp_us + 1, int(self.seconds(kv) * 1e6))
         self._stamp_us += self._stamp_us & TIMED == TIMED
         return self._stamp_us
 
-    def due_us(self, context: Context, delay_seconds: float) -> int:
+    def due_us(self, kv: KV, delay_seconds: float) -> int:
         """The time for a new place. If the nodes disagree by more than the delay, it is not timed:
         an outage postpones a TTL by less than their error would."""
-        bounds, error_seconds_max = self.bounds(context), max(STEP_SECONDS, delay_seconds)
+        bounds, error_seconds_max = self.bounds(kv), max(STEP_SECONDS, delay_seconds)
         if delay_seconds and bounds is not None and bounds[1] - bounds[0] <= error_seconds_max:
             return int((bounds[1] + delay_seconds) * 1e6) + 1 | TIMED
-        due_us = self.stamp_us(context) + int(delay_seconds * 1e6)
+        due_us = self.stamp_us(kv) + int(delay_seconds * 1e6)
         return due_us + (due_us & TIMED == TIMED)
 
-    async def _read(self, context: Context, key: bytes) -> None:
-        self._bounds = await context.read_clock(key)
-        self._read_seconds, own = context.seconds(), context.wall_seconds()
+    async def _read(self, kv: KV, key: bytes) -> None:
+        self._bounds = await kv.read_clock(key)
+        self._read_seconds, own = kv.seconds(), kv.wall_seconds()
         low, high = self._bounds or (own, own)
         self._offset_seconds = _probable(own, low, high) - self._read_seconds
         if self._stamp_us > (high + AGE_SECONDS) * 1e6:  # a clock was wrong

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 from secrets import randbits
 from typing import Any, Final, Literal
+
+from twisted.internet.defer import Deferred
 
 from kvtwist.api.operations import (
     TTL_SECONDS_MAX,
@@ -29,8 +32,8 @@ from kvtwist.api.operations import (
     checked_list,
 )
 from kvtwist.errors import ConditionsFailed, JobExists, KvtwistError, TooLarge
-from kvtwist.recipes.context import Context
-from kvtwist.recipes.held import HeldLock
+from kvtwist.kv.kv import KV
+from kvtwist.recipes.held import HeldLock, check_held, fenced
 from kvtwist.recipes.queues.layout import (
     JOB,
     TIMED,
@@ -41,7 +44,7 @@ from kvtwist.recipes.queues.layout import (
     shown,
 )
 from kvtwist.recipes.queues.notes import Note
-from kvtwist.recipes.queues.source import KnownQueues, Source
+from kvtwist.recipes.queues.source import Source, known_queue
 
 Kind = Literal["batch", "transaction"]
 HINTS_AT_ONCE: Final = 50
@@ -72,7 +75,7 @@ class _NewJob:
         return _whole(self.source.layout.hints(self.place, self.delay_seconds))
 
 
-async def _send_hints(root: Context, jobs: Sequence[_NewJob], end_seconds: float) -> None:
+async def _send_hints(root: KV, jobs: Sequence[_NewJob], end_seconds: float) -> None:
     """Write the hints of the jobs that are still at their first place."""
     by_queue: dict[Layout, list[tuple[bytes, Put]]] = {}
     for job in jobs:
@@ -82,9 +85,9 @@ async def _send_hints(root: Context, jobs: Sequence[_NewJob], end_seconds: float
         for first in range(0, len(hints), HINTS_AT_ONCE):
             left = dict(hints[first : first + HINTS_AT_ONCE])
             while left:
-                store = root.store.with_timeout(end_seconds - root.seconds())
+                timed = root.with_timeout(end_seconds - root.seconds())
                 try:
-                    await store.batch(*left.values(), when=[Condition(k, None) for k in left])
+                    await timed.batch(*left.values(), when=[Condition(k, None) for k in left])
                     break
                 except ConditionsFailed as error:
                     for each in error.failures:
@@ -97,7 +100,7 @@ def _whole(puts: list[Put]) -> list[Put]:
 
 def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
     """Return the place and the delay of a job that is due at this Unix time."""
-    bounds = source.known.clock.bounds(source.context)
+    bounds = source.known.clock.bounds(source.kv)
     seconds = max(0.0, due_at - (source.seconds() if bounds is None else bounds[0]))
     if seconds > TTL_SECONDS_MAX:
         raise ValueError(f"due_at is at most {TTL_SECONDS_MAX:,} seconds from now")
@@ -110,15 +113,14 @@ def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, f
 class Commit:
     """One batch or transaction. Its arguments are checked when it is made, by `checked_commit`.
 
-    :ivar root: *context* without a prefix.
+    :ivar root: *kv* without a prefix.
     :ivar own: come after *operations* but before their jobs, and have no results.
     :ivar needed: if this job exists, nothing is done, and `send` raises `JobExists`.
     :ivar cleanup: come after *own*, and are sent as hints are.
     """
 
-    context: Context
-    root: Context
-    queues: KnownQueues
+    kv: KV
+    root: KV
     operations: Sequence[Operation]
     when: Sequence[Condition]
     held: HeldLock | None = None
@@ -127,13 +129,13 @@ class Commit:
     cleanup: Sequence[Delete] = ()
 
     async def send(self, kind: Kind) -> tuple[Any, ...]:
-        """Returns the results of `operations`, within the timeout of `context`."""
-        context = self.context
-        end_seconds = context.seconds() + context.timeout_seconds
+        """Returns the results of `operations`, within the timeout of `kv`."""
+        kv = self.kv
+        end_seconds = kv.seconds() + kv.timeout_seconds
         wanted = [each for each in self.operations if isinstance(each, Enqueue)]
         jobs = [await self._new_job(each, end_seconds) for each in wanted]
         keys = {each.data for each in jobs}
-        if len({each.removeprefix(context.prefix) for each in keys}) < len(keys):
+        if len({each.removeprefix(kv.prefix) for each in keys}) < len(keys):
             raise ValueError(
                 "two queues with one name, but two prefixes, cannot get the same id here"
             )
@@ -150,8 +152,8 @@ class Commit:
 
     async def _new_job(self, wanted: Enqueue, end_seconds: float) -> _NewJob:
         root, layout = self.root, Layout(*wanted._layout)
-        root = replace(root, timeout_seconds=max(0.0, end_seconds - root.seconds()))
-        source = Source(root, root, self.queues, self.queues.get(layout.places), layout)
+        timed = root.with_timeout(end_seconds - root.seconds())
+        source = Source(timed, root, known_queue(root, layout), layout)
         seconds, due_at = wanted.delay_seconds, wanted._due_seconds
         await source.read_clock(seconds > 0 or due_at is not None)
         stamp_us = source.known.clock.stamp_us(root)
@@ -167,10 +169,10 @@ class Commit:
     async def _send(
         self, kind: Kind, jobs: Sequence[_NewJob], end_seconds: float
     ) -> tuple[Any, ...]:
-        context = self.context
+        kv = self.kv
         plain = [each for each in self.operations if not isinstance(each, Enqueue)]
         # A job that is done frees its id for its own successor.
-        freed = {context.prefix + checked_bytes("key", each.key) for each in self.own}
+        freed = {kv.prefix + checked_bytes("key", each.key) for each in self.own}
         when, added, ids, seen = [*self.when], [], [], set()
         for job in jobs:
             is_new = not job.exists and job.data not in seen
@@ -179,21 +181,21 @@ class Commit:
             added += [job] if is_new else []
             ids.append(shown(job.stored_id) if is_new else None)
             seen.add(job.data)
-        store = context.store
+        timed = kv
         if jobs:
-            store = store.with_timeout(end_seconds - context.seconds())
-        send = store.batch if kind == "batch" else store.transaction
+            timed = timed.with_timeout(end_seconds - kv.seconds())
+        send = partial(fenced, self.held, timed.batch if kind == "batch" else timed.transaction)
         writes = [*plain, *self.own, *(put for job in added for put in job.puts())]
         hints = [*self.cleanup, *(put for job in added for put in job.hints())]
         try:
-            results = iter(await send(*writes, *hints, when=when, held=self.held))
+            results = iter(await send(*writes, *hints, when=when))
         except TooLarge:
             if not hints:
                 raise
-            results = iter(await send(*writes, when=when, held=self.held))
+            results = iter(await send(*writes, when=when))
             if self.cleanup:
                 with suppress(KvtwistError):
-                    await store.with_timeout(end_seconds - context.seconds()).batch(*self.cleanup)
+                    await timed.with_timeout(end_seconds - kv.seconds()).batch(*self.cleanup)
             with suppress(KvtwistError):
                 await _send_hints(self.root, added, end_seconds)
         new_ids = iter(ids)
@@ -209,7 +211,7 @@ class Commit:
         versions = {each.key: each.version for each in error.failures}
         found = set[bytes]()
         for job in jobs:
-            key = job.data.removeprefix(self.context.prefix)
+            key = job.data.removeprefix(self.kv.prefix)
             if job.wanted._stored_id and bool(versions.get(key, job.exists)) != job.exists:
                 job.exists = not job.exists
                 found.add(key)
@@ -223,10 +225,24 @@ class Commit:
             raise ConditionsFailed(str(error), failures=others) from None
 
 
+def commit_jobs(
+    kv: KV,
+    kind: Kind,
+    operations: Sequence[Operation],
+    when: Iterable[Condition],
+    held: HeldLock | None,
+) -> Deferred[tuple[Any, ...]]:
+    """Send a batch or a transaction that has an `Enqueue`."""
+    conditions = checked_commit(kind, operations, when, kind)
+    check_held(held)
+    commit = Commit(kv, kv.without_prefix(), operations, conditions, held)
+    return Deferred.fromCoroutine(commit.send(kind))
+
+
 def checked_commit(
     kind: Kind, operations: Sequence[Operation], when: Iterable[Condition], call: str
 ) -> list[Condition]:
-    """Returns the conditions.
+    """Check the arguments of a `Commit`, and return its conditions.
 
     :raises TypeError, ValueError: when an argument is invalid.
     """

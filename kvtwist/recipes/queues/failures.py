@@ -11,7 +11,9 @@ from typing import Final
 from twisted.internet.defer import CancelledError, FirstError
 
 from kvtwist.errors import DiskFull, LockLost, ManyFailed
-from kvtwist.recipes.context import OUTAGES
+from kvtwist.recipes.outages import (
+    OUTAGES,
+)
 from kvtwist.recipes.queues.lifecycle import Event
 
 STORE_TROUBLE: Final = (*OUTAGES, DiskFull)

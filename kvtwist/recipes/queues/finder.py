@@ -31,7 +31,7 @@ from kvtwist.api.records import Change
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.clock import ClusterClock
 from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds, is_timed
 from kvtwist.recipes.queues.survey import NEVER, PAGE_KEYS, RECHECK_SECONDS, Reminder, Survey
@@ -62,7 +62,7 @@ UNANSWERED_MAX: Final = 1024
 class Where(NamedTuple):
     """A queue, as one of its workers has it."""
 
-    context: Context
+    kv: KV
     layout: Layout
     clock: ClusterClock
 
@@ -101,10 +101,10 @@ class Finder:
             del self._backlog_searches[finding]
             return result
 
-        context = where.context
-        if entry := self._next(context):
+        kv = where.kv
+        if entry := self._next(kv):
             return succeed(entry)
-        if self._is_short or self._waiting is not None or context.seconds() < self._rest_seconds:
+        if self._is_short or self._waiting is not None or kv.seconds() < self._rest_seconds:
             return succeed(None)
         finding: Deferred[Entry | None] = Deferred[Any]().addCallback(
             lambda _: Deferred.fromCoroutine(self.find(where, inf, True))
@@ -127,27 +127,27 @@ class Finder:
 
     async def find(self, where: Where, end_seconds: float, is_patient: bool) -> Entry | None:
         """A job; ``None`` if none is free at *end_seconds*. `tried` must follow."""
-        context = where.context
-        if entry := self._next(context):
+        kv = where.kv
+        if entry := self._next(kv):
             return entry
-        if context.seconds() < end_seconds and await self._has_turn(context, end_seconds):
+        if kv.seconds() < end_seconds and await self._has_turn(kv, end_seconds):
             release = self._turns.release
             try:
                 entry = await self._wait(where, end_seconds)
             except CancelledError:  # the others may be next, and need not each send a request
-                release = partial(context.reactor.callLater, 0, release)
+                release = partial(kv.reactor.callLater, 0, release)
                 raise
             finally:
                 release()
-        if entry := entry or self._next(context):
+        if entry := entry or self._next(kv):
             return entry
         if not (is_patient and self._is_idle):
             return await self._search(where) or await self._search(where, from_head=True)
         if self._heard_seconds < end_seconds:  # an outage must not look like an empty queue
-            await context.read(where.layout.places)
+            await kv.get(where.layout.places)
         return None
 
-    def tried(self, context: Context, place: bytes, is_claimed: bool | None) -> None:
+    def tried(self, kv: KV, place: bytes, is_claimed: bool | None) -> None:
         """:param is_claimed: ``None`` if the job may still be free."""
         self._claiming.pop(place, None)
         if is_claimed:
@@ -157,15 +157,15 @@ class Finder:
         self._run.clear()
         if is_claimed is not None:
             self._lanes = min(LANES_MAX, 2 * self._lanes + 1)
-            self._step_back(context)
+            self._step_back(kv)
         self._announce(place)  # it may have come back while scans left it out
 
-    def _step_back(self, context: Context) -> None:
+    def _step_back(self, kv: KV) -> None:
         """Once for each run, however many of its claims are lost."""
         if not self._has_lost:
-            now, pauses = context.seconds(), CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
+            now, pauses = kv.seconds(), CROWD_PAUSES if self._is_short else BACKLOG_PAUSES
             misses = self._misses if now - self._rest_seconds < FRESH_SECONDS else 0
-            self._rest_seconds = now + context.random() * backoff(misses, *pauses)
+            self._rest_seconds = now + kv.random() * backoff(misses, *pauses)
             self._misses, self._has_lost = min(MISSES_MAX, misses + 1), True
 
     def _announce(self, place: bytes) -> None:
@@ -179,33 +179,33 @@ class Finder:
         if waiting is not None:
             waiting.cancel()
 
-    def _next(self, context: Context) -> Entry | None:
-        if context.seconds() >= min(self._run_seconds, self._head_seconds):
+    def _next(self, kv: KV) -> Entry | None:
+        if kv.seconds() >= min(self._run_seconds, self._head_seconds):
             self._run.clear()
         if not self._run:
             return None
         self._claiming[self._run[0].place] = None
         return self._run.popleft()
 
-    async def _has_turn(self, context: Context, end_seconds: float) -> bool:
+    async def _has_turn(self, kv: KV, end_seconds: float) -> bool:
         """Only one of the waiting workers sends requests."""
         try:
-            await _until(context, end_seconds, self._turns.acquire())
+            await _until(kv, end_seconds, self._turns.acquire())
         except TimedOut:
             return False
         return True
 
     async def _wait(self, where: Where, end_seconds: float) -> Entry | None:
-        context = where.context
-        seconds = min(self._rest_seconds, end_seconds) - context.seconds()
+        kv = where.kv
+        seconds = min(self._rest_seconds, end_seconds) - kv.seconds()
         if seconds > 0 and not self._run:
-            await context.connections.pause(seconds)
-        while not (entry := self._next(context) or await self._search(where)):
-            if context.seconds() >= end_seconds and self._is_idle:
+            await kv.links.pause(seconds)
+        while not (entry := self._next(kv) or await self._search(where)):
+            if kv.seconds() >= end_seconds and self._is_idle:
                 break
             if self._start is None:
                 await self._follow(where, end_seconds)
-            if context.seconds() >= end_seconds:
+            if kv.seconds() >= end_seconds:
                 break
         return entry
 
@@ -215,22 +215,22 @@ class Finder:
 
     async def _sweep_page(self, where: Where) -> Entry | None:
         """The sweep stays at a page for as long as that has free jobs."""
-        context, sweep = where.context, self._sweep
-        if context.seconds() < sweep.seconds or self._start is not None:
+        kv, sweep = where.kv, self._sweep
+        if kv.seconds() < sweep.seconds or self._start is not None:
             return None
-        next_seconds = context.seconds() + RECHECK_SECONDS
+        next_seconds = kv.seconds() + RECHECK_SECONDS
         self._sweep = Reminder(next_seconds, sweep.place)
         survey = self._survey(where)
         if free := await survey.free_jobs(sweep.place, PAGE_KEYS // 2):
             self._sweep = Reminder(sweep.seconds, free[0].place)
-            return self._begin_run(context, free, free[0].place)
+            return self._begin_run(kv, free, free[0].place)
         # The next pass begins at the first delayed job.
         place = survey.unread or self._reminder.place
         self._sweep = NEVER if place == NEVER.place else Reminder(next_seconds, place)
         return None
 
     async def _scan(self, where: Where, from_head: bool) -> Entry | None:
-        context, began = where.context, where.context.seconds()
+        kv, began = where.kv, where.kv.seconds()
         if began >= self._reminder.seconds:
             place, self._reminder = self._reminder.place, NEVER
             self._announce(place)
@@ -238,7 +238,7 @@ class Finder:
         start, self._start = b"" if from_head else self._start, None
         if start is None:
             return None
-        skipped = LANE_JOBS * int(context.random() * self._lanes)
+        skipped = LANE_JOBS * int(kv.random() * self._lanes)
         survey = self._survey(where)
         wanted = skipped + RUN_JOBS + int(self._lanes) + len(self._claiming)
         try:
@@ -251,29 +251,29 @@ class Finder:
             return None
         self._is_short = len(free) < LANE_JOBS
         if skipped >= len(free):
-            skipped = int(context.random() * len(free))
+            skipped = int(kv.random() * len(free))
         first = free[0].place
         if from_head and free[0].attempts:  # it has come back, and would wait for a low lane
             free, skipped = [free[0], *free[max(1, skipped) :]], 0
-        return self._begin_run(context, free[skipped:], first)
+        return self._begin_run(kv, free[skipped:], first)
 
     def _survey(self, where: Where) -> Survey:
         """A claim that is in flight now may be answered before the scan, and yet not be in it."""
         claiming = ChainMap(self._claiming, self._claiming.copy())
         return Survey(*where, claiming, self.unanswered, self._passed)
 
-    def _begin_run(self, context: Context, run: list[Entry], first: bytes) -> Entry:
+    def _begin_run(self, kv: KV, run: list[Entry], first: bytes) -> Entry:
         """:param first: the place at which the next scan goes on."""
         self._run, self._has_lost = deque(run), False
         self._lanes = max(1.0, 0.75 * self._lanes)
-        self._run_seconds = context.seconds() + FRESH_SECONDS
+        self._run_seconds = kv.seconds() + FRESH_SECONDS
         self._claiming[self._run[0].place] = None
         entry = self._run.popleft()
         self._announce(first)
         return entry
 
     def _note(self, survey: Survey, head_began: float | None) -> None:
-        now = survey.context.seconds()
+        now = survey.kv.seconds()
         if head_began is not None:
             seconds = min(HEAD_SECONDS_MAX, max(HEAD_SECONDS, HEAD_FACTOR * (now - head_began)))
             self._cursor, self._head_seconds = survey.cursor, now + seconds
@@ -286,17 +286,17 @@ class Finder:
 
     async def _follow(self, where: Where, end_seconds: float) -> None:
         """Wait until a job may be free, or for a while."""
-        context, layout, _ = where
+        kv, layout, _ = where
         if self._backlog_searches:  # one of them may be the caller
-            context.reactor.callLater(0, self._cancel_backlog_searches)
+            kv.reactor.callLater(0, self._cancel_backlog_searches)
         until_seconds = min(
             end_seconds, self._reminder.seconds, self._sweep.seconds, self._audit_seconds
         )
         waiting: Deferred[Any]
         if self._claiming:
-            waiting = _until(context, until_seconds, Deferred())
+            waiting = _until(kv, until_seconds, Deferred())
         else:
-            waiting = Deferred.fromCoroutine(self._take_turn(context, layout, until_seconds))
+            waiting = Deferred.fromCoroutine(self._take_turn(kv, layout, until_seconds))
         self._waiting = waiting
         try:
             with suppress(TimedOut):
@@ -312,11 +312,11 @@ class Finder:
         for each in searches:
             each.cancel()
 
-    async def _take_turn(self, context: Context, layout: Layout, until_seconds: float) -> None:
-        seconds = min(TURN_SECONDS, max(0.0, until_seconds - context.seconds()))
+    async def _take_turn(self, kv: KV, layout: Layout, until_seconds: float) -> None:
+        seconds = min(TURN_SECONDS, max(0.0, until_seconds - kv.seconds()))
         self._is_idle = True
         try:
-            turn = await context.take_turn(layout.places, self._cursor, seconds)
+            turn = await kv.take_turn(layout.places, self._cursor, seconds)
         except CancelledError:
             raise
         except Exception as error:  # delays have stood still, and the history may be gone
@@ -324,10 +324,10 @@ class Finder:
             if isinstance(error, Compacted):
                 return
             raise
-        now = self._heard_seconds = context.seconds()
+        now = self._heard_seconds = kv.seconds()
         self._cursor, self._head_seconds = turn.cursor, max(self._head_seconds, now + HEAD_SECONDS)
         if turn.has_skipped:
-            audit_seconds = now + AUDIT_SECONDS * (1 + context.random())
+            audit_seconds = now + AUDIT_SECONDS * (1 + kv.random())
             self._audit_seconds = min(self._audit_seconds, audit_seconds)
         if places := _perhaps_free(layout, turn.changes):
             self._waiting = None
@@ -352,7 +352,7 @@ def _before(place: bytes) -> bytes:
     return place and b"%016x" % max(0, int((due_seconds(place) - LOOK_BACK_SECONDS) * 1e6))
 
 
-def _until(context: Context, end_seconds: float, work: Deferred[Any]) -> Deferred[Any]:
+def _until(kv: KV, end_seconds: float, work: Deferred[Any]) -> Deferred[Any]:
     if end_seconds == inf or work.called:
         return work
-    return work.addTimeout(max(0.0, end_seconds - context.seconds()), context.reactor)
+    return work.addTimeout(max(0.0, end_seconds - kv.seconds()), kv.reactor)

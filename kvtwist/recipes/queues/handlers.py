@@ -46,7 +46,7 @@ def supervise(
     The first also fires if the handler must be interrupted: by its time limit, by another worker,
     or because this Deferred is cancelled. A thread then returns later, or never.
     """
-    context = attempt.source.context
+    kv = attempt.source.kv
     timer: Any = None
 
     def end(how: Ending) -> None:
@@ -65,7 +65,7 @@ def supervise(
 
     def late() -> None:
         nonlocal timer
-        timer = context.reactor.callLater(LIMIT_REPEAT_SECONDS, late)
+        timer = kv.reactor.callLater(LIMIT_REPEAT_SECONDS, late)
         attempt.fire(Event.TIME_LIMIT)
 
     def has_returned(result: object) -> None:
@@ -75,7 +75,7 @@ def supervise(
     ending: Deferred[Ending] = Deferred(lambda _: end(Ending(Event.STOP, WORKER_STOPS)))
     returned: Deferred[None] = Deferred()
     if limit_seconds < inf:
-        timer = context.reactor.callLater(limit_seconds, late)
+        timer = kv.reactor.callLater(limit_seconds, late)
     attempt.end_handler = end_handler
     running.result.addBoth(has_returned)
     return ending, returned
@@ -83,7 +83,7 @@ def supervise(
 
 def _ending_of(attempt: Attempt, result: object) -> Ending:
     if isinstance(result, Operation):
-        attempt.source.context.connections.log.report(
+        attempt.source.kv.links.log.report(
             f"the handler of {attempt.source.what}",
             f"has returned {type(result).__name__}(...), which is ignored: pass it to job.done",
         )

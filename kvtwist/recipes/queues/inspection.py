@@ -11,7 +11,7 @@ from kvtwist.concurrency.gather import all_of
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.clock import is_delayed
 from kvtwist.recipes.queues.layout import (
     JOB,
@@ -82,17 +82,17 @@ class Found(NamedTuple):
     entry: Entry
 
 
-async def entries(context: Context, layout: Layout, place: bytes = b"") -> AsyncGenerator[Entry]:
+async def entries(kv: KV, layout: Layout, place: bytes = b"") -> AsyncGenerator[Entry]:
     """All jobs, or the one at *place*. A transaction in doubt counts as not yet done."""
     prefix, carried = layout.places + place, list[Item]()
     start: bytes | None = prefix
     while start is not None:
-        page = await context.peek(prefix, start, PAGE_KEYS)
+        page = await kv.peek(prefix, start, PAGE_KEYS)
         if locked := [key for key in page.locked if layout.parse(key)[1] == JOB]:
-            store = context.store.with_timeout(LOCK_SECONDS)
+            timed = kv.with_timeout(LOCK_SECONDS)
             with suppress(Unavailable):
-                await all_of(store.get(key, consistency="linearizable") for key in locked)
-            page = await context.peek(prefix, start, PAGE_KEYS)
+                await all_of(timed.get(key) for key in locked)
+            page = await kv.peek(prefix, start, PAGE_KEYS)
         found, carried = layout.whole_entries(carried + page.items, page.next_start is None)
         start = page.next_start
         for each in found:
@@ -100,8 +100,8 @@ async def entries(context: Context, layout: Layout, place: bytes = b"") -> Async
                 yield each
 
 
-async def count_jobs(context: Context, layout: Layout) -> int:
-    return sum([1 async for _ in entries(context, layout)])
+async def count_jobs(kv: KV, layout: Layout) -> int:
+    return sum([1 async for _ in entries(kv, layout)])
 
 
 async def listed(source: Source, state: JobState | None, limit: float) -> list[JobInfo]:
@@ -128,28 +128,26 @@ async def described(source: Source, stored_id: bytes) -> JobInfo | None:
 async def located(source: Source, stored_id: bytes) -> Found | None:
     """Find a job by its id. Only for one that an earlier release has put or moved does it read the
     queue up to that job."""
-    context, layout = source.context, source.layout
+    kv, layout = source.kv, source.layout
     await source.read_clock(True)
     searches, missed = 0, b""
     while searches < PASSES and await version_of_value(source, stored_id):
-        hint = await context.read(layout.hint(stored_id))
+        hint = await kv.get(layout.hint(stored_id))
         place = hint.value[:1000] if hint and hint.value else first_place(stored_id)
         if place != missed:  # after a miss, it looks whether the job has just moved or left
-            found = await _search(context, _parts(Layout(layout.prefix)), place, stored_id)
+            found = await _search(kv, _parts(Layout(layout.prefix)), place, stored_id)
             missed = place
         else:
-            found = await _search(context, _parts(layout)[::-1], b"", stored_id)
+            found = await _search(kv, _parts(layout)[::-1], b"", stored_id)
             searches += 1
         if found is not None:
             return found if found.layout in _parts(layout) else None
     return None
 
 
-async def _search(
-    context: Context, parts: list[Layout], place: bytes, stored_id: bytes
-) -> Found | None:
+async def _search(kv: KV, parts: list[Layout], place: bytes, stored_id: bytes) -> Found | None:
     for part in parts:
-        async with aclosing(entries(context, part, place)) as jobs:
+        async with aclosing(entries(kv, part, place)) as jobs:
             async for entry in jobs:
                 if id_of(entry.place) == stored_id:
                     return Found(part, entry)
@@ -158,28 +156,26 @@ async def _search(
 
 async def version_of_value(source: Source, stored_id: bytes) -> int:
     key = source.layout.data(stored_id)
-    scan = source.context.store.scan(key, end=key + b"\0", keys_only=True)
+    scan = source.kv.scan(key, end=key + b"\0", keys_only=True)
     return sum([each.version async for each in scan])
 
 
-async def prefixes(
-    context: Context, root: Context, prefix: bytes, is_thorough: bool
-) -> list[bytes]:
+async def prefixes(kv: KV, prefix: bytes, is_thorough: bool) -> list[bytes]:
     """Of the queues in the index; if *is_thorough*, also of those among all keys."""
     found = set[bytes]()
-    for whole in _readable(context, context.prefix + prefix):
+    for whole in _readable(kv, kv.prefix + prefix):
         for hidden in (INDEX_PREFIX, b"") if is_thorough else (INDEX_PREFIX,):
-            async for item in root.store.scan(hidden + whole, keys_only=True):
+            async for item in kv.without_prefix().scan(hidden + whole, keys_only=True):
                 if hidden or not item.key.startswith(INDEX_PREFIX):
-                    found.add(prefix_of(item.key.removeprefix(hidden + context.prefix)))
+                    found.add(prefix_of(item.key.removeprefix(hidden + kv.prefix)))
     # Any client can write keys that only look like those of a queue.
     tagged = (each for each in found if each and tag(each) != each)
     return sorted(tagged, key=lambda each: (Layout(each).name, Layout(each).client_prefix))
 
 
-def _readable(context: Context, whole: bytes) -> list[bytes]:
+def _readable(kv: KV, whole: bytes) -> list[bytes]:
     """The parts of *whole* that the certificate allows. Without any, a node shall refuse it."""
-    allowed = context.connections.readable_prefixes()
+    allowed = kv.links.readable_prefixes()
     parts = [each for each in allowed if each.startswith(whole)]
     return parts if parts and not whole.startswith(allowed) else [whole]
 
@@ -187,7 +183,7 @@ def _readable(context: Context, whole: bytes) -> list[bytes]:
 def state_of(source: Source, found: Found) -> JobState:
     if found.layout == found.layout.dead:
         return "dead"
-    bounds = source.known.clock.bounds(source.context)
+    bounds = source.known.clock.bounds(source.kv)
     if found.entry.is_claimed:
         return "running"
     return "delayed" if is_delayed(found.entry, bounds and bounds[0]) else "waiting"
@@ -207,14 +203,14 @@ async def _all(source: Source, state: JobState | None) -> AsyncGenerator[Found]:
     await source.read_clock(True)
     for part in _parts(source.layout):
         if state is None or (state == "dead") == (part == part.dead):
-            async with aclosing(entries(source.context, part)) as jobs:
+            async with aclosing(entries(source.kv, part)) as jobs:
                 async for entry in jobs:
                     yield Found(part, entry)
 
 
 async def _described(source: Source, jobs: list[Found]) -> list[JobInfo]:
     keys = [source.layout.data(id_of(each.entry.place)) for each in jobs]
-    records = await source.context.store.get_many(keys, consistency="linearizable")
+    records = await source.kv.get_many(keys)
     values = ((each, records[key]) for each, key in zip(jobs, keys, strict=True))
     return [_info(source, each, record.value) for each, record in values if record]
 

@@ -22,7 +22,7 @@ from twisted.internet.defer import TimeoutError as TimedOut
 
 from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.notes import Note
 from kvtwist.recipes.queues.policy import SUSPECT_LOST
 
@@ -63,13 +63,13 @@ class RunningJobs:
         finally:
             self._seekers -= 1
 
-    def is_isolating(self, context: Context) -> bool:
+    def is_isolating(self, kv: KV) -> bool:
         """Whether a suspect keeps other jobs from being claimed."""
-        return self._suspect is not None and context.seconds() < self._isolated_until_seconds
+        return self._suspect is not None and kv.seconds() < self._isolated_until_seconds
 
-    async def wait_while_isolating(self, context: Context) -> None:
-        while self.is_isolating(context):
-            await self._change(context, self._isolated_until_seconds)
+    async def wait_while_isolating(self, kv: KV) -> None:
+        while self.is_isolating(kv):
+            await self._change(kv, self._isolated_until_seconds)
 
     def would_be_alone(self, note: Note, replaced: RunningJob | None) -> bool:
         """Whether a job with this note begins alone, if its claim finishes the job *replaced*."""
@@ -82,33 +82,33 @@ class RunningJobs:
         if job.note.lost >= SUSPECT_LOST:
             self._suspect, self._isolated_until_seconds = job, inf
 
-    async def prepare(self, context: Context, job: RunningJob) -> None:
+    async def prepare(self, kv: KV, job: RunningJob) -> None:
         """Return when a job that is claimed may run, and all notes obey rule 1."""
         if job is self._suspect:
             times = job.note.lost - SUSPECT_LOST
             seconds = backoff(times, PATIENCE_SECONDS, PATIENCE_SECONDS_MAX)
-            end_seconds = context.seconds() + seconds
-            while len(self._jobs) > 1 and context.seconds() < end_seconds:
-                await self._change(context, end_seconds)
+            end_seconds = kv.seconds() + seconds
+            while len(self._jobs) > 1 and kv.seconds() < end_seconds:
+                await self._change(kv, end_seconds)
             if len(self._jobs) == 1:
                 await job.set_alone(True)
-            self._isolated_until_seconds = context.seconds() + seconds
+            self._isolated_until_seconds = kv.seconds() + seconds
             self._waiting.wake(None)
         if len(self._jobs) > 1:
             for each in [each for each in self._jobs if each.note.is_alone]:
                 await each.set_alone(False)
 
-    def remove(self, context: Context, job: RunningJob) -> None:
+    def remove(self, kv: KV, job: RunningJob) -> None:
         self._jobs.pop(job, None)
         if self._suspect is not None:
             self._suspect = None if job is self._suspect else self._suspect
             # The garbage collector may be the caller.
-            context.reactor.callLater(0, self._waiting.wake, None)
+            kv.reactor.callLater(0, self._waiting.wake, None)
 
-    async def _change(self, context: Context, end_seconds: float) -> None:
+    async def _change(self, kv: KV, end_seconds: float) -> None:
         waiting = self._waiting.wait()
         if end_seconds < inf:
-            waiting.addTimeout(max(0.0, end_seconds - context.seconds()), context.reactor)
+            waiting.addTimeout(max(0.0, end_seconds - kv.seconds()), kv.reactor)
         with suppress(TimedOut):
             await waiting
 
@@ -116,6 +116,6 @@ class RunningJobs:
 _by_loop: WeakKeyDictionary[Any, RunningJobs] = WeakKeyDictionary()
 
 
-def running_jobs(context: Context) -> RunningJobs:
-    loop = getattr(context.reactor, "loop", context.reactor)
+def running_jobs(kv: KV) -> RunningJobs:
+    loop = getattr(kv.reactor, "loop", kv.reactor)
     return _by_loop.get(loop) or _by_loop.setdefault(loop, RunningJobs())

@@ -8,7 +8,7 @@ operations, and each of these writes can be repeated until the cluster answers.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import count
 from math import inf
 from typing import Any, Final, NamedTuple
@@ -19,7 +19,11 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Condition, Delete, Get, Operation, Put
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import ConditionsFailed, DiskFull, OutcomeUnknown
-from kvtwist.recipes.context import RETRY_SECONDS, RETRY_SECONDS_MAX
+from kvtwist.recipes.outages import (
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    pause_up_to,
+)
 from kvtwist.recipes.queues.claims import Claim
 from kvtwist.recipes.queues.enqueue import Commit
 from kvtwist.recipes.queues.failures import STORE_TROUBLE
@@ -70,14 +74,14 @@ class JobWrites:
             self.unanswered += 1
             raise self._unknown(f"no answer within {limit_seconds:g} s")
 
-        context = self.source.context
-        sending = Deferred.fromCoroutine(self._repeat(write, context.seconds() + limit_seconds))
+        kv = self.source.kv
+        sending = Deferred.fromCoroutine(self._repeat(write, kv.seconds() + limit_seconds))
         if limit_seconds < inf:
-            sending.addTimeout(limit_seconds + OVERTIME_SECONDS, context.reactor, late)
+            sending.addTimeout(limit_seconds + OVERTIME_SECONDS, kv.reactor, late)
         return sending
 
     async def _repeat(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
-        context, claim = self.source.context, self.claim
+        kv, claim = self.source.kv, self.claim
         fenced: ConditionsFailed | None = None
         for tries in count():
             try:
@@ -92,14 +96,14 @@ class JobWrites:
             except STORE_TROUBLE as error:
                 self.unanswered += isinstance(error, OutcomeUnknown)
                 seconds = backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX)
-                has_time = context.seconds() + seconds < end_seconds
-                if not (has_time and context.connections.may_recover(inf)):
+                has_time = kv.seconds() + seconds < end_seconds
+                if not (has_time and kv.links.may_recover(inf)):
                     if self.unanswered:
                         raise self._unknown(error) from error
                     raise
                 if isinstance(error, DiskFull) and not tries:
-                    context.connections.log.report(self._what, f"waits for disk space: {error}")
-                await context.pause_up_to(seconds)
+                    kv.links.log.report(self._what, f"waits for disk space: {error}")
+                await pause_up_to(kv, seconds)
         assert fenced is not None
         loss = claim.overtaken(fenced)
         if self.unanswered and not fenced.version:
@@ -107,21 +111,17 @@ class JobWrites:
         raise loss
 
     async def _commit(self, write: Removal | Move, end_seconds: float) -> tuple[Any, ...]:
-        source, context = self.source, self.source.context
+        source, kv = self.source, self.source.kv
         operations, when, result = write if isinstance(write, Removal) else Removal()
         if isinstance(write, Move):
             own, cleanup = await self._moving(write), []
         else:
             own = [*self.layout.remove(self.place), *([result] if result else [])]
             cleanup = self.layout.cleanup(self.place, keeps_result=result is not None)
-        seconds = min(max(WRITE_SECONDS, context.timeout_seconds), end_seconds - context.seconds())
-        context = replace(
-            context, store=context.store.with_timeout(seconds), timeout_seconds=seconds
-        )
+        seconds = min(max(WRITE_SECONDS, kv.timeout_seconds), end_seconds - kv.seconds())
+        kv = kv.with_timeout(seconds)
         conditions = [self.claim.fence, *when]
-        commit = Commit(
-            context, source.root, source.queues, operations, conditions, own=own, cleanup=cleanup
-        )
+        commit = Commit(kv, source.root, operations, conditions, own=own, cleanup=cleanup)
         return await commit.send("transaction" if operations or when else "batch")
 
     async def _moving(self, move: Move) -> list[Put | Delete]:
@@ -138,8 +138,8 @@ class JobWrites:
         dead, claim = self.layout.dead, self.claim
         if self.layout == dead:
             return False
-        key, store = dead.key(self.place, JOB), self.source.context.store
-        job, record = await store.batch(Get(key), Get(dead.key(self.place, NOTE)))
+        key, kv = dead.key(self.place, JOB), self.source.kv
+        job, record = await kv.batch(Get(key), Get(dead.key(self.place, NOTE)))
         note = read_note(record.value if record else b"")
         if job is None or job.value != b"0" or (note.worker, note.error) != (claim.worker, LOST):
             return False

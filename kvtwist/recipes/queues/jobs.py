@@ -98,9 +98,9 @@ class Job(ClaimedJob):
         await self._give_back()
 
     def _give_back(self) -> Deferred[None]:
-        context = self._attempt.source.context
+        kv = self._attempt.source.kv
         ending = self._attempt.end(Event.FAILURE, "it was given back")
-        return wait_at_most(context, context.timeout_seconds, ending)
+        return wait_at_most(kv, kv.timeout_seconds, ending)
 
     def _put_back(
         self, event: Event, delay_seconds: Duration, wait_seconds: Duration | None
@@ -114,7 +114,7 @@ class Job(ClaimedJob):
         self._attempt.fire(Event.CALL)
 
     def _limit(self, wait_seconds: Duration | None) -> float:
-        context = self._attempt.source.context
+        kv = self._attempt.source.kv
         if wait_seconds is None:
-            return context.limit_seconds
-        return max(0.0, checked_seconds("wait_seconds", wait_seconds)) or context.timeout_seconds
+            return kv.limit_seconds
+        return max(0.0, checked_seconds("wait_seconds", wait_seconds)) or kv.timeout_seconds

@@ -25,14 +25,14 @@ from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
 from kvtwist.recipes.held import HeldLock, check_held
 from kvtwist.recipes.queues import inspection, repair, stats
-from kvtwist.recipes.queues.enqueue import Commit, checked_commit
+from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs
 from kvtwist.recipes.queues.handlers import twisted_start
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.layout import Layout, stored
 from kvtwist.recipes.queues.policy import Policy, checked_delay, checked_due_time, checked_policy
 from kvtwist.recipes.queues.results import read_result, wait_for_result
-from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.source import Source, known_queue
 from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
@@ -81,7 +81,8 @@ class NamedQueue:
         """
         stored_id, seconds = b"" if id is None else stored(id), checked_delay(delay_seconds)
         due_seconds = checked_due_time(due_at, seconds)
-        return Enqueue(self._whole, checked_bytes("value", value), stored_id, seconds, due_seconds)
+        value = checked_bytes("value", value)
+        return Enqueue(self._whole, value, stored_id, seconds, due_seconds, _commit=commit_jobs)
 
 
 class Queue(NamedQueue, HasTypedJobs):
@@ -97,7 +98,7 @@ class Queue(NamedQueue, HasTypedJobs):
     def dead_letters(self) -> Queue:
         """The jobs that have used up their attempts, as a queue whose attempts have no limit."""
         source = self._source
-        known = source.queues.get(source.whole.dead.places)
+        known = known_queue(source.kv, source.whole.dead)
         policy = Policy(pauses_seconds=source.policy.pauses_seconds)
         return Queue(source._replace(known=known, layout=source.layout.dead, policy=policy))
 
@@ -127,7 +128,7 @@ class Queue(NamedQueue, HasTypedJobs):
                 return failure
             if operations or error.value not in (None, job.value):
                 dropped = "its value and its operations" if operations else "its value"
-                source.context.connections.log.report(
+                source.kv.links.log.report(
                     f"{source.what} has a job {id!r} already,",
                     f"so put has dropped {dropped}. To handle that, pass exist_ok=False",
                 )
@@ -138,9 +139,7 @@ class Queue(NamedQueue, HasTypedJobs):
         call = "put(value, ..., id=..., delay_seconds=...)"
         conditions = checked_commit("transaction", (*operations, job), when, call)
         check_held(held)
-        commit = Commit(
-            source.context, source.root, source.queues, (*operations, job), conditions, held, job
-        )
+        commit = Commit(source.kv, source.root, (*operations, job), conditions, held, job)
         sending = commit.send("transaction" if operations or conditions else "batch")
         sent: Deferred[Any] = Deferred.fromCoroutine(sending).addErrback(exists)
         return sent.addCallback(lambda results: id or results[-1])
@@ -162,7 +161,7 @@ class Queue(NamedQueue, HasTypedJobs):
             self._source,
             checked_lease(ttl_seconds, "claim"),
             checked_wait(wait_seconds),
-            checked_callback(on_lost, self._source.context.connections.log),
+            checked_callback(on_lost, self._source.kv.links.log),
         )
 
     def work(
@@ -204,9 +203,7 @@ class Queue(NamedQueue, HasTypedJobs):
 
     def count(self) -> Deferred[int]:
         """The number of jobs, with delayed and claimed ones. It scans them."""
-        return Deferred.fromCoroutine(
-            inspection.count_jobs(self._source.context, self._source.layout)
-        )
+        return Deferred.fromCoroutine(inspection.count_jobs(self._source.kv, self._source.layout))
 
     def stats(self) -> Deferred[QueueStats]:
         """The number of jobs in each state. It scans them."""

@@ -48,7 +48,7 @@ async def retry_all(source: Source) -> int:
     await source.read_clock()
     moved = set[bytes]()
     try:
-        async for entry in entries(source.context, dead):
+        async for entry in entries(source.kv, dead):
             if id_of(entry.place) not in moved and not entry.is_claimed:
                 moved.add(id_of(entry.place))
                 jobs.append(Found(dead, entry))
@@ -63,7 +63,7 @@ async def retry_all(source: Source) -> int:
 
 
 async def cancel(source: Source, stored_id: bytes) -> bool:
-    store = source.context.store
+    kv = source.kv
     while version := await version_of_value(source, stored_id):
         found, data = await located(source, stored_id), source.layout.data(stored_id)
         if found is None and source.layout == source.layout.dead:
@@ -76,7 +76,7 @@ async def cancel(source: Source, stored_id: bytes) -> bool:
             deletes = [*found.layout.remove(place), *found.layout.cleanup(place)]
             when.append(Condition(found.entry.job.key, None))
         with suppress(ConditionsFailed):
-            await store.batch(*deletes, when=when)
+            await kv.batch(*deletes, when=when)
             return True
     return False
 
@@ -126,4 +126,4 @@ async def _move(source: Source, jobs: Sequence[Found]) -> None:
         note = note.afresh() if layout == layout.dead else note
         writes += layout.move(entry.place, queue, source.new_place(id_of(entry.place)), note)
         when.append(Condition(entry.job.key, entry.job.version))
-    await source.context.store.batch(*writes, when=when)
+    await source.kv.batch(*writes, when=when)

@@ -9,6 +9,9 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvtwist.errors import JobFailed, KvtwistError
+from kvtwist.recipes.outages import (
+    persist,
+)
 from kvtwist.recipes.queues.inspection import located, version_of_value
 from kvtwist.recipes.queues.layout import Layout, shown
 from kvtwist.recipes.queues.source import Source
@@ -18,7 +21,7 @@ SEARCH_SECONDS: Final = 1.0
 
 
 def read_result(source: Source, stored_id: bytes) -> Deferred[bytes | None]:
-    reading = source.context.read(source.layout.result(stored_id))
+    reading = source.kv.get(source.layout.result(stored_id))
     return reading.addCallback(lambda record: None if record is None else record.value)
 
 
@@ -28,7 +31,7 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
     :raises JobFailed: when it is a dead letter.
     :raises TimeoutError: after *seconds*.
     """
-    context, source = source.context, source._replace(layout=Layout(source.layout.prefix))
+    kv, source = source.kv, source._replace(layout=Layout(source.layout.prefix))
     what = f"the job {shown(stored_id)!r} of {source.what}"
     first_version = 0  # of its value: a later job with the same id has another
     outage: KvtwistError | None = None
@@ -55,7 +58,7 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
                 continue
             with suppress(TimeoutError):
                 data = source.layout.data(stored_id)
-                await context.store.wait(data, version, timeout_seconds=SEARCH_SECONDS)
+                await kv.wait(data, version, timeout_seconds=SEARCH_SECONDS)
 
     async def result() -> bytes | None:
         nonlocal outage
@@ -67,10 +70,10 @@ def wait_for_result(source: Source, stored_id: bytes, seconds: float) -> Deferre
             raise
 
     # `persist` must not give up before the timer, or an outage would raise either of two errors.
-    waiting = Deferred.fromCoroutine(context.persist(result, context.seconds() + 2 * seconds))
-    return waiting.addTimeout(seconds, context.reactor, late) if 0 < seconds < inf else waiting
+    waiting = Deferred.fromCoroutine(persist(kv, result, kv.seconds() + 2 * seconds))
+    return waiting.addTimeout(seconds, kv.reactor, late) if 0 < seconds < inf else waiting
 
 
 async def _until_deleted(source: Source, key: bytes, version: int) -> None:
-    while record := await source.context.store.wait(key, version):
+    while record := await source.kv.wait(key, version):
         version = record.version

@@ -10,8 +10,9 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, Refused
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
 from kvtwist.recipes.queues.finder import Finder
 from kvtwist.recipes.queues.layout import Layout, id_of, place_of, shown
@@ -36,28 +37,16 @@ class Known:
     next_check_seconds: float = -inf
 
 
-class KnownQueues:
-    """Those of one client, by the whole prefix of their places."""
-
-    def __init__(self) -> None:
-        self._known: dict[bytes, Known] = {}
-
-    def get(self, places: bytes) -> Known:
-        known = self._known[places] = self._known.pop(places) if places in self._known else Known()
-        if len(self._known) > QUEUES_MAX:
-            del self._known[next(iter(self._known))]
-        return known
-
-
 class Source(NamedTuple):
-    """:ivar layout: has the keys as *context* names them.
+    """A queue, with the client that uses it.
+
+    :ivar layout: has the keys as *kv* names them.
     :ivar root: the same client without a prefix.
     :ivar what: names the queue in errors.
     """
 
-    context: Context
-    root: Context
-    queues: KnownQueues
+    kv: KV
+    root: KV
     known: Known
     layout: Layout
     policy: Policy = Policy()
@@ -65,7 +54,7 @@ class Source(NamedTuple):
 
     @property
     def whole(self) -> Layout:
-        return self.layout._replace(prefix=self.context.prefix + self.layout.prefix)
+        return self.layout._replace(prefix=self.kv.prefix + self.layout.prefix)
 
     def name_job(self, place: bytes) -> str:
         """Name the job at *place*, for errors."""
@@ -73,30 +62,30 @@ class Source(NamedTuple):
 
     def seconds(self) -> float:
         """The cluster's probable time, to the millisecond."""
-        return round(self.known.clock.seconds(self.context), 3)
+        return round(self.known.clock.seconds(self.kv), 3)
 
     async def read_clock(self, is_exact: bool = False) -> None:
-        """Must come before `new_place`. For a delay it must be exact."""
+        """Read the cluster's clock, which `new_place` needs. For a delay it must be exact."""
         age_seconds = DELAY_AGE_SECONDS if is_exact else AGE_SECONDS
-        await self.known.clock.read(self.context, self.layout.prefix, age_seconds)
+        await self.known.clock.read(self.kv, self.layout.prefix, age_seconds)
 
     def new_place(self, stored_id: bytes, delay_seconds: float = 0) -> bytes:
-        return place_of(self.known.clock.due_us(self.context, delay_seconds), stored_id)
+        return place_of(self.known.clock.due_us(self.kv, delay_seconds), stored_id)
 
     def register(self) -> Deferred[object]:
         """Let the queue be listed. A failure must not fail a job, so the next call tries again."""
-        known, now = self.known, self.context.seconds()
+        known, now = self.known, self.kv.seconds()
         is_due = now - known.indexed_seconds >= INDEX_SECONDS
         if not is_due and now < known.next_check_seconds:
             return succeed(None)
         known.next_check_seconds = now + INDEX_CHECK_SECONDS
-        store, key = self.root.store, INDEX_PREFIX + self.whole.prefix
+        root, key = self.root, INDEX_PREFIX + self.whole.prefix
 
         async def write_if_needed() -> object:
-            if not is_due and await store.get(key, consistency="linearizable"):
+            if not is_due and await root.get(key):
                 return None
             known.indexed_seconds = now
-            return await store.put(key, b"", ttl_seconds=INDEX_TTL_SECONDS)
+            return await root.put(key, b"", ttl_seconds=INDEX_TTL_SECONDS)
 
         def failed(failure: Failure) -> None:
             failure.trap(KvtwistError, CancelledError)
@@ -106,3 +95,18 @@ class Source(NamedTuple):
                 known.indexed_seconds = -inf
 
         return Deferred.fromCoroutine(write_if_needed()).addErrback(failed)
+
+
+def known_queue(kv: KV, whole: Layout) -> Known:
+    """Return what the client remembers of a queue."""
+    queues: dict[bytes, Known] = kv.caches.setdefault(Known, {})
+    known = queues[whole.places] = queues.pop(whole.places) if whole.places in queues else Known()
+    if len(queues) > QUEUES_MAX:
+        del queues[next(iter(queues))]
+    return known
+
+
+def source_of(kv: KV, name: bytes | str, layout: Layout, policy: Policy) -> Source:
+    """Return the queue with this *layout* under the prefix of *kv*."""
+    known = known_queue(kv, layout._replace(prefix=kv.prefix + layout.prefix))
+    return Source(kv, kv.without_prefix(), known, layout, policy, f"the queue {quoted(name)}")

@@ -32,7 +32,7 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
     counts, capped = Counter[JobState](), set[JobState]()
     await source.read_clock(True)
     for part in dict.fromkeys((layout, layout.dead)):
-        async with aclosing(entries(source.context, part)) as jobs:
+        async with aclosing(entries(source.kv, part)) as jobs:
             async for entry in jobs:
                 state = state_of(source, Found(part, entry))
                 if state == "waiting" and not counts[state]:

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 from kvtwist.api.operations import Condition, Delete
 from kvtwist.api.records import Item
 from kvtwist.errors import KvtwistError, Unavailable
-from kvtwist.recipes.context import Context, Peeked
+from kvtwist.kv.kv import KV
+from kvtwist.kv.watching.peek import Peeked
 from kvtwist.recipes.queues.clock import ClusterClock, is_delayed
 from kvtwist.recipes.queues.layout import JOB, NOTE, Entry, Layout, due_seconds, is_timed
 
@@ -51,7 +52,7 @@ class Survey:
     :ivar unread: the place at which the scan has ended among delayed jobs, if more jobs follow.
     """
 
-    context: Context
+    kv: KV
     layout: Layout
     clock: ClusterClock
     claiming: Container[bytes]
@@ -66,7 +67,7 @@ class Survey:
         layout, carried = self.layout, list[Item]()
         key, limit = layout.places + start, 2 * wanted
         while True:
-            page = await self.context.peek(layout.places, key, limit)
+            page = await self.kv.peek(layout.places, key, limit)
             self.cursor = self.cursor or page.cursor
             entries, carried = layout.whole_entries(carried + page.items, page.next_start is None)
             arriving = self._arriving(page)
@@ -89,8 +90,8 @@ class Survey:
         self, entries: Sequence[Entry], page: Peeked, arriving: bytes | None
     ) -> tuple[list[Entry], bool]:
         """The free jobs, and whether only delayed ones follow, unless a clock was wrong."""
-        context, free, is_over = self.context, list[Entry](), False
-        bounds, now = self.clock.bounds(context), context.seconds()
+        kv, free, is_over = self.kv, list[Entry](), False
+        bounds, now = self.clock.bounds(kv), kv.seconds()
         for entry in entries:
             place = entry.place
             if arriving is not None and place > arriving:
@@ -101,7 +102,7 @@ class Survey:
                 seconds = self._seconds_until(entry, bounds)
                 reminder = Reminder(now + min(seconds, RECHECK_SECONDS), place)
                 self.reminder = self.reminder.joined(reminder)
-                is_over = due_seconds(place) - self.clock.seconds(context) > SKEW_SECONDS
+                is_over = due_seconds(place) - self.clock.seconds(kv) > SKEW_SECONDS
             elif entry.job.key in page.locked:
                 self.reminder = self.reminder.joined(Reminder(now + LOCK_SECONDS, place))
             else:
@@ -119,15 +120,15 @@ class Survey:
         if bounds is not None and is_timed(entry.place) and due > bounds[0]:
             return due - (bounds[1] if due > bounds[1] else bounds[0])
         # The end of its TTL is a change. The reminder is for the jobs that it may hide.
-        seconds = due - self.clock.seconds(self.context)
+        seconds = due - self.clock.seconds(self.kv)
         return seconds if seconds > SKEW_SECONDS else inf
 
     async def _read_clock(self, entries: Sequence[Entry]) -> None:
-        context, clock, key = self.context, self.clock, self.layout.prefix
-        await clock.read(context, key, RECHECK_SECONDS)
-        bounds = clock.bounds(context)
+        kv, clock, key = self.kv, self.clock, self.layout.prefix
+        await clock.read(kv, key, RECHECK_SECONDS)
+        bounds = clock.bounds(kv)
         if bounds is not None and any(_is_in_doubt(each, *bounds) for each in entries):
-            await clock.read(context, key, READING_SECONDS)
+            await clock.read(kv, key, READING_SECONDS)
 
     def _arriving(self, page: Peeked) -> bytes | None:
         """The first job whose put may have been acknowledged, though it is not there yet."""
@@ -137,9 +138,9 @@ class Survey:
 
     async def _wait_for(self, place: bytes) -> None:
         self.passed.append(place)
-        store = self.context.store.with_timeout(LOCK_SECONDS)
+        timed = self.kv.with_timeout(LOCK_SECONDS)
         with suppress(Unavailable):
-            await store.get(self.layout.key(place, JOB), consistency="linearizable")
+            await timed.get(self.layout.key(place, JOB))
 
     async def _remove_orphans(self, entries: Sequence[Entry], page: Peeked) -> None:
         """Workers of 0.3.0 leave the notes of their jobs behind."""
@@ -149,7 +150,7 @@ class Survey:
         if places:
             when = [Condition(key(each, JOB), 0) for each in places]
             with suppress(KvtwistError):
-                await self.context.store.batch(*(Delete(key(p, NOTE)) for p in places), when=when)
+                await self.kv.batch(*(Delete(key(p, NOTE)) for p in places), when=when)
 
 
 def _is_in_doubt(entry: Entry, low: float, high: float) -> bool:

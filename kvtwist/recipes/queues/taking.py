@@ -18,6 +18,9 @@ from kvtwist.errors import (
     QueueEmpty,
 )
 from kvtwist.recipes.acquisition import Acquisition, unheard, unique_name
+from kvtwist.recipes.outages import (
+    persist,
+)
 from kvtwist.recipes.queues.attempt import STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.recipes.queues.claim_request import ClaimRequest
 from kvtwist.recipes.queues.failures import is_exit
@@ -62,7 +65,7 @@ class Taking(Acquisition[Job]):
             return succeed(None)
         if (error := self._attempt.ignored_error()) is not None:
             return self._abandon(error)
-        return self._attempt.end(Event.RETURN, limit_seconds=self._source.context.limit_seconds)
+        return self._attempt.end(Event.RETURN, limit_seconds=self._source.kv.limit_seconds)
 
     def abandon(self, error: BaseException) -> Deferred[None]:
         """After a stop at the last moment, the claim may still be on its way."""
@@ -70,20 +73,22 @@ class Taking(Acquisition[Job]):
 
     def _abandon(self, error: BaseException) -> Deferred[None]:
         """An outage does not hold up the exception: the write goes on behind it."""
-        attempt, context = self._attempt, self._source.context
+        attempt, kv = self._attempt, self._source.kv
         if attempt is None:
             return succeed(None)
-        seconds = STOP_SECONDS if is_exit(error) else context.timeout_seconds
-        return wait_at_most(context, seconds, attempt.end(attempt.event_of(error), error))
+        seconds = STOP_SECONDS if is_exit(error) else kv.timeout_seconds
+        return wait_at_most(kv, seconds, attempt.end(attempt.event_of(error), error))
 
     def _loss(self) -> LockLost:
         return super()._loss() if self._attempt is None else self._attempt.claim.loss()
 
     async def _take(self) -> Job:
         source, is_patient = self._source, self._wait_seconds >= PATIENT_SECONDS
-        end_seconds = source.context.seconds() + self._wait_seconds
-        attempt = self._attempt = await source.context.persist(
-            lambda: next_job(source, self._ttl_seconds, end_seconds, is_patient), end_seconds
+        end_seconds = source.kv.seconds() + self._wait_seconds
+        attempt = self._attempt = await persist(
+            source.kv,
+            lambda: next_job(source, self._ttl_seconds, end_seconds, is_patient),
+            end_seconds,
         )
         attempt.fire(Event.BEGIN)
         if self._on_lost is not unheard:
@@ -98,13 +103,13 @@ async def next_job(
     source: Source, ttl_seconds: float, end_seconds: float, is_patient: bool
 ) -> Attempt:
     """:raises QueueEmpty: at *end_seconds*."""
-    context, finder, running = source.context, source.known.finder, running_jobs(source.context)
-    where = Where(context, source.layout, source.known.clock)
+    kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv)
+    where = Where(kv, source.layout, source.known.clock)
     with running.seeking():
         while True:
-            await running.wait_while_isolating(context)
+            await running.wait_while_isolating(kv)
             source.register()
-            until_seconds = min(end_seconds, context.seconds() + INDEX_SECONDS)
+            until_seconds = min(end_seconds, kv.seconds() + INDEX_SECONDS)
             entry = await finder.find(where, until_seconds, is_patient)
             if entry is None:
                 if until_seconds == end_seconds:
@@ -118,13 +123,13 @@ async def next_job_after(finished: Attempt, ttl_seconds: float) -> Attempt | Non
 
     Whatever comes of it, the caller must end *finished*. That does nothing if it has left.
     """
-    source, context = finished.source, finished.source.context
-    finder, where = source.known.finder, Where(context, source.layout, source.known.clock)
+    source, kv = finished.source, finished.source.kv
+    finder, where = source.known.finder, Where(kv, source.layout, source.known.clock)
     is_plain = finished.state is State.RUNNING and finished.claim.seconds_left
-    if not is_plain or running_jobs(context).is_isolating(context):
+    if not is_plain or running_jobs(kv).is_isolating(kv):
         return None
     source.register()
-    finding = finder.find_at_once(where).addTimeout(SCAN_SECONDS_MAX, context.reactor)
+    finding = finder.find_at_once(where).addTimeout(SCAN_SECONDS_MAX, kv.reactor)
     with suppress(TimedOut, KvtwistError):
         if entry := await finding:
             return await _try(source, entry, ttl_seconds, finished)
@@ -134,26 +139,26 @@ async def next_job_after(finished: Attempt, ttl_seconds: float) -> Attempt | Non
 async def _try(
     source: Source, entry: Entry, ttl_seconds: float, finished: Attempt | None
 ) -> Attempt | None:
-    context, finder, running = source.context, source.known.finder, running_jobs(source.context)
+    kv, finder, running = source.kv, source.known.finder, running_jobs(source.kv)
     note, attempt, is_claimed = _settled(source, entry), None, None
     try:
-        if running.is_isolating(context):
+        if running.is_isolating(kv):
             return None
         if source.policy.is_spent(note):  # its last worker has died
             burying = source.layout.bury(entry.place, note)
-            await context.store.batch(*burying, when=_unchanged(source, entry))
+            await kv.batch(*burying, when=_unchanged(source, entry))
         else:
             attempt = await _claim(source, entry, note, ttl_seconds, finished)
         is_claimed = True
     except ConditionsFailed:
         is_claimed = False
     finally:
-        finder.tried(context, entry.place, is_claimed)
+        finder.tried(kv, entry.place, is_claimed)
     if attempt is not None:
         try:
-            await running.prepare(context, attempt)
+            await running.prepare(kv, attempt)
         except CancelledError:
-            await wait_at_most(context, STOP_SECONDS, attempt.end(Event.STOP))
+            await wait_at_most(kv, STOP_SECONDS, attempt.end(Event.STOP))
             raise
     return attempt
 
@@ -181,7 +186,7 @@ async def _claim(
 
     :raises ConditionsFailed: when another worker was faster.
     """
-    running = running_jobs(source.context)
+    running = running_jobs(source.kv)
     is_alone = source.policy.is_strict or running.would_be_alone(before, finished)
     note = before.begun(unique_name().decode(), is_alone, source.seconds())
     attempt = Attempt(source, entry.place, note)

@@ -15,7 +15,12 @@ from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import KvtwistError, QueueEmpty, Refused
 from kvtwist.recipes.arguments import checked_count, checked_lease
-from kvtwist.recipes.context import OUTAGES, RETRY_SECONDS, RETRY_SECONDS_MAX
+from kvtwist.recipes.outages import (
+    OUTAGES,
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    pause_up_to,
+)
 from kvtwist.recipes.queues.attempt import STOP_SECONDS, Attempt, wait_at_most
 from kvtwist.recipes.queues.finder import PATIENT_SECONDS, Where
 from kvtwist.recipes.queues.handlers import WORKER_STOPS, Ending, Running, Start, supervise
@@ -74,10 +79,10 @@ class Worker:
 
     def __init__(self, source: Source, options: Options, start: Start) -> None:
         self._source = source._replace(policy=source.policy.for_work())
-        self._context = source.context
+        self._kv = source.kv
         self._options = options
         self._start = start
-        self._report = source.context.connections.log.report
+        self._report = source.kv.links.log.report
         self._stops = 0
         self._idle: dict[Deferred[Any], None] = {}
         self._busy: dict[Deferred[Any], None] = {}
@@ -95,7 +100,7 @@ class Worker:
         """Take no more jobs. A second call ends the grace time."""
         self._stops += 1
         if self._stops == 1 and self._options.grace_seconds < inf:
-            self._grace = self._context.reactor.callLater(self._options.grace_seconds, self.stop)
+            self._grace = self._kv.reactor.callLater(self._options.grace_seconds, self.stop)
         for each in [*(self._idle if self._stops == 1 else self._busy)]:
             each.cancel()
 
@@ -163,29 +168,29 @@ class Worker:
         """Whether no job is free, not even one that a wrong clock has put behind delayed ones."""
         known = self._source.known
         with suppress(*OUTAGES):
-            where = Where(self._context, self._source.layout, known.clock)
+            where = Where(self._kv, self._source.layout, known.clock)
             return not await known.finder.has_job_behind_delayed(where)
         return False
 
     async def _next_job(self, wait_seconds: float) -> Attempt | None:
         """Claim a job, and wait through an outage. At its end, this may return ``None`` early."""
-        source, context, is_probing = self._source, self._context, False
+        source, kv, is_probing = self._source, self._kv, False
         for tries in count():
             try:  # in an outage the slot that has logged it does not wait, and so logs its end
                 seconds = 0.0 if is_probing else wait_seconds
                 attempt = await next_job(
-                    source, self._options.ttl_seconds, context.seconds() + seconds, seconds > 0
+                    source, self._options.ttl_seconds, kv.seconds() + seconds, seconds > 0
                 )
             except QueueEmpty:
                 attempt = None
             except KvtwistError as error:
                 # A worker may start before its cluster. But it cannot follow into a restored one.
-                if isinstance(error, Refused) or not context.connections.may_recover(0):
+                if isinstance(error, Refused) or not kv.links.may_recover(0):
                     raise
                 if not self._is_cut_off:
                     self._report(f"waiting for the cluster of {source.what}:", str(error))
                     self._is_cut_off = is_probing = True
-                await context.pause_up_to(backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX))
+                await pause_up_to(kv, backoff(tries, RETRY_SECONDS, RETRY_SECONDS_MAX))
                 continue
             if is_probing:
                 self._report(f"the cluster of {source.what}", "answers again")
@@ -245,7 +250,7 @@ class Worker:
         return following
 
     def _interrupted(self, attempt: Attempt, ending: Ending) -> Deferred[None]:
-        return wait_at_most(self._context, STOP_SECONDS, attempt.end(*ending))
+        return wait_at_most(self._kv, STOP_SECONDS, attempt.end(*ending))
 
     async def _within_grace(self, work: Deferred[_Result]) -> _Result:
         """Wait for *work*, which is cancelled when the grace time is over."""
@@ -281,7 +286,7 @@ class Worker:
 
         if returned.called or self._stops:
             return
-        running_jobs(self._context).is_shared = True
+        running_jobs(self._kv).is_shared = True
         if self._left_running < self._options.concurrency:
             self._left_running += 1
             returned.addCallback(has_returned)

@@ -49,7 +49,7 @@ class RevocationCase(BackupCase, SecureCase):
     def revoke(self, *names):
         self.console = Console(self)
         client, issued = self.operator, Issued(self.top)
-        work = revoke(client._reactor, client, Printer(False), issued, names, 3)
+        work = revoke(client._kv.reactor, client, Printer(False), issued, names, 3)
         return self.result(Deferred.fromCoroutine(work))
 
     def listed(self):

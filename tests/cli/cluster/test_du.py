@@ -3,8 +3,8 @@
 import tracemalloc
 
 from kvtwist.cli.cluster.du import Levels, du
-from kvtwist.client.sending import scan_pages
 from kvtwist.errors import UnknownCommand
+from kvtwist.kv.sending import scan_pages
 from tests.cli.test_commands import CommandTestCase
 from tests.engines.gateways import Gateways
 

@@ -11,8 +11,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvtwist.cli.data import many_keys
 from kvtwist.cli.data import one_key as data
 from kvtwist.cli.show import Printer
-from kvtwist.client import client as client_module
 from kvtwist.errors import ConfigurationError, TooLarge
+from kvtwist.kv import kv as client_module
 from tests.cli.test_commands import CommandTestCase
 from tests.cli.test_show import Console
 

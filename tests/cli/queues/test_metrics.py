@@ -98,7 +98,7 @@ class MetricsTests(QueueCommandCase):
 
     def test_a_slow_collection_leaves_no_gap(self):
         async def slow(*args):
-            await deferLater(self.client._reactor, 12)
+            await deferLater(self.client._kv.reactor, 12)
             return await queues(*args)
 
         self.result(self.jobs.put(""))

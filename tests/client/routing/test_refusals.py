@@ -1,8 +1,8 @@
 """The timeouts of attempts after a node has refused a write."""
 
 from kvtwist import errors
-from kvtwist.client.sending import retries
-from kvtwist.client.sending.retries import attempt_seconds
+from kvtwist.kv.sending import retries
+from kvtwist.kv.sending.retries import attempt_seconds
 from kvtwist.node.replication.serving.partition import Partition
 from tests.durable import DurableCase
 

@@ -5,8 +5,8 @@ from itertools import product
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist import errors
-from kvtwist.client.sending import retries
-from kvtwist.client.sending.retries import Pace, attempt_seconds, work_seconds
+from kvtwist.kv.sending import retries
+from kvtwist.kv.sending.retries import Pace, attempt_seconds, work_seconds
 
 
 class PolicyTests(SynchronousTestCase):

@@ -10,10 +10,10 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
-from kvtwist.client.scan import Scan
-from kvtwist.client.watching.mirror import Mirror
-from kvtwist.client.watching.watch import Watch
+from kvtwist.client.mirror import Mirror
 from kvtwist.core.ring import partition_of
+from kvtwist.kv.scan import Scan
+from kvtwist.kv.watching.watch import Watch
 from kvtwist.recipes.acquisition import Acquisition
 from kvtwist.recipes.elections import Election, Leader
 from kvtwist.recipes.held import HeldLock

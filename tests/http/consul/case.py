@@ -26,7 +26,7 @@ class Proxy:
     def __init__(self, client, **settings):
         self.client = client
         self.api = Api(
-            client._reactor, client.with_timeout(3), Settings(**settings), Random(0).random
+            client._kv.reactor, client.with_timeout(3), Settings(**settings), Random(0).random
         )
 
     def send(self, method, target, body="", headers=()):

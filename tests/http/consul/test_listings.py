@@ -4,10 +4,11 @@ from itertools import count
 
 from twisted.internet.defer import CancelledError, gatherResults
 
-from kvtwist.client import RangeCopy, scan
-from kvtwist.client.snapshots.rounds import Rounds
+from kvtwist.client import RangeCopy
 from kvtwist.http.consul import replies, shelf
 from kvtwist.http.consul.store import Store
+from kvtwist.kv import scan
+from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.testing.network import NetworkQuality
 from tests.http.consul.case import Proxy, ProxyCase, op
 from tests.inside import tallies_of

@@ -246,7 +246,7 @@ class MoveTests(MoveCase):
         for at in range(60):
             self.put(f"key-{at}", "value")
         self.cluster.run(1.0)
-        partition_map = self.client._runner.leaders.maps.current
+        partition_map = self.client._kv.runner.leaders.maps.current
         assert partition_map is not None
         names = [member.name for member in partition_map.replicas[0]]
         self.assertEqual(names, [*self.row().members])

@@ -56,7 +56,7 @@ class SecurityEventTests(SynchronousTestCase):
         Console(self)
         progress = ProgressLine(io.StringIO())
         work = backup(
-            client._reactor, client, Printer(False), None, False, 0, progress, io.BytesIO()
+            client._kv.reactor, client, Printer(False), None, False, 0, progress, io.BytesIO()
         )
         return self.result(Deferred.fromCoroutine(work))
 

@@ -8,8 +8,8 @@ from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client
-from kvtwist.client.sending.detour import Detour
 from kvtwist.errors import OutcomeUnknown
+from kvtwist.kv.sending.detour import Detour
 from kvtwist.testing.connections import SimulatedTransport
 from kvtwist.wire.amp.boxes import BoxLimits, BoxReader, write_box
 from kvtwist.wire.codecs.fragments import FRAGMENT_BYTES_MAX

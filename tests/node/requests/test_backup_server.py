@@ -59,7 +59,7 @@ class BackupCase(DurableCase):
 
     @property
     def reactor(self) -> Any:
-        return self.client._reactor
+        return self.client._kv.reactor
 
     def begin_backup(self) -> Deferred[int]:
         progress = ProgressLine(io.StringIO())
@@ -376,7 +376,9 @@ class MemoryTests(SynchronousTestCase):
         cluster, output = MemoryCluster(1), io.BytesIO()
         cluster.found()
         client, progress = cluster.client(), ProgressLine(io.StringIO())
-        work = backup(client._reactor, client, Printer(True), Path("-"), False, 0, progress, output)
+        work = backup(
+            client._kv.reactor, client, Printer(True), Path("-"), False, 0, progress, output
+        )
         self.assertRaises(Refused, cluster.network.result_of, Deferred.fromCoroutine(work))
         self.assertEqual(output.getvalue(), b"")
 

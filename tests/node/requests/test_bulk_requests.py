@@ -12,7 +12,6 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols import amp
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.client.sending.bulk_request import BOX_KEYS_MAX
 from kvtwist.core.address import Address
 from kvtwist.errors import (
     KvtwistError,
@@ -23,6 +22,7 @@ from kvtwist.errors import (
     TooLarge,
     Unavailable,
 )
+from kvtwist.kv.sending.bulk_request import BOX_KEYS_MAX
 from kvtwist.node.limits import Limits
 from kvtwist.wire.amp import arguments as arguments_module
 from kvtwist.wire.amp.arguments import BLOBS_MAX

@@ -198,14 +198,14 @@ class ClientTests(StaleCase):
         for drawn in (0.1, 0.5, 0.9):
             client = self.cluster.client(random=lambda drawn=drawn: drawn)
             self.stale("key", client)
-            link = client._runner.leaders.partitions[0].replica
+            link = client._kv.runner.leaders.partitions[0].replica
             asked.add(link.address.host)
         self.assertEqual(asked, {ip_of(1), ip_of(2), ip_of(3)})
 
     def test_a_silent_replica(self) -> None:
         """If the replica does not answer, the client asks another one, and stays with it."""
         self.stale("key")
-        link = self.client._runner.leaders.partitions[0].replica
+        link = self.client._kv.runner.leaders.partitions[0].replica
         clock = self.cluster.network.clock
         with self.cluster.network.cut(CLIENT_IP, link.address.host):
             began = clock.now
@@ -244,10 +244,10 @@ class OtherNodesTests(MoveCase):
         """It asks the wrong node once. Then it knows a better one."""
         client = self.cluster.client(consistency="stale")
         self.result(client.get("key"))
-        wrong = client._links.to(self.cluster.addresses[int(self.free[-1]) - 1])
-        client._runner.leaders.partitions[0].replica = wrong
+        wrong = client._kv.links.to(self.cluster.addresses[int(self.free[-1]) - 1])
+        client._kv.runner.leaders.partitions[0].replica = wrong
         self.assertEqual(self.result(client.get("key")).value, b"value")
-        self.assertIsNot(client._runner.leaders.partitions[0].replica, wrong)
+        self.assertIsNot(client._kv.runner.leaders.partitions[0].replica, wrong)
 
     def test_a_learner(self) -> None:
         """A learner has no data at first, so it answers no stale read."""

@@ -88,7 +88,7 @@ class ContentionTests(Case):
 
     def test_slow_sharers_starve_no_write(self):
         """They overlap, and each holds the key for longer than one wait of the write."""
-        resolve, reactor, ended = Participants.resolve, self.kv._reactor, []
+        resolve, reactor, ended = Participants.resolve, self.kv._kv.reactor, []
 
         async def slowly(*arguments):
             await deferLater(reactor, 0.4)

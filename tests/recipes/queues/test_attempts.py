@@ -124,7 +124,7 @@ class OutageTests(OnceCase):
             await self.jobs.put("a")
             async with self.jobs.take(ttl_seconds=5, on_lost=self.fail) as job:
                 self.cluster.crash(1)
-                self.client._reactor.callLater(seconds, self.cluster.start_node, 1)
+                self.client._kv.reactor.callLater(seconds, self.cluster.start_node, 1)
                 await job.done(Increment("n"))
         await self.assert_done(n="2")
 
@@ -223,7 +223,7 @@ class CrashTests(QueueCase):
             self.assertEqual(await self.contents(), {"n": "7"})
             await self.kv.delete("n")
             for client in [*self.hosts][2:]:
-                if client._reactor.is_alive:
+                if client._kv.reactor.is_alive:
                     self.kill(client)
 
     @simulated

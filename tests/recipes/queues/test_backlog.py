@@ -48,7 +48,7 @@ class BacklogTests(QueueCase):
         )
         await self.sleep(0.5)
         with self.cut_off(self.kv, one_way=True):
-            self.kv._reactor.callLater(0, second.callback, None)
+            self.kv._kv.reactor.callLater(0, second.callback, None)
             await self.sleep(8)
         await working
         self.assertEqual((b"".join(seen), await self.contents()), (b"01234", {}))

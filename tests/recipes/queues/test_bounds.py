@@ -193,12 +193,12 @@ class OutageTests(QueueCase):
         self.assertEqual(self.counted(errors), {*calls})
 
     def test_each_call_counts_at_a_wrong_address(self):
-        kv = Client(self.other._reactor, "10.9.9.9:1", insecure=True)
+        kv = Client(self.other._kv.reactor, "10.9.9.9:1", insecure=True)
         self.assertEqual(self.counted(self.errors_of(kv, self.cluster.network)), {*CALLS})
 
     def test_each_call_counts_in_an_outage_of_another_cluster(self):
         self.result(self.other.put_many({"a": "", "b": ""}))
-        self.patch(self.other._links, "_origin", lambda: frozenset({"another cluster"}))
+        self.patch(self.other._kv.links, "_origin", lambda: frozenset({"another cluster"}))
         with self.cut_off(self.other):
             errors = self.errors_of(self.other, self.cluster.network)
         self.assertEqual(self.counted(errors), {*CALLS})
@@ -242,5 +242,5 @@ class OutageTests(QueueCase):
         await self.jobs.put("")
         async with self.kv.with_timeout(2).queue("q").take() as job:
             self.cluster.crash(1)
-            self.client._reactor.callLater(12, self.cluster.start_node, 1)
+            self.client._kv.reactor.callLater(12, self.cluster.start_node, 1)
             self.assertEqual(await job.done(Increment("n"), wait_seconds=inf), (1,))

@@ -4,7 +4,7 @@ from itertools import combinations
 
 from twisted.internet.defer import gatherResults
 
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues import finder
 from kvtwist.recipes.queues.layout import TIMED, Layout, place_of
 from kvtwist.service import parts
@@ -18,12 +18,12 @@ LAYOUT = Layout(b"q:kvtwist-queue{q}:")
 class ClockCase(QueueCase):
     def setUp(self):
         super().setUp()
-        self.errors, real = {}, Context.wall_seconds
-        self.patch(Context, "wall_seconds", lambda c: real(c) + self.errors.get(c.reactor, 0))
+        self.errors, real = {}, KV.wall_seconds
+        self.patch(KV, "wall_seconds", lambda c: real(c) + self.errors.get(c.reactor, 0))
 
     def queue_at(self, error_seconds):
         client = self.new_client()
-        self.errors[client._reactor] = error_seconds
+        self.errors[client._kv.reactor] = error_seconds
         return client.queue("q")
 
     async def taken_after(self, jobs, began):
@@ -97,7 +97,7 @@ class DueTests(ClockCase):
         self.cluster.start_node(1)
         began, jobs = self.now, self.queue_at(3600)
         await jobs.put("untimed", delay_seconds=10)
-        self.assertIs(jobs._source.known.clock.bounds(jobs._source.context), None)
+        self.assertIs(jobs._source.known.clock.bounds(jobs._source.kv), None)
         for _ in range(2):
             self.assertTrue(9.9 < await self.taken_after(jobs, began) < 14)
 
@@ -204,7 +204,7 @@ class DisagreementTests(ClockCase):
         await self.sleep(3)
         for error_seconds in (86_400, -86_400):
             self.cluster.wall_errors[2], began, jobs = error_seconds, self.now, self.queue_at(0)
-            self.errors[jobs._source.context.reactor] = began - jobs._source.context.seconds() + 5
+            self.errors[jobs._source.kv.reactor] = began - jobs._source.kv.seconds() + 5
             job = await jobs.show(await jobs.put("", delay_seconds=3))
             self.assertApproximates(job.due_at, began + 3, 6)
             self.assertTrue(3 <= await self.taken_after(jobs, began) < 5)

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvtwist import aio, blocking
 from kvtwist.client import Condition, Get, Put
 from kvtwist.errors import InvalidValue, ManyFailed, VersionMismatch
-from kvtwist.recipes.log import StandardLog
+from kvtwist.kv.log import StandardLog
 from tests.client.test_forms import NodeCase
 from tests.client.test_log import Lines
 from tests.cluster import MemoryCluster
@@ -222,7 +222,7 @@ class TwistedTests(Suite, SynchronousTestCase):
         self.cluster = MemoryCluster(3)
         self.cluster.found()
         self.kv, self.wait = self.cluster.client(), self.cluster.network.result_of
-        self.kv._links.log = StandardLog()
+        self.kv._kv.links.log = StandardLog()
         self.numbers = self.kv.typed("n/", int)
 
     def result(self, call):

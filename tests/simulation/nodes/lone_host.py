@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from kvtwist.client import Client
-from kvtwist.client.sending.cluster_choice import WAIT_SECONDS
 from kvtwist.core.cluster.partition_map import PartitionMap
 from kvtwist.errors import Unavailable
+from kvtwist.kv.sending.cluster_choice import WAIT_SECONDS
 from kvtwist.service import NodeConfig
 from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.machine import Machine
@@ -69,7 +69,7 @@ class LoneHost:
         self._random.shuffle(peers)
         options = {"cluster_id": expected, "insecure": True, "random": self._random.random}
         client = Client(self._host, peers, timeout_seconds=2.0, **options)
-        links, end = client._links, self._host.seconds() + WAIT_SECONDS * 0.9
+        links, end = client._kv.links, self._host.seconds() + WAIT_SECONDS * 0.9
         in_time: dict[Link, bool] = {}
 
         def changed(link: Link) -> None:

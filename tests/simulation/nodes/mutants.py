@@ -13,9 +13,6 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from kvtwist.client import Client
-from kvtwist.client.scan import _Partition
-from kvtwist.client.sending.maps import Maps
-from kvtwist.client.sending.sessions import WriteAttempts
 from kvtwist.core.cluster.groups import NEW, Group, WantedReplica
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller import members, planner
@@ -37,6 +34,9 @@ from kvtwist.core.state.outcomes import Changed, Found
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.errors import KvtwistError, SessionRefused, Unavailable
+from kvtwist.kv.scan import _Partition
+from kvtwist.kv.sending.maps import Maps
+from kvtwist.kv.sending.sessions import WriteAttempts
 from kvtwist.node.controller import reconfiguration
 from kvtwist.node.controller.map_follower import MapFollower
 from kvtwist.node.controller.meta_group import MetaGroup

@@ -10,12 +10,12 @@ from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from kvtwist.client.sending import sessions
-from kvtwist.client.watching import watch_polls
 from kvtwist.core.cluster.policy import Policy
 from kvtwist.core.cluster.topology import Topology
 from kvtwist.core.controller import layout, planner, rows
 from kvtwist.core.state import changes
+from kvtwist.kv.sending import sessions
+from kvtwist.kv.watching import watch_polls
 from kvtwist.names import Names
 from kvtwist.node.controller import controller, reconfiguration
 from kvtwist.node.partitions import reader

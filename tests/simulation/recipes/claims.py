@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvtwist.errors import ConditionsFailed
-from kvtwist.recipes.context import Context
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues import taking
 from kvtwist.recipes.queues.attempt import Attempt
 from kvtwist.recipes.queues.layout import id_of, shown
@@ -24,12 +24,12 @@ from kvtwist.recipes.queues.policy import SUSPECT_LOST
 from tests.simulation.planting import Patch
 
 
-def note_claims(patch: Patch, program_of: Callable[[Context], Any]) -> None:
+def note_claims(patch: Patch, program_of: Callable[[KV], Any]) -> None:
     """:param program_of: returns ``None`` for the client of the scenario."""
 
     def claiming(before: Any) -> Any:
         async def _claim(source: Any, entry: Any, note: Any, *more: Any) -> Any:
-            if (program := program_of(source.context)) is None:
+            if (program := program_of(source.kv)) is None:
                 return await before(source, entry, note, *more)
             name = program.new_name()
             program.note("claim", name, shown(id_of(entry.place)), note.lost >= SUSPECT_LOST)
@@ -48,12 +48,12 @@ def note_claims(patch: Patch, program_of: Callable[[Context], Any]) -> None:
     _note_endings(patch, program_of)
 
 
-def _note_endings(patch: Patch, program_of: Callable[[Context], Any]) -> None:
+def _note_endings(patch: Patch, program_of: Callable[[KV], Any]) -> None:
     def putting_back(before: Any) -> Any:
         def _write(attempt: Attempt, write: Any, *more: Any) -> Any:
             if not isinstance(write, Move):
                 return before(attempt, write, *more)
-            note, name = program_of(attempt.source.context).note, attempt.claim.noted_as
+            note, name = program_of(attempt.source.kv).note, attempt.claim.noted_as
             note("leaving", name)
             return before(attempt, write, *more).addCallback(lambda _: note("put back", name))
 
@@ -62,7 +62,7 @@ def _note_endings(patch: Patch, program_of: Callable[[Context], Any]) -> None:
     def ending(before: Any) -> Any:
         def end(attempt: Attempt, event: Event, *more: Any, **options: Any) -> Any:
             if event is Event.STOP:
-                program_of(attempt.source.context).note("stopping", attempt.claim.noted_as)
+                program_of(attempt.source.kv).note("stopping", attempt.claim.noted_as)
             return before(attempt, event, *more, **options)
 
         return end

@@ -197,7 +197,7 @@ def enqueue_comes_later(patch: Patch) -> None:
         async def run(self: Job, operations: Any) -> None:
             await before(self, *(each for each in operations if not isinstance(each, Enqueue)))
             if jobs := [each for each in operations if isinstance(each, Enqueue)]:
-                await self._attempt.source.context.store.batch(*jobs)
+                await self._attempt.source.kv.batch(*jobs)
 
         return lambda self, *operations: Deferred.fromCoroutine(run(self, operations))
 
@@ -211,7 +211,7 @@ def effects_come_first(patch: Patch) -> None:
     def made(before: Any) -> Any:
         async def run(self: Job, operations: Any) -> None:
             if operations:
-                await self._attempt.source.context.store.transaction(*operations)
+                await self._attempt.source.kv.transaction(*operations)
             await before(self)
 
         return lambda self, *operations: Deferred.fromCoroutine(run(self, operations))

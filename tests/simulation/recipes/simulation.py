@@ -16,9 +16,9 @@ from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
+from kvtwist.kv.kv import KV
+from kvtwist.kv.log import Log
 from kvtwist.recipes import locks, semaphores
-from kvtwist.recipes.context import Context
-from kvtwist.recipes.log import Log
 from kvtwist.recipes.queues import enqueue, policy, taking
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import REPEAT_SECONDS
@@ -260,7 +260,7 @@ class Simulation(Scenario):
     def _plant(self, patch: Patch) -> None:
         """Seeded names, a wall clock for each program, notes of its claims, and a quiet log."""
 
-        def wall_seconds(context: Context) -> float:
+        def wall_seconds(context: KV) -> float:
             program = self._by_host.get(context.reactor)
             return self.wall_seconds() + (program.wall_error_seconds if program else 0)
 
@@ -275,6 +275,6 @@ class Simulation(Scenario):
             patch.replace(module, "unique_name", instead(lambda: b"name %016x" % next(numbers)))
         patch.replace(policy, "TAKE_PAUSES_SECONDS", instead((0.0, 0.2)))  # of interruptions
         patch.replace(enqueue, "randbits", instead(lambda _: next(numbers)))
-        patch.replace(Context, "wall_seconds", instead(wall_seconds))
+        patch.replace(KV, "wall_seconds", instead(wall_seconds))
         patch.replace(Log, "report", instead(report))
         note_claims(patch, lambda context: self._by_host.get(context.reactor))

@@ -11,11 +11,11 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
-from kvtwist.client.snapshots.rounds import Rounds
 from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
+from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.replica import Replica
@@ -214,7 +214,7 @@ class Saboteur(Nemesis):
     def _made_read(self, before: Any) -> Any:
         async def read(rounds: Any, *arguments: Any, **options: Any) -> Any:
             if not self._is_over and (seconds := self._hold_round()):
-                await deferLater(rounds.source.client._reactor, seconds)
+                await deferLater(rounds.source.client._kv.reactor, seconds)
             return await before(rounds, *arguments, **options)
 
         return read

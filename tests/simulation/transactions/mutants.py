@@ -6,13 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 from kvtwist.cli.files.backup_cut import Cut
-from kvtwist.client.snapshots import copy
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.answers import NotWritten
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
+from kvtwist.kv.snapshots import copy
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving import range_reads, reads
 from kvtwist.node.replication.serving.lock_queue import LockQueue

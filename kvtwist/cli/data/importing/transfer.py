@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from twisted.internet import threads
@@ -22,7 +21,6 @@ from kvtwist.cli.progress import ProgressLine
 from kvtwist.cli.show import Printer, counted
 from kvtwist.cli.source import Source
 from kvtwist.client import Client, Condition, Put
-from kvtwist.client.client import add_many
 from kvtwist.concurrency.gather import all_of
 from kvtwist.core.text import excerpt
 from kvtwist.errors import (
@@ -231,7 +229,7 @@ class Transfer:
             if each.ttl_seconds is None and not each.flags and key not in existing
         }
         errors: dict[bytes, KvtwistError] = {}
-        write = partial(add_many, client) if self._only_missing else client.put_many
+        write = client._kv.add_many if self._only_missing else client.put_many
         try:
             versions = await write(together)
         except ManyFailed as error:

@@ -1,0 +1,1 @@
+"""The machinery under the client and its recipes. Begin with `kvtwist.kv.kv`."""

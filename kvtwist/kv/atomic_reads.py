@@ -1,0 +1,167 @@
+"""Reads any keys at one moment, without a log entry, a lock or the right to write.
+
+It reads all keys, and when **all** have answered, reads them again. If the second round confirms
+the first (`kvtwist.wire.observations`), all keys were so in the gap between the rounds. Otherwise
+a further round is compared with the last. One round is enough if a node has read all keys at one
+index of one log.
+
+Over several logs the first round is *tentative*: no quorum confirms its leaders, which saves
+most of its time. What it finds is committed. If that is old, the next round only has to confirm it
+for a longer time. The last round is always linearizable.
+
+After `PLAIN_ROUNDS` they come in pairs, between which the leaders make writers wait
+(`kvtwist.node.observing.holds`). All pairs have the age of the first round, so it gets its turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from kvtwist.api.records import Record
+from kvtwist.core.state.steps import BYTES_MAX
+from kvtwist.errors import DifferentTags, KvtwistError, TooLarge
+from kvtwist.kv.sending.bulk_request import many_failed
+from kvtwist.kv.sending.rounds import Round
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.observations import Observation
+
+PLAIN_ROUNDS: Final = 3
+RESERVE_PART: Final = 0.1
+"""With so much of its time left, `AtomicRead.read_available` goes on without keys that fail."""
+DISTURBED: Final = ", after writers have kept changing the keys of this read"
+
+Observations: TypeAlias = dict[bytes, Observation]
+
+
+@dataclass(slots=True)
+class AtomicRead:
+    """One atomic read. It raises `UnknownCommand` if a leader runs release 0.2.0 or older."""
+
+    runner: RequestRunner
+    random: Callable[[], float]
+    trace: Trace
+
+    async def read(
+        self, wanted: Iterable[bytes], checked: Iterable[bytes], seconds: float
+    ) -> Observations:
+        """Read all keys at one moment.
+
+        :param wanted: the keys whose values are needed.
+        :param checked: more keys. Their values may be missing.
+        """
+        found, errors = await self._rounds(dict.fromkeys(wanted), checked, seconds, 0.0)
+        self._raise_any(errors)
+        return found
+
+    async def read_available(
+        self, keys: Sequence[bytes], seconds: float
+    ) -> dict[bytes, Record | None]:
+        """Read the keys at one moment. If some fail, raise `ManyFailed` with the others."""
+        found, errors = await self._rounds(dict.fromkeys(keys), (), seconds, RESERVE_PART * seconds)
+        records = {key: record_of(found[key]) for key in keys if key in found}
+        if errors:
+            raise many_failed(records, errors)
+        return records
+
+    async def observe(self, keys: Sequence[bytes], seconds: float) -> Observations:
+        """One round: each key at a moment of its own, and maybe without its value."""
+        deadline = self.runner.seconds() + seconds
+        only = Round(self.runner, self.trace, keys, (), None, deadline, {})
+        await only.run()
+        self._raise_any(only.final_errors(seconds))
+        return only.found
+
+    async def _rounds(
+        self,
+        wanted: Collection[bytes],
+        checked: Iterable[bytes],
+        seconds: float,
+        reserve_seconds: float,
+    ) -> tuple[Observations, dict[bytes, KvtwistError]]:
+        now, keys = self.runner.seconds, [*dict.fromkeys((*wanted, *checked))]
+        began = now()
+        deadline = began + seconds
+        before: Round | None = None
+        errors: dict[bytes, KvtwistError] = {}
+        for number, options in enumerate(self._options(keys)):
+            left_seconds = deadline - now()
+            end = deadline - min(reserve_seconds, left_seconds / 2)
+            if "hold" in options:
+                options["waited_ms"] = max(0, int(1000 * (now() - began)))
+            latest = Round(self.runner, self.trace, keys, wanted, before, end, options)
+            await latest.run()
+            self._check_cluster(keys)
+            found = latest.found
+            _check_size([each for key, each in found.items() if key in wanted])
+            if latest.last_errors:
+                is_disturbed = number > PLAIN_ROUNDS and left_seconds < seconds / 2
+                errors |= latest.final_errors(seconds, DISTURBED if is_disturbed else "")
+                if not reserve_seconds:
+                    return {}, errors
+                keys = [key for key in keys if key in found]
+            agrees = latest.is_atomic or len(found) == 1 or _confirms(found, before)
+            if not found or (agrees and not options.get("is_tentative")):
+                return found, errors
+            before = latest
+        raise AssertionError("unreachable: at the deadline all keys fail")
+
+    def _raise_any(self, errors: Mapping[bytes, KvtwistError]) -> None:
+        for error in errors.values():
+            self.trace.kept_error = error
+            raise error
+
+    def _options(self, keys: Sequence[bytes]) -> Iterator[Values]:
+        """Yield the further arguments of each round."""
+        known = self.runner.leaders.maps.current
+        yield {"is_tentative": not (known and known.is_shared) and self._are_apart(keys)}
+        for _ in range(PLAIN_ROUNDS - 1):
+            yield {}
+        while True:
+            hold = 1 + int(self.random() * 2**53)
+            yield {"is_tentative": True, "hold": hold}
+            yield {"release": hold}
+
+    def _check_cluster(self, keys: Sequence[bytes]) -> None:
+        """Refuse several partitions in memory, where writers could starve the read."""
+        partition_map = self.runner.leaders.maps.current
+        if (
+            partition_map is not None
+            and not partition_map.settings.durable
+            and self._are_apart(keys)
+        ):
+            raise DifferentTags(
+                "a cluster in memory has no transactions across partitions: give all keys one hash "
+                "tag, also a lock in held=, or keep the data on disk"
+            )
+
+    def _are_apart(self, keys: Sequence[bytes]) -> bool:
+        partition_map = self.runner.leaders.maps.current
+        return partition_map is not None and len({*map(partition_map.partition_of, keys)}) > 1
+
+
+def record_of(found: Observation) -> Record | None:
+    """Return the record of a key whose value was wanted."""
+    if found.value is None:
+        return None
+    return Record(found.value, found.version, found.ttl_ms / 1000 if found.ttl_ms else None)
+
+
+def _confirms(found: Observations, before: Round | None) -> bool:
+    return before is not None and all(
+        each.confirms(before.found[key]) for key, each in found.items()
+    )
+
+
+def _check_size(wanted: Sequence[Observation]) -> None:
+    """Raise `TooLarge` if the values are over the limit, or a node has left some out."""
+    is_cut = any(each.version and each.value is None for each in wanted)
+    if is_cut or sum(len(each.value or b"") for each in wanted) > BYTES_MAX:
+        raise TooLarge(
+            f"a transaction that only reads gets at most {BYTES_MAX:,} bytes of values. Read long "
+            "values before, and add a condition with their versions",
+            limit=BYTES_MAX,
+        )

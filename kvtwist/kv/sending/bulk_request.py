@@ -1,0 +1,272 @@
+"""One `get_many`, `put_many` or `delete_many`: its boxes, its places in sessions, and its results.
+
+A key that is too large for a box or an answer, or is locked, becomes a request of its own.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import accumulate
+from typing import Any, Final, Generic, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+
+from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.errors import (
+    KeyLocked,
+    KvtwistError,
+    ManyFailed,
+    OutcomeUnknown,
+    Overloaded,
+    UnknownCommand,
+    VersionMismatch,
+)
+from kvtwist.kv import results
+from kvtwist.kv.sending.request import Request
+from kvtwist.kv.sending.retries import work_seconds
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.scatter import Part, Scatter
+from kvtwist.kv.sending.sessions import WriteAttempts
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.window import weight_of
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.codecs.error_codec import unpack_error
+from kvtwist.wire.retry_policy import is_retryable
+
+BOX_BYTES_MAX: Final = 1 << 20
+BOX_KEYS_MAX: Final = 1000
+"""Limits of one box, so that no box keeps a node busy for long."""
+LARGE_READS_MAX: Final = 16
+"""Of the values that did not fit into an answer, so many are read at once from each node."""
+
+_KINDS: Final[dict[Any, tuple[type[amp.Command], Callable[[Values], Sequence[Any]]]]] = {
+    commands.GetMany: (commands.Get, results.records),
+    commands.PutMany: (commands.Put, results.versions),
+    commands.AddMany: (commands.CompareAndSet, results.versions),
+    commands.DeleteMany: (commands.Delete, results.deletions),
+}
+"""The command for one key, and what reads the results in an answer, or raises `ValueError`."""
+
+_Key = TypeVar("_Key")
+
+
+class BulkRequest(Scatter, Generic[_Key]):
+    """A call that reads or writes many keys, each on its own.
+
+    :param names: the keys as the caller has passed them, without duplicates.
+    :param columns: the same keys as bytes and, for a put, the values.
+    :param common: the arguments that are the same for all keys.
+    :param deadline: if this is a part of a call that has begun earlier.
+    """
+
+    def __init__(
+        self,
+        runner: RequestRunner,
+        trace: Trace,
+        command: type[amp.Command],
+        names: Sequence[_Key],
+        columns: tuple[Sequence[bytes], ...],
+        common: Values,
+        timeout_seconds: float,
+        deadline: float | None = None,
+    ) -> None:
+        deadline = runner.seconds() + timeout_seconds if deadline is None else deadline
+        super().__init__(runner, trace, command, columns[0], deadline)
+        self.is_stale = bool(common.get("consistency"))
+        self._single, self._results_of = _KINDS[command]
+        self._is_write = command in commands.WRITES
+        self._names = names
+        self._columns = columns
+        self._common = common
+        self._timeout_seconds = timeout_seconds
+        self._size_bytes = sum(sum(map(len, column)) for column in columns)
+        self._results: dict[int, Any] = {}
+        self._final_errors: dict[int, KvtwistError] = {}
+        self._writes: dict[int, WriteAttempts] = {}
+        self._large_reads: dict[Route, Semaphore] = {}
+
+    async def outcome(self) -> dict[_Key, Any]:
+        """The results, in the order of the caller's keys.
+
+        :raises ManyFailed: when a key has an error.
+        """
+        try:
+            await self.run()
+        finally:
+            for attempts in [*self._writes.values()]:
+                attempts.end()
+        names, done = self._names, self._results
+        found = {name: done[at] for at, name in enumerate(names) if at in done}
+        if len(done) == len(names):
+            return found
+        failed = (at for at in range(len(names)) if at not in done)
+        errors = {names[at]: self.named(at, self._error(at)) for at in failed}
+        raise many_failed(found, errors)
+
+    def _error(self, index: int) -> KvtwistError:
+        if error := self._final_errors.get(index):
+            return self.runner.links.mark(error)
+        return self.runner.final_error(
+            self.last_errors.get(index), self._timeout_seconds, self._writes.get(index)
+        )
+
+    def is_apart(self, part: Part) -> bool:
+        """Reads return to their node's lane: each box more can be a full answer more."""
+        return super().is_apart(part) if self._is_write else part.partition.is_doubtful
+
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
+        """Each partition gets a share of the box, so that none uses up the room in its session."""
+        chosen = sorted(parts, key=lambda each: len(each.indexes))
+        parts.clear()
+        box, room, room_bytes = [], 1 if is_probe else BOX_KEYS_MAX, BOX_BYTES_MAX
+        for position, rest in enumerate(chosen):
+            count = -(-room // (len(chosen) - position))
+            if self._size_bytes > BOX_BYTES_MAX:
+                for index in rest.indexes[:count]:
+                    if self._size_of(index) > BOX_BYTES_MAX:
+                        rest.indexes.remove(index)
+                        self.begin(self._send_single(index))
+                sums = [0, *accumulate(map(self._size_of, rest.indexes[:count]))]
+                count = bisect_right(sums, room_bytes) - 1
+                room_bytes -= sums[count]
+            part = Part(rest.partition, rest.indexes[:count], rest.failures, rest.seconds)
+            del rest.indexes[:count]
+            if part.indexes:
+                if not self._has_seqs(part, rest):
+                    continue
+                box.append(part)
+                room -= len(part.indexes)
+            if rest.indexes:
+                parts.append(rest)
+        return box
+
+    def _size_of(self, index: int) -> int:
+        return sum([len(column[index]) for column in self._columns])
+
+    def _has_seqs(self, part: Part, rest: Part) -> bool:
+        """Whether the writes of *part* can be sent now. Otherwise both parts are queued later."""
+        sessions, writes = self.runner.sessions, self._writes
+        if not (self._is_write and sessions.are_used_for(self._single)):
+            return True
+        missing = [at for at in part.indexes if at not in writes or not writes[at].request_id()]
+        if not missing:
+            return True
+
+        async def reserve() -> None:
+            number, key = part.partition.number, self.keys[missing[0]]
+            session, first = await sessions.reserve(number, key, len(missing), self.deadline)
+            for seq, index in enumerate(missing, first):
+                writes[index] = WriteAttempts(sessions, session, seq)
+
+        async def queue_later() -> None:
+            try:
+                await reserving
+            except KvtwistError as error:
+                both = replace(part, indexes=part.indexes + rest.indexes)
+                await self.retry(both, dict.fromkeys(both.indexes, error))
+            else:  # as two, because keys that have seqs must never wait for more
+                self.queue([part, rest])
+
+        reserving = Deferred.fromCoroutine(reserve())
+        if reserving.called and reserving.result is None:
+            return True
+        self.begin(queue_later())
+        return False
+
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
+        columns = ([*map(column.__getitem__, indexes)] for column in self._columns)
+        arguments: Values = dict(zip(("keys", "values"), columns, strict=False)) | self._common
+        if self._writes:
+            ids = [self._writes[index].request_id() or b"" for index in indexes]
+            arguments["request_ids"] = b"".join(ids)
+        size_bytes = sum(map(len, arguments.get("values", ())))
+        answer_bytes = 0 if self._is_write else commands.ANSWER_BYTES_MAX
+        work = max(work_seconds(len(indexes), size_bytes), work_seconds(0, answer_bytes))
+        return arguments, weight_of(len(indexes), size_bytes), work
+
+    def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
+        packed = answer["errors"]
+        try:
+            found = self._results_of(answer)
+            if not len(indexes) == len(found) == len(found if packed is None else packed):
+                raise ValueError("the numbers of keys and results in the answer differ")
+        except ValueError as error:
+            if self._is_write:
+                raise OutcomeUnknown(str(error)) from error
+            self._read_alone(indexes)
+            return {}
+        for index, leader in zip(indexes, answer["answered_by"] or (), strict=False):
+            if leader:
+                name = leader.decode(errors="replace")
+                self.runner.set_leader(self.keys[index], name, self.is_stale)
+        self._results.update(zip(indexes, found, strict=True))
+        pairs = zip(indexes, packed or (), strict=False)
+        errors = {index: unpack_error(each) for index, each in pairs if each is not None}
+        for index, key_error in [*errors.items()]:
+            del self._results[index]
+            if isinstance(key_error, Overloaded) and not (key_error.setting or self._is_write):
+                del errors[index]
+                self._read_alone((index,))
+        for index in indexes if self._writes else ():
+            if index not in errors:
+                self._writes.pop(index).end()
+        return errors
+
+    def may_retry(self, index: int, error: KvtwistError) -> bool:
+        attempts = self._writes.get(index)
+        if attempts is not None and attempts.is_unknown and isinstance(error, UnknownCommand):
+            # An older node leads now. It knows the outcome of an `AddMany` by the request id.
+            self.begin(self._send_single(index))
+            return False
+        try:
+            if attempts is not None:
+                attempts.classify_error(self.command, error)
+            elif not is_retryable(self.command, error):
+                self._final_errors[index] = error
+                return False
+        except KvtwistError as final:
+            self._final_errors[index] = final.with_traceback(None)
+            self._writes.pop(index).end()
+            return False
+        if isinstance(error, KeyLocked):
+            self.begin(self._send_single(index, error))
+        return not isinstance(error, KeyLocked)
+
+    def _read_alone(self, indexes: Sequence[int]) -> None:
+        async def read(index: int, turns: Semaphore) -> None:
+            await turns.acquire()
+            await self._send_single(index)  # if this raises, the call is over
+            turns.release()
+
+        for index in indexes:
+            route = self.runner.leaders.locate(self.keys[index]).route
+            self.begin(read(index, self._large_reads.setdefault(route, Semaphore(LARGE_READS_MAX))))
+
+    async def _send_single(self, index: int, locked: KeyLocked | None = None) -> None:
+        runner, attempts = self.runner, self._writes.pop(index, None)
+        if attempts is None and self._is_write:
+            attempts = WriteAttempts(runner.sessions)
+        columns = (column[index] for column in self._columns)
+        arguments = dict(zip(("key", "value"), columns, strict=False)) | self._common
+        seconds = self._timeout_seconds
+        request = Request(runner, self._single, arguments, self.deadline, seconds, attempts)
+        request.attempts, request.last_error = 1, locked
+        try:
+            self._results[index] = await runner.run(request)
+        except VersionMismatch:  # the key of an `AddMany` exists
+            self._results[index] = 0
+        except KvtwistError as error:
+            self._final_errors[index] = error
+        request.attempts -= locked is None  # a key that was too large has had no failure
+        self.trace.follow(request)
+
+
+def many_failed(found: Mapping[Any, Any], errors: Mapping[Any, KvtwistError]) -> ManyFailed:
+    first, error = next(iter(errors.items()))
+    text = f"{len(errors)} of {len(errors) + len(found)} keys failed, the first {first!r}: {error}"
+    return ManyFailed(text, results=found, errors=errors)

@@ -1,0 +1,123 @@
+"""Chooses the cluster of a new client: that of most of the nodes that answer.
+
+A host that has come back empty may be a cluster of its own, and may answer first. So the client
+waits until the missing answers cannot change the result, but at most `WAIT_SECONDS`.
+
+A client that replaces another one knows more (`Links.former_id`). It takes another cluster than the
+former one only if most of the user's addresses answer for it. A silent address counts against it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from kvtwist.core.cluster.cluster_ids import Vote, disagreement, majority
+from kvtwist.errors import NotSent
+from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.connection.link import Link
+
+WAIT_SECONDS: Final = 0.5
+"""Counted from the first answer. A call spends at most half of the time that it has left on it."""
+
+
+class ClusterChoice:
+    """Finds a link for the requests that need no partition map.
+
+    :param earliest_deadline: of the calls that wait for the map.
+    """
+
+    def __init__(self, links: Links, earliest_deadline: Callable[[], float]) -> None:
+        self._links = links
+        self._earliest_deadline = earliest_deadline
+        self._reported = ""
+
+    async def any_link(
+        self, seconds: float, failed: Link | None = None, deadline: float = inf
+    ) -> Link:
+        """As `Links.any_link`, but never a link to a cluster that is outvoted.
+
+        :raises NotSent: also when no cluster has a majority. The error names them all.
+        """
+        links = self._links
+        link = await links.any_link(seconds, failed)
+        if links.cluster_id or links.expected_id or len(links.all()) == 1:
+            return link
+        votes = await self._collect_votes(deadline)
+        chosen, clusters = majority(votes), disagreement(votes)
+        if links.former_id:
+            chosen = self._former_or_successor(votes)
+        if clusters and not chosen:
+            raise NotSent(ambiguous(clusters))
+        if clusters and clusters != self._reported:
+            self._reported = clusters
+            links.log.report("the addresses", f"lead to {clusters}: this client uses {chosen[:8]}")
+        agreeing = [links.to(each.address).direct for each in votes if each.cluster_id == chosen]
+        return link if link in agreeing or not agreeing else links.draw(agreeing)
+
+    def _former_or_successor(self, votes: list[Vote]) -> str:
+        """:raises NotSent: when neither answers."""
+        named, former_id = {*self._links.named}, self._links.former_id
+        named_votes = [each for each in votes if each.address in named]
+        if chosen := majority(named_votes, missing=len(named) - len(named_votes)):
+            return chosen
+        if any(each.cluster_id == former_id for each in votes):
+            return former_id
+        raise NotSent(
+            f"no node of cluster {former_id[:8]} answers, and no other cluster answers at most of "
+            "the addresses: check the nodes, or restart this program after a restore"
+        )
+
+    async def _collect_votes(self, deadline: float) -> list[Vote]:
+        links, ballot = self._links, _Ballot(self._links)
+        began = links.timeouts.seconds()
+        while not links.is_stopped:
+            votes, missing = ballot.count()
+            share_seconds = (min(deadline, self._earliest_deadline()) - began) / 2
+            left_seconds = began + min(WAIT_SECONDS, share_seconds) - links.timeouts.seconds()
+            if not missing or majority(votes, missing) or left_seconds < 0.001:
+                return votes
+            await links.when_changed(left_seconds)
+        raise NotSent(links.why_stopped)
+
+
+def ambiguous(clusters: str) -> str:
+    """The error message for a `disagreement`."""
+    return (
+        f"the addresses lead to {clusters}: correct --peers of the nodes or of this client, or "
+        "name one with --cluster-id (cluster_id= in a program)"
+    )
+
+
+class _Ballot:
+    """A node votes with its handshake. If it had no cluster then, it is asked once more."""
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._asked: dict[tuple[Link, str], str | None] = {}  # ``None`` until the answer
+
+    def count(self) -> tuple[list[Vote], int]:
+        """The votes, and how many may still come."""
+        votes, missing = [], 0
+        usable = self._links.connected_links()
+        for link in (each.direct for each in self._links.all()):
+            if (theirs := link.handshake) is None or link not in usable:
+                missing += link.is_first_attempt or link.is_resolving
+            elif cluster_id := theirs.cluster_id or self._ask(link, theirs.identity):
+                votes.append(Vote(link.address, theirs.identity, cluster_id))
+            else:
+                missing += cluster_id is None
+        return votes, missing
+
+    def _ask(self, link: Link, identity: str) -> str | None:
+        def ended(answer: Values | None) -> None:
+            self._asked[link, identity] = answer["cluster_id"] if answer else ""
+            self._links.notify()
+
+        if (link, identity) not in self._asked:
+            self._asked[link, identity] = None
+            link.call(commands.Status, {}, WAIT_SECONDS).addErrback(log_if_bug).addCallback(ended)
+        return self._asked[link, identity]

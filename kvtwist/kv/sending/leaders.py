@@ -1,0 +1,216 @@
+"""Guesses which node to ask for a partition. All calls share the guesses, and all correct them.
+
+* A node names the leader: in its map, in an answer that it has forwarded, or in `NotLeader`.
+* A node cannot serve a partition. The client then asks the partition's next replica.
+* A node is silent. The client asks others for all its partitions, until it hears from it again.
+
+A stale read can go to any replica. The client draws one for each partition, and stays with it until
+it fails. So a program rarely sees an older value than before.
+
+Long polls, pages and large requests have long timeouts. If their node is silent or late, the client
+asks another one. It *recalls* them if that names a new leader, or a tunnel reaches the old one.
+They stay with a node that can forward them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.cluster.topology import Member
+from kvtwist.core.ring import partition_of
+from kvtwist.errors import KvtwistError, NoAnswer
+from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.kv.sending.maps import Maps
+from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, lesson_of
+from kvtwist.kv.sending.route import Route
+from kvtwist.wire.connection.call import Call
+from kvtwist.wire.connection.link import Link
+
+UPLOAD_BYTES: Final = 256 << 10
+RETRIED_UPLOAD_BYTES: Final = 4 << 10
+"""A ping can be stuck behind a larger request, so that a healthy node seems silent. Such a request
+is recalled only from a node that does not lead: it would be as slow on any other way."""
+
+
+@dataclass(slots=True, eq=False)
+class Partition:
+    """The guesses for one partition.
+
+    :ivar leader: for the commands that no node forwards. It leads to a member.
+    :ivar route: for the others: to the leader, or to any node if that one is out of reach.
+    :ivar replica: for stale reads; ``None`` before the first one.
+    :ivar is_doubtful: whether a node has failed to serve it since the last answer to a box.
+    """
+
+    number: int
+    replicas: tuple[Member, ...]
+    leader: Route
+    route: Route
+    replica: Route | None = None
+    is_doubtful: bool = False
+
+
+class LeaderGuesses:
+    """:ivar partitions: by number; empty before the first map."""
+
+    def __init__(self, links: Links) -> None:
+        self.links = links
+        self._seconds = links.timeouts.seconds
+        self.partitions: list[Partition] = []
+        self.maps = Maps(links)
+        self.maps.listeners.append(self._follow)
+        links.check_calls = self._check_calls
+
+    def locate(self, key: bytes) -> Partition:
+        return self.partitions[partition_of(key, len(self.partitions))]
+
+    def guess(self, partition: Partition, is_stale: bool) -> Route:
+        """For a command that nodes forward."""
+        links, known = self.links, self.maps.current
+        if is_stale and partition.replica is None and known and not links.is_stopped:
+            member = links.draw(known.preferred_replicas(partition.number))
+            partition.replica = links.to(member.address)
+        return (is_stale and partition.replica) or partition.route
+
+    def connected(self, key: bytes, is_stale: bool) -> tuple[int, Route | None]:
+        """The partition of *key*, and the guess for it, if that has a connection."""
+        partitions = self.partitions
+        if not partitions:
+            return 0, None
+        number = partition_of(key, len(partitions))
+        route = self.guess(partitions[number], True) if is_stale else partitions[number].route
+        return number, route if route.connection is not None else None
+
+    async def reach(self, partition: Partition, is_stale: bool, seconds: float) -> Route:
+        """The route for the next attempt. It has a connection.
+
+        :raises NotSent: when the client can reach no node within *seconds*.
+        """
+        end, route = self._seconds() + seconds, self.guess(partition, is_stale)
+        await route.when_first_attempt_ended(seconds)
+        if route.connection is None:
+            self._replace(partition, route)
+            route = self.guess(partition, is_stale)
+        return route if route.connection else await self.links.any(end - self._seconds())
+
+    def learn(self, partition: Partition, asked: Route, error: KvtwistError) -> None:
+        """An attempt has failed. Of many that fail together, only the first changes a guess."""
+        lesson = lesson_of(error)
+        if lesson == "silent":
+            asked.link.silence.note()
+            self.avoid(asked)
+        elif lesson == "moved":
+            self.maps.look_for_changes()
+        elif lesson != "nothing" and not self.set_leader(partition, getattr(error, "leader", "")):
+            self._replace(partition, asked)
+
+    def avoid(self, route: Route) -> None:
+        for partition in self.partitions:
+            self._replace(partition, route)
+
+    def set_leader(self, partition: Partition, name: str, is_stale: bool = False) -> bool:
+        """A node has named the member that answers. Returns whether the client knows it."""
+        member = self.maps.current.member(name) if self.maps.current else None
+        if member is None or self.links.is_stopped:
+            return False
+        self._point(partition, self.links.to(member.address), is_stale)
+        return True
+
+    def _point(self, partition: Partition, route: Route, is_stale: bool = False) -> None:
+        if not is_stale:
+            partition.leader = route
+        if route.is_down or route.link.silence.is_noted:
+            return
+        if is_stale:
+            partition.replica = route
+        else:
+            partition.route = route
+
+    def _replace(self, partition: Partition, failed: Route) -> None:
+        links = self.links
+        if links.is_stopped or failed not in (partition.leader, partition.route, partition.replica):
+            return
+        if failed.connection is None:  # it may have moved
+            self.maps.look_for_changes()
+        replicas = [links.to(member.address) for member in partition.replicas]
+        following = _after(failed, [*replicas, *links.all()])
+        partition.is_doubtful = True
+        if partition.leader is failed:
+            partition.leader = _after(failed, replicas)
+        if partition.route is failed:
+            partition.route = following
+        if partition.replica is failed:
+            partition.replica = following
+
+    def _follow(self, found: PartitionMap) -> None:
+        """A node that is cut off knows no leaders. Then the guesses of unchanged rows stay."""
+        rows = [*enumerate(found.replicas)]
+        routes = [self.links.to(found.leader_address(number)) for number, _ in rows]
+        if not self.partitions:
+            self.partitions = [Partition(at, row, routes[at], routes[at]) for at, row in rows]
+        for partition, (number, row) in zip(self.partitions, rows, strict=True):
+            if row != partition.replicas:
+                partition.replicas, partition.replica = row, None
+            elif found.leaders[number] is None:
+                continue
+            self._point(partition, routes[number])
+
+    def _stuck(self, link: Link) -> list[Call]:
+        calls, long_ago = link.calls(), self._seconds() - ATTEMPT_SECONDS
+        if link.silence.is_noted:
+            return calls
+        if self.maps.current is None or self.maps.current.engine:  # each gateway says that it leads
+            return []
+        prompt = (each for each in calls if not each.may_be_parked)
+        return [each for each in prompt if each.deadline - each.timeout_seconds < long_ago]
+
+    def _check_calls(self, link: Link) -> None:
+        """Only the replicas of a partition know its leader. Any gateway will do."""
+        links, witnesses = self.links, dict[Link, None]()
+        numbers = set[int]().union(*[call.partitions for call in self._stuck(link)])
+        for row in dict.fromkeys([self.partitions[number].replicas for number in numbers]):
+            others = [each for each in links.connected_links() if _is_other(each, link)]
+            replicas = [links.to(each.address).link for each in row]
+            asked = [each for each in replicas if each in others] or others
+            if asked and witnesses.keys().isdisjoint(asked):
+                witnesses[links.draw(asked)] = None
+        for witness in witnesses:
+            Deferred.fromCoroutine(self._recall(link, witness)).addErrback(log_if_bug)
+
+    async def _recall(self, link: Link, witness: Link) -> None:
+        found, there = self.maps.install(await self.maps.ask(witness)), link.handshake
+        routes = self.links.all()
+        names = {each.member for each in routes if each.connection and _is_other(each.link, link)}
+        led = {at: each.name for at, each in enumerate(found.leaders) if each}
+        reached = {at for at, name in led.items() if name in names}
+        moved = {at for at in reached if there and led[at] != there.name and not found.engine}
+        if there and moved and not link.silence.is_noted and there.name not in found.suspects:
+            # One that is not cut off forwards, and a recall would make the outcome unknown.
+            own, member = (await self.maps.ask(link)).leaders, found.member(there.name)
+            moved = {at for at in moved if own[at] is None and member in found.replicas[at]}
+        for call in self._stuck(link) if reached else ():
+            is_small = call.size_bytes <= (RETRIED_UPLOAD_BYTES if call.attempts else UPLOAD_BYTES)
+            better = reached if is_small and link.silence.is_noted else moved
+            if not better.isdisjoint(call.partitions):
+                error = NoAnswer("no answer, and there is another way to the leader")
+                error.is_overtaken = True  # so that it is held against no other link
+                link.recall(call, error)
+
+
+def _is_other(link: Link, stuck: Link) -> bool:
+    return link is not stuck and not link.silence.is_noted
+
+
+def _after(failed: Route, routes: list[Route]) -> Route:
+    """The next one in turn. Those that answer come first, then those that are still connecting."""
+    order = [*dict.fromkeys([*routes, failed])]  # it may have been dropped
+    index = order.index(failed)
+    return min([*order[index + 1 :], *order[:index]], key=_rank, default=failed)
+
+
+def _rank(route: Route) -> tuple[bool, bool]:
+    return route.connection is None or route.link.silence.is_noted, not route.is_first_attempt

@@ -1,0 +1,171 @@
+"""Owns the client's partition map, which any node can send. Its epoch never goes back.
+
+An old map costs one more hop, and never gives a wrong answer. An idle client follows, too: it asks
+for the epoch once a second. So it knows the new members before the last of the old ones has left.
+
+All callers share one request, and have no timers. A new client may have thousands of them at once,
+which would keep it busy until all had timed out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from heapq import heappop, heappush
+from itertools import count
+from math import inf
+from typing import Final
+
+from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
+
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.errors import KvtwistError, NoAnswer, NotSent, OutcomeUnknown, Refused, UnknownCommand
+from kvtwist.kv.sending.cluster_choice import ClusterChoice
+from kvtwist.kv.sending.links import Links, log_if_bug
+from kvtwist.kv.sending.retries import attempt_seconds, pause_seconds
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.connection.link import Link
+from kvtwist.wire.values import read_topology
+
+LOOK_SECONDS: Final = 1.0
+"""The client looks for another partition map at most this often."""
+BLIND_LOOK_SECONDS: Final = 10.0
+"""The same without a reason, if nodes are too old to tell their epoch."""
+FETCH_SECONDS_MAX: Final = 2.0
+
+
+class Maps:
+    """:ivar current: ``None`` until a call has needed one.
+    :ivar listeners: called with each map that becomes the current one.
+    """
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self._seconds = links.timeouts.seconds
+        self.current: PartitionMap | None = None
+        self.listeners: list[Callable[[PartitionMap], None]] = []
+        self._callers: list[tuple[float, int, Deferred[PartitionMap]]] = []  # a heap by deadline
+        self._arrivals = count()
+        self._is_fetching = False
+        self._trouble: KvtwistError | None = None
+        self._unanswered = 0
+        self._next_look_seconds = self._next_poll_seconds = 0.0
+        self.choice = ClusterChoice(links, lambda: self._callers[0][0] if self._callers else inf)
+        links.on_ping = self._poll
+
+    @property
+    def is_awaited(self) -> bool:
+        return any(not caller.called for _, _, caller in self._callers)
+
+    def fetch(self, deadline: float) -> Deferred[PartitionMap]:
+        """Ask the nodes until one sends its map. It fails only with `NotDone`."""
+        if self._links.is_stopped:
+            return fail(NotSent(self._links.why_stopped))
+        caller: Deferred[PartitionMap] = Deferred()
+        heappush(self._callers, (deadline, next(self._arrivals), caller))
+        self._links.timeouts.watch(self)
+        self._begin()
+        if self._callers and self._callers[0][2] is caller:
+            self._links.notify()  # the choice of a cluster has less time now
+        return caller
+
+    def look_for_changes(self) -> None:
+        """Ask one node, in the background."""
+        if self._seconds() >= self._next_look_seconds:
+            self._next_look_seconds = self._seconds() + LOOK_SECONDS
+            self._begin()
+
+    async def ask(self, link: Link) -> PartitionMap:
+        """The map of the node at *link*, however old."""
+        seconds = attempt_seconds(self._unanswered, FETCH_SECONDS_MAX)
+        try:
+            found = read_topology(await link.call(commands.DescribeTopology, {}, seconds))
+        except OutcomeUnknown as error:
+            self._unanswered += 1
+            if self.current is None and self.is_awaited:  # a load balancer may choose better
+                link.disconnect("it did not answer")
+            elif isinstance(error, NoAnswer):
+                link.silence.note()
+            raise NotSent(f"{link.address} did not send its partition map: {error}") from error
+        self._unanswered = 0
+        return found
+
+    def install(self, found: PartitionMap) -> PartitionMap:
+        """Take in a map from any node. Returns the one that holds now."""
+        links = self._links
+        known = links.followed or found
+        is_same = found.cluster_id == known.cluster_id
+        if is_same and found.epoch < known.epoch and (self.current or links.reaches_a_member):
+            found = known
+        if self.current is None and not self.is_awaited:  # the first call may find another cluster
+            if is_same or not links.reaches_a_member:
+                links.follow(found)
+        elif found is not self.current:
+            links.set_cluster_id(found.cluster_id)
+            for listener in self.listeners:
+                listener(found)
+            self.current = found
+            links.follow(found)
+        return found
+
+    def expire(self, now: float) -> bool:
+        """Fail the callers whose time is up. Returns whether others wait (`Timeouts`)."""
+        late = []
+        while self._callers and (self._callers[0][0] <= now or self._callers[0][2].called):
+            late.append(heappop(self._callers)[2])
+        if late:
+            _give_to_all(late, Failure(self._trouble or self._links.unreachable()))
+        return bool(self._callers)
+
+    def _begin(self) -> None:
+        if not self._is_fetching:
+            self._is_fetching, self._trouble = True, None
+            Deferred.fromCoroutine(self._fetch()).addBoth(self._fetched)
+
+    async def _fetch(self) -> PartitionMap:
+        links, failures = self._links, 0
+        while True:
+            try:
+                return self.install(await self.ask(await self.choice.any_link(LOOK_SECONDS)))
+            except KvtwistError as error:
+                if isinstance(error, Refused) or links.is_stopped or not self.is_awaited:
+                    raise
+                self._trouble, failures = error, failures + 1
+            if links.connected_links():  # otherwise the next attempt waits for one
+                await links.pause(links.jittered(pause_seconds(failures)))
+
+    def _fetched(self, result: PartitionMap | Failure) -> None:
+        callers, self._callers, self._is_fetching = self._callers, [], False
+        self._links.timeouts.forget(self)
+        if isinstance(result, Failure):
+            log_if_bug(result)
+        _give_to_all([each[2] for each in sorted(callers, key=lambda each: each[1])], result)
+
+    def _poll(self) -> None:
+        """Ask any node whether it has a later map."""
+        links, now = self._links, self._seconds()
+        if now < self._next_poll_seconds or not (connected := links.connected_links()):
+            return
+        self._next_poll_seconds = now + LOOK_SECONDS * 0.9  # pings are not exact
+        links.drop_unused()
+        links.redial_misled()
+        asking = links.draw(connected).call(commands.GetEpoch, {}, LOOK_SECONDS)
+        asking.addCallbacks(self._epoch_told, self._epoch_not_told).addErrback(log_if_bug)
+
+    def _epoch_told(self, answer: Values) -> None:
+        links = self._links
+        known = links.followed.epoch if links.followed else 0
+        if answer["epoch"] > known or (answer["epoch"] and not links.reaches_a_member):
+            self.look_for_changes()
+
+    def _epoch_not_told(self, failure: Failure) -> None:
+        failure.trap(UnknownCommand)
+        if self._seconds() >= self._next_look_seconds + BLIND_LOOK_SECONDS:
+            self.look_for_changes()
+
+
+def _give_to_all(callers: list[Deferred[PartitionMap]], result: PartitionMap | Failure) -> None:
+    for each in callers:
+        if not each.called:  # it is called if it was cancelled
+            each.callback(result)

@@ -1,0 +1,265 @@
+"""Commands that have no key: for one node, for the leader of a partition, or for the controller."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import NoReturn, TypeAlias, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.concurrency.gather import all_of
+from kvtwist.core.address import Address
+from kvtwist.core.cluster.topology import Member
+from kvtwist.errors import (
+    KeyLocked,
+    KvtwistError,
+    NotDone,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+    Unavailable,
+    UnknownCommand,
+)
+from kvtwist.kv.sending.calls import ParkedCall, QueuedCall, is_crowded
+from kvtwist.kv.sending.retries import (
+    ATTEMPT_SECONDS,
+    GRACE_SECONDS,
+    attempt_seconds,
+    lesson_of,
+    whole_ms,
+)
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.watch_starts import WatchStarts
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values, codec_of
+from kvtwist.wire.values import read_topology
+
+NO_LEADER = "it knows no leader: an election is under way, or there is no quorum"
+_LONG_POLLS = (commands.Watch, commands.Wait, commands.ReadEvents, commands.SampleLoad)
+
+_Result = TypeVar("_Result")
+AskNode: TypeAlias = Callable[
+    [Address, Sequence[int], float], Awaitable[Sequence[_Result | KvtwistError]]
+]
+"""Asks a node for some partitions, with a timeout in seconds. Each has a result or an error."""
+
+
+class NodeCalls:
+    """Carries out `kvtwist.client.Client.ask`, ``ask_leader`` and ``change_map``."""
+
+    def __init__(self, runner: RequestRunner) -> None:
+        self._runner = runner
+        self._links, self._leaders, self._seconds = runner.links, runner.leaders, runner.seconds
+        self._watch_starts = WatchStarts(self._send_watch)
+
+    async def ask_leader(
+        self, number: int, command: type[amp.Command], arguments: Values, timeout_seconds: float
+    ) -> tuple[Member, Values]:
+        async def ask(address: Address, _: object, seconds: float) -> list[tuple[Member, Values]]:
+            member = self._leader(number)
+            return [(member, await self.ask(address, command, {**arguments}, seconds, (number,)))]
+
+        return (await self.ask_leaders([number], ask, timeout_seconds))[number]
+
+    async def ask_leaders(
+        self,
+        numbers: Sequence[int],
+        ask: AskNode[_Result],
+        timeout_seconds: float,
+        trace: Trace | None = None,
+    ) -> dict[int, _Result]:
+        """A result for each partition, with one request for each node while none fails.
+
+        An attempt may take all the time: the size of its answer is unknown. It ends earlier if it
+        is recalled (`kvtwist.kv.sending.leaders`).
+        """
+        deadline, results = self._seconds() + timeout_seconds, dict[int, _Result]()
+        locked: KeyLocked | None = None
+        for failures in count(1):
+            await self._runner.topology(timeout_seconds)
+            by_route: dict[Route, list[int]] = {}
+            for number in numbers:
+                by_route.setdefault(self._leaders.partitions[number].leader, []).append(number)
+            asking = (
+                Deferred.fromCoroutine(
+                    self._ask_node(route, led, ask, deadline, results, locked, trace, failures)
+                )
+                for route, led in by_route.items()
+            )
+            failed = [each for some in await all_of(asking) for each in some]
+            if not failed:
+                return results
+            numbers = [number for number, _, _ in failed]
+            number, member, error = max(failed, key=lambda each: _weight(each[2]))
+            if trace is not None:
+                asked = next(route for route, led in by_route.items() if number in led)
+                trace.note_failure(failures, number, asked, error)
+            if isinstance(error, KeyLocked | NotLeader):
+                locked = error if isinstance(error, KeyLocked) else None
+            if await self.pause(failures, deadline, error):
+                continue
+            self._runner.links.mark(locked or error)
+            if locked or isinstance(error, Overloaded):
+                raise locked or error from None
+            why = NO_LEADER if isinstance(error, NotLeader) and not error.leader else error
+            raise Unavailable(
+                f"partition {number} cannot be read from {member.name} at "
+                f"{member.address}: {why}{self._runner.timeout_note(timeout_seconds)}",
+                waiting_for=[member.name],
+            ) from error
+        raise AssertionError("unreachable: counting never ends")
+
+    async def _ask_node(
+        self,
+        route: Route,
+        numbers: Sequence[int],
+        ask: AskNode[_Result],
+        deadline: float,
+        results: dict[int, _Result],
+        locked: KeyLocked | None,
+        trace: Trace | None,
+        attempt: int,
+    ) -> list[tuple[int, Member, KvtwistError]]:
+        """Adds to *results*. Returns the partitions that must be asked again, and why."""
+        member, failed = self._leader(numbers[0]), []
+        try:
+            answers = await ask(member.address, numbers, max(0.0, deadline - self._seconds()))
+        except KvtwistError as error:
+            answers = [error] * len(numbers)
+        if trace is not None:
+            trace.note(attempt, numbers[0], route)
+        for number, each in zip(numbers, answers, strict=True):
+            if not isinstance(each, KvtwistError):
+                results[number] = each
+                continue
+            if not (isinstance(each, NotLeader | Unavailable) or is_crowded(each)):
+                raise each
+            if not (locked and self._seconds() >= deadline):  # which has cut it short
+                self._leaders.learn(self._leaders.partitions[number], route, each)
+            failed.append((number, member, each))
+        return failed
+
+    def _leader(self, number: int) -> Member:
+        partition, known = self._leaders.partitions[number], self._leaders.maps.current
+        return (known and known.member(partition.leader.member)) or partition.replicas[0]
+
+    async def pause(self, failures: int, deadline: float, error: KvtwistError) -> bool:
+        """`RequestRunner.pause` for a command that no node forwards. A map may name its leader."""
+        if await self._runner.pause(failures, deadline, error) and lesson_of(error) == "useless":
+            with suppress(KvtwistError):
+                await self._leaders.maps.fetch(min(deadline, self._seconds() + ATTEMPT_SECONDS))
+        return self._seconds() < deadline and not self._links.is_stopped
+
+    async def change_map(
+        self, change: str, subjects: Sequence[str], timeout_seconds: float
+    ) -> None:
+        deadline, may_be_done, link = self._seconds() + timeout_seconds, False, None
+        for failures in count():
+            try:
+                seconds = self._runner.connect_seconds(deadline)
+                link = await self._leaders.maps.choice.any_link(seconds, link, deadline)
+                timeout_ms = whole_ms(attempt_seconds(failures, deadline - self._seconds()))
+                arguments = {"change": change, "subjects": [*subjects], "timeout_ms": timeout_ms}
+                await link.call(commands.ChangeMap, arguments, timeout_ms / 1000 + GRACE_SECONDS)
+                return
+            except (NotDone, OutcomeUnknown) as error:
+                may_be_done = may_be_done or isinstance(error, OutcomeUnknown)
+                if link is not None and lesson_of(error) == "silent":
+                    link.silence.note()
+                if not isinstance(error, Refused) and await self._runner.pause(failures, deadline):
+                    continue
+                if may_be_done:
+                    text = f"it is unknown whether the cluster changes, so ask again: {error}"
+                    raise OutcomeUnknown(text, advice="") from error
+                if isinstance(error, Refused):
+                    raise
+                raise Unavailable(f"the cluster was not changed: {error}") from error
+
+    def watch(self, address: Address, arguments: Values, seconds: float) -> Deferred[Values]:
+        """`ask` with a `Watch`."""
+        ask = self._watch_starts.ask if arguments["revisions"] is None else self._send_watch
+        return ask(address, arguments, seconds)
+
+    def _send_watch(self, address: Address, arguments: Values, seconds: float) -> Deferred[Values]:
+        """Without a coroutine if possible: thousands of them keep the garbage collector busy."""
+        link = self._links.connected_to(address)
+        led = () if arguments.get("consistency") else arguments["watched"]
+        request = commands.Watch, arguments, seconds, led
+        if link is None:
+            return Deferred.fromCoroutine(self.ask(address, *request))
+        return self.send(link, *request)
+
+    def send(
+        self,
+        link: Route,
+        command: type[amp.Command],
+        arguments: Values,
+        seconds: float,
+        partitions: Sequence[int],
+    ) -> Deferred[Values]:
+        """:param partitions: which the node is expected to lead."""
+        is_parked = command in _LONG_POLLS
+        kind = ParkedCall if is_parked else QueuedCall
+        call = kind(codec_of(command), self._seconds() + seconds, seconds)
+        call.partitions = partitions
+        if partitions and not is_parked:
+            link.link.silence.expect_answer()
+        call.send_on(link, arguments)
+        if command is commands.ScanReverse:
+            call.addErrback(_cannot_reverse, link.address)
+        if command in commands.WRITES or command is commands.ChangeMap:
+            return call
+        return call.addErrback(_nothing_changed, link.address)
+
+    async def ask(
+        self,
+        address: Address,
+        command: type[amp.Command],
+        arguments: Values,
+        seconds: float,
+        partitions: Sequence[int] = (),
+    ) -> Values:
+        link = self._links.to(address)
+        if link.is_first_attempt or link.is_resolving:
+            deadline = self._seconds() + seconds
+            await link.when_first_attempt_ended(min(seconds, ATTEMPT_SECONDS))
+            while link.is_resolving and (left_seconds := deadline - self._seconds()) > 0.001:
+                await link.when_changed(left_seconds)
+            seconds = max(GRACE_SECONDS, deadline - self._seconds())
+        if command in commands.BACKUP_COMMANDS:  # a node ties its views to the connection
+            link.kept = link.connection
+        via, maps = link.via, self._leaders.maps
+        answer = await self.send(link, command, arguments, seconds, partitions)
+        if command is commands.Status and via:
+            answer["via"] = via
+        elif command is commands.DescribeTopology and maps.current is None and not maps.is_awaited:
+            maps.install(read_topology(answer))  # the caller will ask these members
+        return answer
+
+
+def _weight(error: KvtwistError) -> tuple[bool, bool]:
+    """Of the errors of one attempt, the heaviest decides on the pause, and is reported."""
+    return lesson_of(error) != "redirected", not isinstance(error, KeyLocked)
+
+
+def _cannot_reverse(failure: Failure, address: Address) -> NoReturn:
+    failure.trap(UnknownCommand)
+    raise UnknownCommand(
+        f"{address} cannot scan in reverse: upgrade all nodes and gateways to a release after 0.2.0"
+    ) from failure.value
+
+
+def _nothing_changed(failure: Failure, address: Address) -> NoReturn:
+    """The outcome of a command that changes nothing is never unknown."""
+    failure.trap(OutcomeUnknown)
+    error = failure.value
+    raise Unavailable(
+        f"{address}: {error}", waiting_for=[str(address)], without_address=str(error)
+    ) from error

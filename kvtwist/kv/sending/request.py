@@ -1,0 +1,195 @@
+"""One command on one key, from the caller's method to the result.
+
+::
+
+        KV.put --> Request --> Window --> RequestRunner --> Connection --> a node
+                      |                        ^                             |
+                      |                        +-- failed: another attempt? -+
+                      +<-- answered: the result -----------------------------+
+
+A `Request` is the Deferred that the caller gets, and also the call on the wire. One object does
+both jobs for all attempts, because a coroutine for each request would cost more time.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, Protocol
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.errors import KvtwistError
+from kvtwist.kv.results import result_of
+from kvtwist.kv.sending.retries import work_seconds
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.sessions import WriteAttempts
+from kvtwist.kv.sending.window import (
+    BYTES_PER_WEIGHT,
+    READS,
+    STALE_READS,
+    WRITES,
+    Window,
+    weight_of,
+)
+from kvtwist.wire.amp.codec import Values, codec_of
+from kvtwist.wire.commands import Get
+from kvtwist.wire.connection.call import Call
+
+
+class FailedOpening(NamedTuple):
+    """The latest failed attempt to open a session. It counts for the writes that have waited."""
+
+    seconds: float
+    failures: int
+    reason: str | None
+
+
+class Runner(Protocol):
+    """Makes the attempts: `kvtwist.kv.sending.runner.RequestRunner`."""
+
+    failed_openings: dict[int, FailedOpening]
+
+    def explained(self, request: Request, error: BaseException) -> BaseException:
+        """Return the error that the caller of *request* gets."""
+
+    def start(self, request: Request) -> None:
+        """The request has its place in a window: make the first attempt."""
+
+    def failed(self, request: Request, error: KvtwistError) -> None:
+        """An attempt has failed: make another one, or fail the request."""
+
+    def send_again(self, request: Request) -> None:
+        """The connection may have room for the request now."""
+
+    def set_leader(self, key: bytes, leader: str, is_stale: bool) -> None:
+        """A node has forwarded a request for *key* to *leader*."""
+
+
+class Request(Call):
+    """One request.
+
+    :param command: a `kvtwist.wire.commands.DataCommand`.
+    :param end_seconds: when its time is up, on the client's clock.
+    :param allowed_seconds: the timeout of the caller's method, for errors.
+    :param write_attempts: the write's place in a session; ``None`` for other commands.
+
+    :ivar is_stale: whether any replica may answer it.
+    :ivar link: to the node that got the last attempt.
+    :ivar last_error: the error of the last failed attempt.
+    :ivar refusals: how many of the failed attempts have not doubled the timeout.
+    :ivar preparing: runs while the client prepares the next attempt.
+    :ivar work_seconds: each attempt gets so much more time. 0 for a small request.
+    :ivar kind: of its window; an index of `kvtwist.kv.sending.window.Windows.by_kind`.
+    :ivar window: counts this request: in flight until an attempt has failed, then as retrying.
+    :ivar sent_at: when the wait for the answer has begun. Its window learns the latency from it.
+    """
+
+    is_stale = is_out_of_time = False
+    retry_reason: str | None = None
+    link: Route | None = None
+    last_error: KvtwistError | None = None
+    preparing: Deferred[Any] | None = None
+    refusals = 0
+    is_retrying = False
+    weight = 1
+    work_seconds = 0.0
+    kind = WRITES
+    window: Window | None = None
+    sent_at = 0.0
+
+    def __init__(
+        self,
+        runner: Runner,
+        command: Any,
+        arguments: Values,
+        end_seconds: float,
+        allowed_seconds: float,
+        write_attempts: WriteAttempts | None = None,
+    ) -> None:
+        Call.__init__(self, codec_of(command), end_seconds, 0.0)  # super() costs more
+        self.runner = runner
+        self.command = command
+        self.arguments = arguments
+        self.key: bytes = arguments["key"]
+        self.end_seconds = end_seconds
+        self.allowed_seconds = allowed_seconds
+        self.write_attempts = write_attempts
+        if command is not Get:
+            if len(arguments.get("value") or b"") >= BYTES_PER_WEIGHT:
+                self.work_seconds = work_seconds(0, len(arguments["value"]))
+                self.weight = weight_of(1, len(arguments["value"]))
+        elif arguments.get("consistency"):
+            self.kind, self.is_stale = STALE_READS, True
+        else:
+            self.kind = READS
+
+    def admitted(self, window: Window) -> None:
+        self.window = window
+        self.runner.start(self)
+
+    def answered(self, answer: Values) -> None:
+        window = self.window
+        if window is not None:
+            window.answered(self.sent_at, self.weight)
+        if answer["leader"]:
+            self.runner.set_leader(self.key, answer["leader"], self.is_stale)
+        try:
+            result = result_of(self.command, self.arguments, answer)
+        except KvtwistError as error:
+            self.runner.failed(self, error)
+            return
+        if window is None or self.is_retrying:
+            self._release()
+        else:  # the same without a call, for nearly all requests
+            self.window = None
+            if self.write_attempts is not None:
+                self.write_attempts.end()
+            window.leave(self.weight)
+        if not self.called:
+            self.callback(result)
+
+    def failed(self, error: KvtwistError) -> None:
+        """One attempt has failed. The runner decides whether there is another one."""
+        self.runner.failed(self, error)
+
+    def wait_for_room(self) -> bool:
+        """Wait until this client has fewer requests in flight, as long as there is time."""
+        self.deadline = self.end_seconds
+        return True
+
+    def has_room(self) -> None:
+        self.runner.send_again(self)
+
+    def end(self, error: BaseException) -> None:
+        """Fail the request: there is no other attempt."""
+        self._release()
+        if not self.called:
+            self.errback(Failure(self.runner.explained(self, error)))
+
+    def begin_retries(self) -> None:
+        """An attempt has failed, and there will be another one."""
+        if self.window is not None and not self.is_retrying:
+            self.is_retrying = True
+            self.window.begin_retries(self.weight)
+
+    def cancelled(self) -> None:
+        super().cancelled()
+        preparing, self.preparing = self.preparing, None
+        if preparing is not None:
+            preparing.cancel()
+        self._release()
+
+    def _release(self) -> None:
+        """Free the request's places in its session and in its window.
+
+        Other requests take them at once. Their callbacks may even cancel this one.
+        """
+        if self.write_attempts is not None:
+            self.write_attempts.end()
+        window, self.window = self.window, None
+        if window is None:
+            return
+        if self.is_retrying:
+            window.end_retries(self.weight)
+        else:
+            window.leave(self.weight)

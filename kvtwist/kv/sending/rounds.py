@@ -1,0 +1,106 @@
+"""One round of an atomic read: an `ObserveKeys` to each node that leads some of the keys.
+
+A node forwards only a box of one partition. If writers wait for the round, it passes no window.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping, Sequence
+from typing import Final
+
+from kvtwist.errors import KvtwistError, NoAnswer, NotLeader, NotSent, TooLarge, Unavailable
+from kvtwist.kv.sending.retries import work_seconds
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.scatter import Part, Scatter
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.commands import ObserveKeys
+from kvtwist.wire.observations import KEYS_MAX, Observation, results_of
+from kvtwist.wire.retry_policy import is_retryable
+
+KEYS_PER_WEIGHT: Final = 4
+
+
+class Round(Scatter):
+    """One read of all keys. `run` raises `Refused` when a node refuses one of the keys.
+
+    :param keys: first the *wanted* ones, whose values are needed.
+    :param before: the last round. Its values are not sent again.
+    :param options: further arguments of each request.
+
+    :ivar is_atomic: whether all keys were read at one moment.
+    """
+
+    def __init__(
+        self,
+        runner: RequestRunner,
+        trace: Trace,
+        keys: Sequence[bytes],
+        wanted: Container[bytes],
+        before: Round | None,
+        deadline: float,
+        options: Values,
+    ) -> None:
+        if len(keys) > KEYS_MAX:
+            text = f"at most {KEYS_MAX:,} keys are read together, not {len(keys):,}"
+            raise TooLarge(text, limit=KEYS_MAX, actual=len(keys))
+        super().__init__(runner, trace, ObserveKeys, keys, deadline)
+        self.is_urgent = "hold" in options or "release" in options
+        self._wanted = wanted
+        self._before: dict[bytes, Observation] = before.found if before else {}
+        self._options = options
+        self.found: dict[bytes, Observation] = {}
+        self.is_atomic = False
+
+    def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
+        """Return the errors of the keys that were not read in time."""
+        runner, final = self.runner, {}
+        note = remark + runner.timeout_note(timeout_seconds)
+        for index, error in self.last_errors.items():
+            if isinstance(error, NotLeader):
+                partition = runner.leaders.locate(self.keys[index])
+                names = [each.name for each in partition.replicas]
+                error = Unavailable(
+                    f"partition {partition.number} of a key has no leader within reach: an "
+                    f"election is under way, or there is no majority of {', '.join(names)}",
+                    waiting_for=names,
+                )
+            if remark and isinstance(error, NoAnswer | NotSent):
+                error = Unavailable(str(error))
+            error = runner.final_error(error, timeout_seconds, note=note)
+            final[self.keys[index]] = self.named(index, error)
+        return final
+
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
+        box, parts[:] = parts.copy(), []
+        return box
+
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
+        keys = [self.keys[index] for index in sorted(indexes)]
+        wanted = sum([key in self._wanted for key in keys])
+        arguments = self._options | {"keys": keys, "wanted": wanted}
+        if is_apart:
+            arguments["may_forward"] = True
+        if self._before:
+            arguments["versions"] = [self._before[key].version for key in keys]
+        work = work_seconds(len(keys), sum(map(len, keys)))
+        return arguments, 1 + len(keys) // KEYS_PER_WEIGHT, work
+
+    def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
+        results, errors = results_of(answer, len(indexes)), {}
+        self.is_atomic = answer["is_atomic"] and not self.found
+        for index, found in zip(sorted(indexes), results, strict=True):
+            if not isinstance(found, Observation):
+                errors[index] = found
+                continue
+            earlier = self._before.get(self.keys[index])
+            if earlier is not None and earlier.version == found.version:
+                found = Observation(found.version, earlier.value, *found[2:])
+            self.found[self.keys[index]] = found
+            self.last_errors.pop(index, None)
+        return errors
+
+    def may_retry(self, index: int, error: KvtwistError) -> bool:
+        if not is_retryable(ObserveKeys, error):
+            raise error
+        return True

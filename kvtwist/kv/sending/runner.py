@@ -1,0 +1,442 @@
+"""Makes the attempts of a client's requests, until one succeeds or the time is up.
+
+Each attempt goes to the node that probably leads the key's partition
+(`kvtwist.kv.sending.leaders`). If the node proves useless, the client guesses another leader,
+for all its requests. `kvtwist.wire.retry_policy` decides whether a request may be sent again. For a
+write in a session, `kvtwist.kv.sending.sessions` also takes the earlier attempts into account.
+
+A client may get thousands of requests at once. They wait in lists: for the partition map, for a
+place in a window (`kvtwist.kv.sending.window`), for a session, and for room in a connection. A
+coroutine and a timer for each would keep the client, and Python's garbage collector, busy until all
+requests had timed out.
+
+The client sends a write without a session only once, so this attempt may take all the time that the
+request has. `kvtwist.kv.sending.retries` has the timeouts of the others.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.core.cluster.partition_map import PartitionMap
+from kvtwist.core.ring import partition_of
+from kvtwist.errors import (
+    KeyLocked,
+    KvtwistError,
+    NotSent,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+)
+from kvtwist.kv.sending import retries
+from kvtwist.kv.sending.leaders import LeaderGuesses
+from kvtwist.kv.sending.links import Links, kvtwist_error, log_if_bug
+from kvtwist.kv.sending.request import FailedOpening, Request
+from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, Windows
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.connection.call import Call
+from kvtwist.wire.retry_policy import is_retryable
+
+ATTEMPT_MS = whole_ms(ATTEMPT_SECONDS)
+DISK_QUERY_SECONDS = 0.5
+"""While answers are slow, the client asks so often how slow the disks are."""
+_SLOW_SECONDS = ATTEMPT_SECONDS / LATENCIES_TO_ANSWER
+
+
+class RequestRunner:
+    """Makes the attempts of one client's requests.
+
+    :param timeout_seconds: the client's. A call can have another one.
+
+    :ivar seconds: the clock for deadlines.
+    """
+
+    def __init__(
+        self, reactor: Any, links: Links, random: Callable[[], float], timeout_seconds: float
+    ) -> None:
+        self.links = links
+        self.leaders = LeaderGuesses(links)
+        self.seconds = seconds = links.timeouts.seconds
+        self._random = random
+        self.sessions = ClientSessions(reactor, self._open_session, seconds)
+        self._renewal_sessions = ClientSessions(reactor, self._open_session, seconds)
+        self.windows = Windows(reactor, links.timeouts, timeout_seconds)
+        self.windows.on_slow_answer = self._ask_about_disks
+        self._next_disk_query_seconds = 0.0
+        self.failed_openings: dict[int, FailedOpening] = {}
+        self.leaders.maps.listeners.append(self._on_partition_map)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all requests for one key have ended."""
+        return not self.leaders.maps.is_awaited and self.windows.are_idle
+
+    def close(self) -> Deferred[None]:
+        """Close all connections, and fail all requests."""
+        links = self.links
+        if links.is_inherited:
+            return succeed(None)
+        stopping = links.stop()
+        if not links.has_no_reactor:
+            self.windows.close(links.why_stopped)
+        return stopping
+
+    def connect_seconds(self, deadline: float) -> float:
+        """How long an attempt may wait for a connection."""
+        return retries.attempt_seconds(0, deadline - self.seconds())
+
+    def request(
+        self,
+        command: Any,
+        arguments: Values,
+        timeout_seconds: float,
+        end_seconds: float | None = None,
+    ) -> Request:
+        """Start a request. It fires with the result, or fails when its time is up.
+
+        :param end_seconds: the deadline, if the request is a part of a call that has begun earlier.
+        """
+        attempts = WriteAttempts(self.sessions) if command in commands.WRITES else None
+        if end_seconds is None:
+            end_seconds = self.seconds() + timeout_seconds
+        return self.run(Request(self, command, arguments, end_seconds, timeout_seconds, attempts))
+
+    def renew(self, arguments: Values, seconds: float) -> Request:
+        """Start a `Touch` that waits behind no other write, in a window or in a session."""
+        end, attempts = self.seconds() + seconds, WriteAttempts(self.sessions)
+        partition = partition_of(arguments["key"], len(self.sessions.by_partition))
+        if not attempts.try_begin(commands.Touch, partition):
+            attempts = WriteAttempts(self._renewal_sessions)  # opening it costs a commit
+        request = Request(self, commands.Touch, arguments, end, seconds, attempts)
+        request.kind = RENEWALS
+        return self.run(request)
+
+    def run(self, request: Request) -> Request:
+        """Make the first attempt, as soon as the request has a place in its window.
+
+        A request that has a ``last_error`` was in a box, which had a place.
+        """
+        partition, link = self.leaders.connected(request.key, request.is_stale)
+        if request.last_error is not None or self.links.is_stopped:
+            self._prepare(request)
+        elif link is None and not self.leaders.partitions:
+            request.preparing = self.leaders.maps.fetch(request.end_seconds)
+            request.preparing.addBoth(self._map_fetched, request)
+        elif not (window := self.windows.by_kind[request.kind][partition]).try_enter(
+            request.weight
+        ):
+            window.wait(request, request.weight, self.seconds(), request.end_seconds)
+        else:
+            request.window, attempts = window, request.write_attempts
+            if link and (attempts is None or attempts.try_begin(request.command, partition)):
+                self._send(request, link)  # as `start` would, which costs more
+            else:
+                self.start(request)
+        return request
+
+    def start(self, request: Request) -> None:
+        """Make the first attempt of a request that needs no other place in a window.
+
+        The client sends it at once if it is connected to the leader, and if a write can have its
+        place in a session at once. Otherwise it prepares these first.
+        """
+        partition, link = self.leaders.connected(request.key, request.is_stale)
+        write_attempts = request.write_attempts
+        if link is None:
+            self._prepare(request)
+        elif write_attempts is None or write_attempts.try_begin(request.command, partition):
+            self._send(request, link)
+        else:
+            proceed = partial(self._session_opened, request)
+            sessions = self._renewal_sessions if request.kind == RENEWALS else self.sessions
+            if not sessions.wait_for_opening(request.key, request.end_seconds, proceed):
+                self._prepare(request)
+
+    def failed(self, request: Request, error: KvtwistError) -> None:
+        """An attempt has failed: make another one, or fail *request*."""
+        if request.link is not None:
+            self.leaders.learn(self.leaders.locate(request.key), request.link, error)
+        try:
+            self._check_retryable(request, error)
+        except KvtwistError as final:
+            request.end(final)
+            return
+        if request.called:
+            return  # a request that got its place in the window has cancelled it
+        if self.seconds() < request.end_seconds:
+            self._prepare(request)
+        else:
+            request.end(self._final_error(request))
+
+    def send_again(self, request: Request) -> None:
+        """The connection may have room for *request* now."""
+        assert request.link is not None
+        self._send(request, request.link, has_waited=True)
+
+    def _session_opened(self, request: Request) -> None:
+        """The opening of a session has ended, well or not. Make the first attempt of *request*."""
+        if request.called:
+            return
+        if self.seconds() < request.end_seconds:
+            self.start(request)
+        else:
+            request.last_error = NotSent("no session was opened yet")
+            request.end(self._final_error(request))
+
+    def _map_fetched(self, result: object, request: Request) -> None:
+        if not isinstance(result, Failure):
+            self.run(request)
+        elif isinstance(result.value, KvtwistError):
+            request.end(self.final_error(result.value, request.allowed_seconds))
+        else:
+            self._prepare_failed(result, request)
+
+    def _check_retryable(self, request: Request, error: KvtwistError) -> None:
+        """Raise the final error, unless the client may send the request again after *error*."""
+        if request.write_attempts is not None:
+            request.write_attempts.classify_error(request.command, error)
+        elif not is_retryable(request.command, error):
+            raise error
+        request.last_error = error
+        request.attempts += 1
+        self._note_failure(request, error)
+        request.refusals += not retries.doubles_timeout(error)
+        if retries.is_congestion(error) and (windows := self.windows.by_kind[request.kind]):
+            window = windows[partition_of(request.key, len(windows))]
+            window.congested(error, request.weight)
+        request.begin_retries()
+
+    def _note_failure(self, request: Request, error: KvtwistError) -> None:
+        trace = self._trace_of(request)
+        trace.follow(None)
+        trace.note_failure(request.attempts, trace.partition, request.link, error)
+        request.retry_reason = reason = trace.retry_reason
+        if request.command is commands.OpenSession and trace.partition is not None:
+            failure = FailedOpening(self.seconds(), request.attempts, reason)
+            self.failed_openings[trace.partition] = failure
+
+    def explained(self, request: Request, error: BaseException) -> BaseException:
+        """Return the error for the caller of *request*. A plain get or put may have no trace."""
+        error = self.links.mark(error)
+        is_plain = request.command is commands.Get or request.command is commands.Put
+        return self._trace_of(request).named(error) if is_plain else error
+
+    def _trace_of(self, request: Request) -> Trace:
+        operation = re.sub(r"\B(?=[A-Z])", "_", request.command.__name__).lower()
+        trace = Trace(self.leaders, operation, request.key)
+        trace.follow(request)
+        return trace
+
+    def _prepare(self, request: Request) -> None:
+        preparing = Deferred.fromCoroutine(self._prepare_and_send(request))
+        if not preparing.called:  # otherwise a later one may have begun
+            request.preparing = preparing
+        preparing.addErrback(self._prepare_failed, request)
+
+    def _prepare_failed(self, failure: Failure, request: Request) -> None:
+        if not request.called:
+            assert failure.value is not None
+            request.end(failure.value)
+        else:
+            log_if_bug(failure)
+
+    async def _prepare_and_send(self, request: Request) -> None:
+        """Find a node, and a place in a session for a write. Then send the request.
+
+        :raises KvtwistError: when the time is up, or the client may not send the request again.
+        """
+        while True:
+            if request.last_error is not None:
+                await self.pause(
+                    request.attempts, request.end_seconds, request.last_error, request.refusals
+                )
+            left_seconds = request.end_seconds - self.seconds()
+            if left_seconds <= 0 or self.links.is_stopped or request.called:
+                raise self._final_error(request)
+            try:
+                key, end = request.key, request.end_seconds
+                partition = self.leaders.locate(key)
+                if request.write_attempts is not None:
+                    await request.write_attempts.begin(request.command, partition.number, key, end)
+                seconds = self.connect_seconds(end)
+                link = await self.leaders.reach(partition, request.is_stale, seconds)
+            except KvtwistError as error:
+                self._check_retryable(request, error)
+            else:
+                request.preparing = None
+                self._send(request, link)
+                return
+
+    def _send(self, request: Request, link: Route, has_waited: bool = False) -> None:
+        """:param has_waited: for room in the connection. That is a part of its latency."""
+        arguments, write_attempts, now = request.arguments, request.write_attempts, self.seconds()
+        left_seconds = request.end_seconds - now
+        if left_seconds <= 0:
+            self.failed(request, NotSent("there was no time left to send it"))
+            return
+        request_id = None if write_attempts is None else write_attempts.request_id()
+        if request_id is not None:
+            arguments["request_id"] = request_id
+        timeout_ms, window = ATTEMPT_MS, request.window
+        is_slow = window is not None and window.latency_seconds > _SLOW_SECONDS
+        if write_attempts is not None and request_id is None:
+            timeout_ms = whole_ms(left_seconds)
+        elif is_slow or request.attempts or request.work_seconds or left_seconds < ATTEMPT_SECONDS:
+            pace = window.pace() if window is not None and is_slow else None
+            work, before = request.work_seconds, request.timeout_seconds - GRACE_SECONDS
+            failures = request.attempts - request.refusals
+            seconds = retries.attempt_seconds(failures, left_seconds, work, before, pace)
+            timeout_ms = whole_ms(seconds)
+            if not request.is_stale:
+                request.partitions = (self.leaders.locate(request.key).number,)
+        arguments["timeout_ms"] = timeout_ms
+        request.link = link
+        request.timeout_seconds = seconds = timeout_ms / 1000 + GRACE_SECONDS
+        request.deadline = now + seconds
+        # After an attempt with an unknown outcome, the answer may be that of its log entry.
+        error = request.last_error
+        if not has_waited and (error is None or not isinstance(error, OutcomeUnknown)):
+            request.sent_at = now
+        try:
+            link.send(request, arguments)
+        except Exception as error:  # a queue may be the caller: the others in it must go on
+            if request.called:
+                raise
+            request.end(error)
+
+    def call_once(
+        self,
+        link: Route,
+        command: type[amp.Command],
+        arguments: Values,
+        deadline: float,
+        attempt_seconds: float,
+        partitions: Sequence[int] = (),
+        failures: int = 0,
+    ) -> Deferred[Values]:
+        """Make one attempt of a request for many keys.
+
+        :param attempt_seconds: the timeout of this attempt, if the client may send it again.
+        """
+        seconds = deadline - self.seconds()
+        if seconds <= 0 or self.links.is_stopped:
+            return fail(NotSent("there was no time left to send it"))
+        is_repeatable = command not in commands.WRITES or bool(arguments.get("request_ids"))
+        if is_repeatable:
+            seconds = min(seconds, attempt_seconds)
+        arguments["timeout_ms"] = whole_ms(seconds)
+        call = link.call(command, arguments, seconds + GRACE_SECONDS)
+        if is_repeatable and isinstance(call, Call):
+            call.partitions, call.attempts = partitions, failures
+            link.link.silence.expect_answer()
+        return call
+
+    def set_leader(self, key: bytes, leader: str, is_stale: bool) -> None:
+        self.leaders.set_leader(self.leaders.locate(key), leader, is_stale)
+
+    def topology(self, timeout_seconds: float, is_fresh: bool = False) -> Deferred[PartitionMap]:
+        """The partition map. It is fetched if there is none, or if it must be fresh."""
+
+        def failed(failure: Failure) -> PartitionMap:
+            raise self.final_error(kvtwist_error(failure), timeout_seconds)
+
+        maps = self.leaders.maps
+        if maps.current is not None and not is_fresh and not self.links.is_stopped:
+            return succeed(maps.current)
+        return maps.fetch(self.seconds() + timeout_seconds).addErrback(failed)
+
+    def _ask_about_disks(self) -> None:
+        if self.seconds() < self._next_disk_query_seconds:
+            return
+        self._next_disk_query_seconds = self.seconds() + DISK_QUERY_SECONDS
+        if connected := [each for each in self.links.all() if each.connection is not None]:
+            link = connected[int(self._random() * len(connected))]
+            asked = link.call(commands.DescribeDisks, {}, DISK_QUERY_SECONDS)
+            asked.addCallback(lambda answer: answer["sync_ms"] / 1000)
+            asked.addCallbacks(self.windows.expect_syncs_of, log_if_bug)
+
+    def _open_session(self, key: bytes, deadline: float) -> Deferred[Values]:
+        arguments = {"key": key, "idle_ms": IDLE_MS}
+        request = Request(
+            self, commands.OpenSession, arguments, deadline, deadline - self.seconds()
+        )
+        self.start(request)  # the writes that wait for it may have all places in the window
+        return request
+
+    def _on_partition_map(self, partition_map: PartitionMap) -> None:
+        settings = partition_map.settings
+        self.sessions.set_cluster(settings.partitions, settings.durable)
+        self._renewal_sessions.set_cluster(settings.partitions, settings.durable)
+        self.windows.set_partitions(settings.partitions)
+
+    def timeout_note(self, seconds: float) -> str:
+        """Ends the error of a call whose time is up: its last attempt had a shorter timeout."""
+        return "" if self.links.is_stopped else f" (timeout: {round(seconds, 3) or seconds:g} s)"
+
+    def _final_error(self, request: Request) -> KvtwistError:
+        """The request's error when there is no time for another attempt."""
+        # The writes that wait for the opening of a session name their own timeouts.
+        note = "" if request.command is commands.OpenSession else None
+        seconds, request.is_out_of_time = request.allowed_seconds, True
+        return self.final_error(request.last_error, seconds, request.write_attempts, note)
+
+    def final_error(
+        self,
+        last_error: KvtwistError | None,
+        seconds: float,
+        write_attempts: WriteAttempts | None = None,
+        note: str | None = None,
+    ) -> KvtwistError:
+        """Return the error of a call whose *seconds* are over."""
+        note = self.timeout_note(seconds) if note is None else note
+        return self.links.mark(self._error_at_deadline(last_error, seconds, write_attempts, note))
+
+    def _error_at_deadline(
+        self,
+        last_error: KvtwistError | None,
+        seconds: float,
+        write_attempts: WriteAttempts | None,
+        note: str,
+    ) -> KvtwistError:
+        if write_attempts is not None and write_attempts.is_unknown:
+            return OutcomeUnknown(f"the write may or may not have been done: {last_error}{note}")
+        if isinstance(last_error, Refused):
+            return last_error
+        if self.links.is_stopped:
+            return Unavailable(self.links.why_stopped)
+        if isinstance(last_error, Unavailable) and not isinstance(last_error, NotSent):
+            text = f"{last_error}{note}"
+            if isinstance(last_error, KeyLocked):
+                return KeyLocked(text, waiting_for=last_error.waiting_for, home=last_error.home)
+            return Unavailable(text, waiting_for=last_error.waiting_for)
+        why = str(last_error or "not tried")
+        why = "the node is silent" if why.startswith("no answer within") else why
+        return Unavailable(
+            f"no answer within {seconds:g} s: {why}",
+            waiting_for=getattr(last_error, "waiting_for", ()),
+        )
+
+    async def pause(
+        self, failures: int, deadline: float, error: KvtwistError | None = None, refusals: int = 0
+    ) -> bool:
+        """Wait before the next attempt. Returns whether the client is open, and has time for it."""
+        links = self.links
+        if seconds := retries.pause_seconds(failures, error, refusals):
+            await links.pause(max(0.0, min(links.jittered(seconds), deadline - self.seconds())))
+        return self.seconds() < deadline and not links.is_stopped
+
+    async def pause_up_to(self, seconds: float) -> None:
+        """Wait for a random part of this time, or until the client is closed."""
+        await self.links.pause(seconds * self._random())

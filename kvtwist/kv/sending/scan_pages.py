@@ -1,0 +1,165 @@
+"""Queues the pages of a client's scans, so that a thousand scans are slow instead of failing.
+
+Each partition has its own queue, and reads of several share one. The timeout of a read counts only
+while those before it in its queue fail.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import filterfalse
+from typing import Any, Final, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.concurrency.gather import all_of
+from kvtwist.core.address import Address
+from kvtwist.core.state.scan import RECORDS_MAX
+from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
+from kvtwist.kv.sending.node_calls import NodeCalls
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
+from kvtwist.wire.pages import Page, Paged, checked_columns, pages_of
+
+PAGES_MAX: Final = 8
+"""Reads in flight, for each queue."""
+OLD_PAGES_AT_ONCE: Final = 16
+_SEVERAL: Final = -1
+_DEFAULTS: Final = (("keys_only", False), ("reverse", False), ("limit", RECORDS_MAX))
+"""Arguments of `ScanMany` that need not be sent."""
+
+Bounds: TypeAlias = Mapping[int, bytes | None]
+"""By partition, the ``next_key`` of its last page; ``None`` for the first."""
+Pages: TypeAlias = dict[int, Page]
+
+
+@dataclass(slots=True, eq=False)
+class _Read:
+    """:ivar changed: the *arguments* that differ from their defaults."""
+
+    arguments: Values
+    changed: Values
+    bounds: Bounds
+    began: float
+    timeout_seconds: float
+    trace: Trace
+    reading: Deferred[Pages] | None = None
+
+    def cancel(self, _: Deferred[Pages]) -> None:
+        if self.reading is not None:
+            self.reading.cancel()
+
+
+@dataclass(slots=True)
+class _Queue:
+    """:ivar trouble: the error of the last page, if it has failed."""
+
+    waiting: deque[tuple[_Read, Deferred[Pages]]] = field(default_factory=deque)
+    in_flight: int = 0
+    answered_at: float = 0.0
+    trouble: KvtwistError | None = None
+    is_draining: bool = False
+
+
+class ScanPages:
+    """Reads the pages of all scans of one client."""
+
+    def __init__(self, calls: NodeCalls, seconds: Callable[[], float]) -> None:
+        self._calls = calls
+        self._seconds = seconds
+        self._queues: defaultdict[int, _Queue] = defaultdict(_Queue)
+
+    def read(
+        self, trace: Trace, timeout_seconds: float, arguments: Values, bounds: Bounds
+    ) -> Deferred[Pages]:
+        """The next page of each partition in *bounds*.
+
+        :param arguments: of `ScanMany`.
+        """
+        changed = dict(filterfalse(_DEFAULTS.__contains__, arguments.items()))
+        read = _Read(arguments, changed, bounds, self._seconds(), timeout_seconds, trace)
+        answer: Deferred[Pages] = Deferred(read.cancel)
+        name = next(iter(bounds)) if len(bounds) == 1 else _SEVERAL
+        self._queues[name].waiting.append((read, answer))
+        self._drain(name)
+        return answer
+
+    def _drain(self, name: int) -> None:
+        queue = self._queues[name]
+        if queue.is_draining:  # a read can end at once
+            return
+        queue.is_draining = True
+        while queue.waiting and queue.in_flight < PAGES_MAX:
+            read, answer = queue.waiting.popleft()
+            if answer.called:
+                continue
+            seconds = read.timeout_seconds
+            if queue.trouble is not None:
+                seconds -= self._seconds() - max(read.began, queue.answered_at)
+                if seconds <= 0:
+                    answer.errback(Failure(queue.trouble))
+                    continue
+            queue.in_flight += 1
+            ask = partial(self._ask, read)
+            asking = self._calls.ask_leaders([*read.bounds], ask, seconds, read.trace)
+            read.reading = Deferred.fromCoroutine(asking)
+            read.reading.addBoth(self._ended, name, answer)
+        queue.is_draining = False
+
+    def _ended(self, result: Any, name: int, answer: Deferred[Pages]) -> None:
+        queue = self._queues[name]
+        queue.in_flight -= 1
+        if not isinstance(result, Failure):
+            queue.answered_at, queue.trouble = self._seconds(), None
+        elif isinstance(result.value, Unavailable):
+            queue.trouble = result.value
+        if not answer.called:
+            answer.callback(result)  # of a failure, its errback
+        self._drain(name)
+
+    async def _ask(
+        self, read: _Read, address: Address, numbers: Sequence[int], seconds: float
+    ) -> Sequence[Paged]:
+        bounds, deadline = [*map(read.bounds.get, numbers)], self._seconds() + seconds
+        arguments = read.changed if {*bounds} == {None} else read.changed | {"bounds": bounds}
+        with suppress(UnknownCommand):
+            return await ask_for_pages(self._calls, address, ScanMany, arguments, numbers, seconds)
+        pages: list[Paged] = []
+        for at in range(0, len(numbers), OLD_PAGES_AT_ONCE):
+            some, seconds = numbers[at : at + OLD_PAGES_AT_ONCE], deadline - self._seconds()
+            asking = (self._ask_old(read, address, each, max(0.0, seconds)) for each in some)
+            pages += await all_of(map(Deferred.fromCoroutine, asking))
+        return pages
+
+    async def _ask_old(self, read: _Read, address: Address, number: int, seconds: float) -> Paged:
+        """A node of release 0.3.0 or before reads one partition, and knows no folders or counts."""
+        is_reverse, arguments = read.arguments["reverse"], read.arguments | {"partition": number}
+        if (bound := read.bounds[number]) is not None:
+            arguments["end" if is_reverse else "start"] = bound
+        try:
+            command = ScanReverse if is_reverse else Scan
+            answer = await self._calls.ask(address, command, arguments, seconds, (number,))
+        except KvtwistError as error:
+            return error
+        ends, is_counted = (answer["next_key"], answer["revision"]), arguments.get("count_ms")
+        return Page(*checked_columns(answer), *ends, note=len(answer["keys"]) if is_counted else 0)
+
+
+async def ask_for_pages(
+    calls: NodeCalls,
+    address: Address,
+    command: type[amp.Command],
+    arguments: Values,
+    numbers: Sequence[int],
+    seconds: float,
+) -> list[Paged]:
+    """Send a command whose answer has a page for each of these partitions."""
+    answer = await calls.ask(address, command, arguments | {"numbers": numbers}, seconds, numbers)
+    return pages_of(answer, len(numbers))

@@ -1,0 +1,260 @@
+"""The loop of all calls with many keys: group by node, send, and regroup the keys that failed.
+
+Keys wait in *lanes*. A box is filled only when its lane's window admits it, so it takes the latest
+guesses into account. Each node has a lane. But a node answers a box only when all its keys have a
+result. So a partition whose leader is in doubt has a lane of its own, in which all calls together
+send one *probe* at a time. One that waits for a session leaves its lane, too.
+
+A key is known by its *index* in the call, which is faster than a dictionary of keys.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import ceil
+from typing import Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvtwist.core.ring import partitions_of
+from kvtwist.errors import KeyLocked, KvtwistError
+from kvtwist.kv.sending import retries
+from kvtwist.kv.sending.calls import Place
+from kvtwist.kv.sending.leaders import Partition
+from kvtwist.kv.sending.links import log_if_bug
+from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.sending.window import Window
+from kvtwist.wire.amp.codec import Values
+
+Lane: TypeAlias = Route | Partition
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """Keys of one partition that have failed equally often, at last with this timeout."""
+
+    partition: Partition
+    indexes: list[int]
+    failures: int = 0
+    seconds: float = 0.0
+    refusals: int = 0  # the failures that have not doubled the timeout
+
+
+class Scatter:
+    """One call. A subclass says what is in a box and in its answer.
+
+    :ivar last_errors: by index, of the keys that may be sent again.
+    :ivar is_urgent: whether its boxes pass no window.
+    """
+
+    is_stale = is_urgent = False
+
+    def __init__(
+        self,
+        runner: RequestRunner,
+        trace: Trace,
+        command: type[amp.Command],
+        keys: Sequence[bytes],
+        deadline: float,
+    ) -> None:
+        self.runner = runner
+        self.trace = trace
+        self.command = command
+        self.keys = keys
+        self.deadline = deadline
+        self.last_errors: dict[int, KvtwistError] = {}
+        self._failed_at: dict[int, Route | None] = {}  # by partition
+        self._leaders = runner.leaders
+        self._began = runner.seconds()
+        self._lanes: dict[Lane, list[Part]] = {}
+        self._tasks: dict[Deferred[None], None] = {}
+        self._task_count = 0
+        self._ended: Deferred[None] = Deferred()
+
+    def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
+        """Take the next box out of the *parts* of a lane."""
+        raise NotImplementedError
+
+    def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
+        """The arguments of a box, its weight in a window, and the seconds for its work."""
+        raise NotImplementedError
+
+    def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
+        """Take in an answer. Returns the errors of single keys."""
+        raise NotImplementedError
+
+    def may_retry(self, index: int, error: KvtwistError) -> bool:
+        """Whether the key goes into another box. An exception ends the call."""
+        raise NotImplementedError
+
+    def is_apart(self, part: Part) -> bool:
+        """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
+        return part.partition.is_doubtful or part.failures > 0
+
+    def named(self, index: int, error: KvtwistError) -> KvtwistError:
+        """Point the trace at a key that has failed, and return its *error* with that key's name."""
+        self.trace.key = key = self.keys[index]
+        if self._leaders.partitions:
+            partition = self._leaders.locate(key)
+            route = self._failed_at.get(partition.number) or partition.route
+            self.trace.note(1, partition.number, route)
+        return self.trace.named(error)
+
+    async def run(self) -> None:
+        """Returns when each key has a result or a final error, or its time is up."""
+        self.begin(self._locate())
+        try:
+            await self._ended
+        except Exception:  # not `finally`, which the garbage collector would run, too
+            for task in [*self._tasks]:
+                task.cancel()
+            raise
+
+    def begin(self, work: Coroutine[Any, Any, None]) -> None:
+        """The call ends with its last task, or with the first that fails."""
+        if self._ended.called:
+            work.close()
+            return
+        self._task_count += 1  # it can begin and end others before it is in `_tasks`
+        task = Deferred.fromCoroutine(work)
+        self._tasks[task] = None
+        task.addBoth(self._end, task)
+
+    def _end(self, result: Failure | None, task: Deferred[None]) -> None:
+        del self._tasks[task]
+        self._task_count -= 1
+        if not self._ended.called and (result is not None or not self._task_count):
+            self._ended.callback(result)
+        elif result is not None:
+            log_if_bug(result)
+
+    async def _locate(self) -> None:
+        try:
+            if not self._leaders.partitions:
+                await self._leaders.maps.fetch(self.deadline)
+        except KvtwistError as error:
+            self._retried(dict.fromkeys(range(len(self.keys)), error))
+            return
+        partitions, grouped = self._leaders.partitions, defaultdict[int, list[int]](list)
+        for index, number in enumerate(partitions_of(self.keys, len(partitions))):
+            grouped[number].append(index)
+        self.queue([Part(partitions[number], indexes) for number, indexes in grouped.items()])
+
+    def queue(self, parts: Iterable[Part]) -> None:
+        new: dict[Lane, list[Part]] = {}
+        for part in parts:
+            lane = self._lane(part)
+            (self._lanes if lane in self._lanes else new).setdefault(lane, []).append(part)
+        self._lanes |= new
+        for lane, waiting in new.items():
+            self.begin(self._drain(lane, waiting))
+
+    def _lane(self, part: Part) -> Lane:
+        route = self._leaders.guess(part.partition, self.is_stale)
+        return part.partition if route.is_down or self.is_apart(part) else route
+
+    async def _drain(self, lane: Lane, parts: list[Part]) -> None:
+        name = lane.number if isinstance(lane, Partition) else lane.address
+        window = self.runner.windows.for_boxes((name, self.command, self.is_stale))
+        probes = 0
+        while parts and not self._ended.called and await self._is_admitted(lane, window):
+            if strays := dict.fromkeys([each for each in parts if self._lane(each) is not lane]):
+                parts[:] = [each for each in parts if each not in strays]
+                self.queue(strays)
+            is_probe = bool(parts) and parts[0].partition.is_doubtful and not self.is_urgent
+            box = self.fill(parts, is_probe)
+            if box and not is_probe:
+                self.begin(self._send(lane, window, box))
+            elif box:
+                box[0].failures, probes = max(box[0].failures, probes), probes + 1
+                await self._send(lane, window, box, ceil(window.limit))
+                is_in_vain = parts and parts[0].partition.is_doubtful
+                if is_in_vain and not await self.runner.pause(probes, self.deadline):
+                    break
+        for part in self._lanes.pop(lane):
+            unsent = [index for index in part.indexes if index not in self.last_errors]
+            self.last_errors |= dict.fromkeys(unsent, window.shed_error())
+
+    async def _is_admitted(self, lane: Lane, window: Window) -> bool:
+        if isinstance(lane, Route) and lane.connection is None:
+            await lane.when_first_attempt_ended(self.runner.connect_seconds(self.deadline))
+            if lane.connection is None:
+                self._leaders.avoid(lane)
+        if not self.is_urgent and not window.try_enter(0):
+            window.wait(place := Place(), 0, self._began, self.deadline)
+            try:
+                await place
+            except KvtwistError:  # it is shed: more attempts would only add to the load
+                return False
+        return True
+
+    async def _send(self, lane: Lane, window: Window, box: list[Part], weight: int = 0) -> None:
+        indexes = [index for part in box for index in part.indexes]
+        arguments, own_weight, work = self.pack(indexes, isinstance(lane, Partition))
+        runner, route, weight = self.runner, None, 0 if self.is_urgent else weight or own_weight
+        failures, seconds = max([(part.failures, part.seconds) for part in box])
+        errors: Mapping[int, KvtwistError]
+        window.add(weight)
+        try:
+            if isinstance(lane, Partition):
+                connect_seconds = runner.connect_seconds(self.deadline)
+                lane = await self._leaders.reach(lane, self.is_stale, connect_seconds)
+            route, sent_at = lane, runner.seconds()
+            left = self.deadline - sent_at
+            doublings = max([part.failures - part.refusals for part in box])
+            seconds = retries.attempt_seconds(doublings, left, work, seconds, window.pace())
+            numbers = [part.partition.number for part in box if not self.is_stale]
+            answer = await runner.call_once(
+                route, self.command, arguments, self.deadline, seconds, numbers, failures
+            )
+            errors = self.unpack(indexes, answer)
+        except KvtwistError as error:
+            errors = dict.fromkeys(indexes, error)
+        except Exception:
+            window.leave(weight)
+            raise
+        self.trace.note(failures + 1, box[0].partition.number, route)
+        if late := [*filter(retries.is_congestion, errors.values())]:
+            window.congested(late[0], weight * len(late) // len(indexes))
+        elif weight and not errors:
+            window.answered(sent_at, weight)
+        for part in box:
+            if not errors:
+                part.partition.is_doubtful = False
+                continue
+            own = {at: errors[at] for at in part.indexes if at in errors}
+            lessons = {*map(retries.lesson_of, own.values())}
+            part.partition.is_doubtful = "useless" in lessons or "silent" in lessons
+            if own:
+                self.begin(self.retry(replace(part, seconds=seconds), own, route))
+        window.leave(weight)  # only now, so that the next box has the new guesses
+
+    async def retry(
+        self, part: Part, errors: Mapping[int, KvtwistError], asked: Route | None = None
+    ) -> None:
+        if asked is not None:
+            for error in {type(each): each for each in errors.values()}.values():
+                self._leaders.learn(part.partition, asked, error)
+        number, failures = part.partition.number, part.failures + 1
+        self._failed_at[number] = asked
+        self.trace.note(failures, number, asked)
+        if indexes := self._retried(errors):
+            self.trace.note_failure(failures, number, asked, errors[indexes[0]])
+        if indexes and await self.runner.pause(
+            failures, self.deadline, errors[indexes[0]], part.refusals
+        ):
+            refusals = part.refusals + (not any(map(retries.doubles_timeout, errors.values())))
+            self.queue([replace(part, indexes=indexes, failures=failures, refusals=refusals)])
+
+    def _retried(self, errors: Mapping[int, KvtwistError]) -> list[int]:
+        is_cut_short = self.runner.seconds() >= self.deadline
+        for index, error in errors.items():
+            if not (is_cut_short and isinstance(self.last_errors.get(index), KeyLocked)):
+                self.last_errors[index] = error
+        return [index for index, error in errors.items() if self.may_retry(index, error)]

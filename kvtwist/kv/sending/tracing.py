@@ -1,0 +1,192 @@
+"""Explains a call: names it in its error, and reports it to the client's ``on_call`` hook.
+
+Each call of `kvtwist.kv.kv.KV` has a `Trace`, in which its requests note their attempts. Without a
+hook, a plain get or put gets its trace only when it fails.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Collection, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import copy_context
+from copy import copy
+from typing import Any, Final, Literal, TypeVar, cast
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.api.records import CallReport
+from kvtwist.core.text import excerpt, printable
+from kvtwist.errors import KvtwistError, ManyFailed, NotDone, OutcomeUnknown
+from kvtwist.kv.sending.leaders import LeaderGuesses
+from kvtwist.kv.sending.request import Request
+from kvtwist.kv.sending.route import Route
+
+KEY_LETTERS_MAX: Final = 120
+_TOKEN: Final = re.compile(rb"([\w-]{12})[\w-]{20,}")
+"""So long a word may be a session id, which must not reach a log."""
+
+_Result = TypeVar("_Result")
+_Error = TypeVar("_Error", bound=BaseException)
+
+
+class Trace:
+    """The attempts of one call.
+
+    :param key: the whole key or prefix.
+    :param owner: stays alive until the call ends (`kvtwist.kv.dropped`).
+    :ivar idle_seconds: how long the caller of a scan was busy with its items.
+    :ivar kept_error: is not named: it comes from the program's function, or names its own key.
+    """
+
+    attempts = 1
+    retry_reason: str | None = None
+    partition: int | None = None
+    route: Route | None = None
+    idle_seconds = 0.0
+    kept_error: BaseException | None = None
+    _request: Request | None = None
+
+    def __init__(
+        self, leaders: LeaderGuesses, operation: str, key: bytes, owner: object = None
+    ) -> None:
+        self.operation = operation
+        self.key = key
+        self._leaders = leaders
+        self._owner = owner
+        self._hook = leaders.links.on_call
+        if self._hook is not None:
+            self._started_at, self._began = time.time(), leaders.links.timeouts.seconds()
+            self._context = copy_context()
+
+    def note(self, attempts: int, partition: int | None, route: Route | None) -> None:
+        """Note that an attempt has ended, and how many its request has had."""
+        if self._request is not None:
+            self.follow(None)
+        self.attempts, self.partition, self.route = max(self.attempts, attempts), partition, route
+
+    def note_failure(
+        self, attempts: int, partition: int | None, route: Route | None, error: KvtwistError
+    ) -> None:
+        """Note and log that an attempt has failed, and may be repeated."""
+        self.note(attempts, partition, route)
+        self.retry_reason = (f"{_name_of(route)}: " if route else "") + str(error.args[0])
+        if (log := self._leaders.links.log).wants_debug:
+            log.debug(self._description(), f"has failed attempt {attempts}: {error.args[0]}")
+
+    def follow(self, request: Request | None) -> None:
+        """Make *request* the current one, and note the attempts of the one before it."""
+        ended, self._request = self._request, None
+        if ended is not None and self._leaders.partitions:
+            partition = self._leaders.locate(ended.key)
+            attempts, reason = ended.attempts + (not ended.is_out_of_time), ended.retry_reason
+            if self._hook is not None and ended.write_attempts is not None:
+                opening = ended.runner.failed_openings.get(partition.number)
+                if opening and opening.seconds > self._began:
+                    attempts, reason = attempts + opening.failures, reason or opening.reason
+            self.note(attempts, partition.number, ended.link or partition.route)
+            self.retry_reason = reason or self.retry_reason
+        self._request = request
+
+    def share(self, sender: Trace) -> None:
+        """Take the attempts of *sender*, whose requests have also served this call."""
+        request = sender._request
+        self.note(sender.attempts, sender.partition, sender.route)
+        self._request, self.retry_reason = request, sender.retry_reason or self.retry_reason
+
+    def blame(self, keys: Collection[bytes]) -> None:
+        """Name one of the call's own *keys* and a partition, even if the call was never sent."""
+        self.follow(None)
+        if self.key not in keys:
+            self.key = min(keys, default=b"")
+        if self.partition is None and self._leaders.partitions:
+            partition = self._leaders.locate(self.key)
+            self.note(1, partition.number, partition.route)
+
+    def named(self, error: _Error) -> _Error:
+        """Return a copy of *error* that names this call. Other calls may share the original."""
+        if not isinstance(error, (NotDone, OutcomeUnknown)) or error is self.kept_error:
+            return error
+        self.follow(None)
+        own = copy(error).with_traceback(error.__traceback__)
+        own._call, own.__cause__ = self._description(), error.__cause__
+        return cast("_Error", own)
+
+    def run(self, work: Coroutine[Any, Any, _Result]) -> Deferred[_Result]:
+        """Start *work*, and `finish` when it ends."""
+        return Deferred.fromCoroutine(work).addBoth(self.finish)
+
+    def finish(self, result: Any) -> Any:
+        """Name the error, and report the call. This is a callback and an errback."""
+        error = None
+        if isinstance(result, Failure):
+            assert result.value is not None
+            if (error := self.named(result.value)) is not result.value:
+                result = Failure(error)
+        if self._hook is not None:
+            self._report(error)
+        self._owner = None
+        return result
+
+    def _report(self, error: BaseException | None) -> None:
+        """Give the finished call to the hook, if there is one, in its caller's context."""
+        if self._hook is None:
+            return
+        self.follow(None)
+        links, route = self._leaders.links, self.route
+        report = CallReport(
+            operation=self.operation,
+            key=self.key,
+            started_at=self._started_at,
+            duration_seconds=max(0.0, links.timeouts.seconds() - self._began - self.idle_seconds),
+            attempts=self.attempts,
+            retry_reason=self.retry_reason,
+            partition=self.partition,
+            node=_name_of(route) if route else None,
+            address=route.address if route else None,
+            outcome="not_done" if error and error is self.kept_error else _outcome_of(error),
+            error=error,
+        )
+        links.log.call_hook(self._hook, report, self._context)
+
+    @contextmanager
+    def naming(self) -> Iterator[None]:
+        """Name this call in the error of the block."""
+        try:
+            yield
+        except (NotDone, OutcomeUnknown) as error:
+            raise self.named(error) from error.__cause__
+
+    @contextmanager
+    def reporting(self) -> Iterator[None]:
+        """Treat the block as the whole call, for a coroutine or a generator."""
+        self._started_at, self._began = time.time(), self._leaders.links.timeouts.seconds()
+        try:
+            yield
+        except GeneratorExit:  # the caller of a scan has seen enough
+            self._report(None)
+            raise
+        except Exception as error:
+            self._report(named := self.named(error))
+            raise named from error.__cause__
+        self._report(None)
+
+    def _description(self) -> str:
+        key = excerpt(_TOKEN.sub(rb"\1...", self.key), KEY_LETTERS_MAX)
+        partition = "" if self.partition is None else f", partition {self.partition}"
+        node = f", {_name_of(self.route)}" if self.route else ""
+        return f"{self.operation} {key}{partition}{node}"
+
+
+def _name_of(route: Route) -> str:
+    return printable(route.member) or str(route.address)
+
+
+def _outcome_of(error: BaseException | None) -> Literal["done", "not_done", "unknown", "cancelled"]:
+    if error is None:
+        return "done"
+    if isinstance(error, CancelledError):
+        return "cancelled"
+    return "unknown" if isinstance(error, OutcomeUnknown | ManyFailed) else "not_done"

@@ -1,0 +1,216 @@
+"""Writes that depend on more than their own key: batches, transactions, and all with ``held=``.
+
+A lock fences a write with a condition on the lock's key. If all keys then have one hash tag, the
+write is a `Batch`, which every release knows. Otherwise it is a `Transaction`. Its home is the
+partition of the write, because only the changes there have their versions in the answer.
+
+A transaction that only reads is sent as plain reads: `kvtwist.kv.atomic_reads`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn
+
+from twisted.internet.defer import Deferred, DeferredList, fail
+from twisted.python.failure import Failure
+
+from kvtwist.api.operations import Condition, Operation, checked_batch
+from kvtwist.api.records import BatchResult, Record, TransactionResult
+from kvtwist.core.cluster.cluster_version import FIRST_VERSION, SINCE, Support, blockers
+from kvtwist.core.ring import tag
+from kvtwist.core.state import operations as log
+from kvtwist.core.state.outcomes import Counted, Mismatch, without_large_values
+from kvtwist.core.state.records import EXISTS
+from kvtwist.core.state.steps import Begin, size_bytes
+from kvtwist.errors import OutcomeUnknown, Refused, Unavailable, UnknownCommand
+from kvtwist.kv.atomic_reads import AtomicRead, record_of
+from kvtwist.kv.prefixes import stripped
+from kvtwist.kv.results import batch_error
+from kvtwist.kv.sending.request import Request
+from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, work_seconds
+from kvtwist.kv.sending.sessions import WriteAttempts
+from kvtwist.kv.sending.tracing import Trace
+from kvtwist.kv.view import View
+from kvtwist.wire import commands
+from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.batches import check_tags
+
+FIRST_ATTEMPT_PART: Final = 0.4
+FIRST_ATTEMPT_SECONDS_MAX: Final = 2.0
+"""Across partitions, attempts begin at that part of the timeout, up to this. Unlike a single entry,
+their work is lost when they end, so short ones would make a busy cluster collapse."""
+
+
+@dataclass(slots=True)
+class Transaction:
+    """Sends one batch or transaction.
+
+    :ivar trace: gets the key that routes the request.
+    :ivar deadline: that of a call which has begun earlier.
+    """
+
+    view: View
+    trace: Trace
+    deadline: float | None = None
+
+    def batch(
+        self, operations: Sequence[Operation], when: Iterable[Condition], fence: Condition | None
+    ) -> Deferred[tuple[BatchResult, ...]]:
+        """Commit operations on keys with one hash tag. Only *fence* may have another one."""
+        try:
+            parts, conditions = self._checked("batch", operations, when, fence)
+            keys = [part.key for part in (*parts, *conditions[0 if fence is None else 1 :])]
+            check_tags(keys)
+        except Refused as error:
+            return fail(error)
+        view, key = self.view, (keys or [conditions[0].key])[0]
+        arguments = {"key": key, "conditions": conditions, "operations": parts}
+        if fence is not None and tag(conditions[0].key) != tag(key):
+            return stripped(view.prefix, self._send(arguments, self.deadline))
+        request = view.runner.request(
+            commands.Batch, arguments, view.timeout_seconds, self.deadline
+        )
+        self.trace.follow(request)
+        return stripped(view.prefix, request)
+
+    def transaction(
+        self,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        fence: Condition | None,
+        fails_early: bool = False,
+    ) -> Deferred[tuple[TransactionResult, ...]]:
+        """Commit operations on any keys.
+
+        :param fails_early: `ConditionsFailed` need not have all failures.
+        """
+        try:
+            parts, conditions = self._checked("transaction", operations, when, fence)
+        except Refused as error:
+            return fail(error)
+        self.trace.key = home = _home(parts, conditions)
+        arguments: Values = {"key": home, "conditions": conditions, "operations": parts}
+        if fails_early:
+            arguments["fails_early"] = True
+        if all(isinstance(each, log.Get) for each in parts):
+            sending = Deferred.fromCoroutine(self._read(arguments, self.deadline))
+        else:
+            sending = self._send(arguments, self.deadline).addCallback(_without_new_versions, parts)
+        return stripped(self.view.prefix, sending)
+
+    def _checked(
+        self,
+        kind: str,
+        operations: Sequence[Operation],
+        when: Iterable[Condition],
+        fence: Condition | None,
+    ) -> tuple[tuple[log.Operation, ...], tuple[log.VersionCondition, ...]]:
+        view, when = self.view, when if fence is None else (fence, *when)
+        parts, conditions = checked_batch(operations, when, kind, view.prefix)
+        self.trace.key = (parts or conditions)[0].key
+        for each in parts if view.protected or fence else ():
+            if isinstance(each, log.Get | log.Delete):
+                continue
+            if error := view.refusal([each.key], each.ttl_ms, fence and fence.key):
+                raise error
+        return parts, conditions
+
+    async def _read(
+        self, arguments: Values, deadline: float | None
+    ) -> tuple[TransactionResult, ...]:
+        conditions, now = arguments["conditions"], self.view.runner.seconds()
+        keys = [each.key for each in arguments["operations"]]
+        seconds = self.view.timeout_seconds if deadline is None else max(0.0, deadline - now)
+        read = AtomicRead(self.view.runner, self.view.random, self.trace)
+        try:
+            found = await read.read(keys, [each.key for each in conditions], seconds)
+        except UnknownCommand:
+            return tuple(await self._send(arguments, now + seconds).addErrback(_nothing_changed))
+        failures = []
+        for index, condition in enumerate(conditions):
+            version, value, *_ = found[condition.key]
+            if condition.version != version and not (condition.version == EXISTS and version):
+                failures.append(Mismatch(index, version, value))
+        if failures:
+            raise batch_error("transaction", arguments, without_large_values(tuple(failures)))
+        return tuple([record_of(found[key]) for key in keys])
+
+    def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
+        runner, seconds = self.view.runner, self.view.timeout_seconds
+        end = runner.seconds() + seconds if deadline is None else deadline
+        attempts = WriteAttempts(runner.sessions)
+        request = Request(runner, commands.Transaction, arguments, end, seconds, attempts)
+        conditions, operations = arguments["conditions"], arguments["operations"]
+        key_count = len(conditions) + len(operations)
+        request.work_seconds = work_seconds(key_count, size_bytes(conditions, operations))
+        if len({tag(each.key) for each in (*conditions, *operations)}) > 1:
+            first_seconds = min(FIRST_ATTEMPT_PART * seconds, FIRST_ATTEMPT_SECONDS_MAX)
+            request.work_seconds += max(0.0, first_seconds - ATTEMPT_SECONDS)
+        self.trace.follow(request)
+        return runner.run(request).addErrback(self._explain, end)
+
+    def _explain(self, failure: Failure, deadline: float) -> Deferred[Any]:
+        failure.trap(UnknownCommand)
+        return Deferred.fromCoroutine(self._name_old_members(deadline))
+
+    async def _name_old_members(self, deadline: float) -> NoReturn:
+        """Raise an error that names the members which are too old: they cannot say so."""
+        members = (
+            await self.view.runner.topology(deadline - self.view.runner.seconds(), True)
+        ).members
+        asking = [
+            self.view.calls.ask(m.address, commands.Status, {}, ATTEMPT_SECONDS) for m in members
+        ]
+        answers = await DeferredList(map(Deferred.fromCoroutine, asking), consumeErrors=True)
+        supports = {
+            member.name: _support(status) if has_answered else None
+            for member, (has_answered, status) in zip(members, answers, strict=True)
+        }
+        what = f"this request needs cluster version {SINCE[Begin]}"
+        if why := blockers(SINCE[Begin], supports):
+            raise Refused(f"{what}: {why}")
+        raise Unavailable(f"{what}, and has reached a node just before its upgrade: try again")
+
+
+def _home(operations: Sequence[log.Operation], conditions: Sequence[log.VersionCondition]) -> bytes:
+    """Choose the key of the coordinating partition: a contended one, which is then never locked.
+
+    It is the smallest of its kind, so that transactions on the same keys queue in one partition.
+    """
+    counted = [each.key for each in operations if isinstance(each, log.Increment)]
+    written = [each.key for each in operations if not isinstance(each, log.Get)]
+    return min(counted or written or [each.key for each in (*operations, *conditions)])
+
+
+def _nothing_changed(failure: Failure) -> NoReturn:
+    """Turn the unknown outcome of a transaction that only reads into `Unavailable`."""
+    failure.trap(OutcomeUnknown)
+    raise Unavailable(
+        "the transaction, which only reads, got no answer in time: a partition of its keys may "
+        "have no quorum"
+    ) from failure.value
+
+
+def _support(status: Values) -> Support:
+    supported = status["cluster_version_supported"] or FIRST_VERSION
+    return Support(supported, status["cluster_version_max"] or 0)
+
+
+def _without_new_versions(
+    results: Sequence[BatchResult], operations: Sequence[log.Operation]
+) -> tuple[TransactionResult, ...]:
+    """Remove the new versions from the results, because most partitions assign them later."""
+    plain: list[TransactionResult] = []
+    written: set[bytes] = set()
+    for operation, result in zip(operations, results, strict=True):
+        if isinstance(operation, log.Put | log.Increment):
+            written.add(operation.key)
+        if isinstance(result, Counted):
+            plain.append(result.number)
+        elif isinstance(result, Record) and operation.key in written:
+            plain.append(Record(result.value, 0))
+        else:
+            plain.append(None if isinstance(operation, log.Put) else result)
+    return tuple(plain)

@@ -1,0 +1,38 @@
+"""The private names that have changed since the last release, whose replayed tests use them."""
+
+import re
+
+MOVED = "sending|loops|updating|snapshots|watching|prefixes|dropped|transactions|results"
+MOVED += "|atomic_reads|successor|cursor|scan|ranges"
+
+MODULES = (
+    (r"client\.watching\.mirror", "client.mirror"),
+    (rf"kvtwist\.client\.({MOVED})\b", r"kvtwist.kv.\1"),
+    (rf"from kvtwist\.client import ({MOVED})\b", r"from kvtwist.kv import \1"),
+    (rf"^(from kvtwist\.client import .*), ({MOVED})$", r"\1\nfrom kvtwist.kv import \2"),
+    (r"kvtwist\.recipes\.log\b", "kvtwist.kv.log"),
+    (r"kvtwist\.client\.queue_index", "kvtwist.recipes.queues.index"),
+    (r"\._core\b", "._twisted"),
+)
+ATTRIBUTES = (
+    (r"from kvtwist.recipes.context import Context", "from kvtwist.kv.kv import KV"),
+    (r"(?<![.\w])Context\b", "KV"),
+    (
+        r"from kvtwist.client import client as client_module",
+        "from kvtwist.kv import kv as client_module",
+    ),
+    (r"\._context\(\)", "._kv"),
+    (r"source\.context(\.store)?", "source.kv"),
+    (r"context\.connections", "context.links"),
+    (
+        r"(client|kv|other|idle|clients\[0\]|_twisted\(\))"
+        r"\._(links|runner|calls|pages|updates|successor|reactor|random)\b",
+        r"\1._kv.\2",
+    ),
+)
+
+
+def renamed(source):
+    for pattern, replacement in (*MODULES, *ATTRIBUTES):
+        source = re.sub(pattern, replacement, source, flags=re.MULTILINE)
+    return source
