@@ -86,11 +86,11 @@ class KvtwistError(Exception):
 
 
 class ConfigurationError(KvtwistError):
-    """A node cannot start: an option is invalid, or a port is in use, for example."""
+    """A client or node cannot start: an option is invalid, or a port is in use, for example."""
 
 
 class HasLeft(KvtwistError):
-    """The node has left its cluster, as it was asked to. It ends without an error."""
+    """The node was decommissioned, and has left its cluster. It ends without an error."""
 
 
 class HelloRefused(KvtwistError):
@@ -118,11 +118,11 @@ class HelloRefused(KvtwistError):
 
 
 class NotDone(KvtwistError):
-    """The request was definitely not carried out."""
+    """The base class of the errors whose request had no effect."""
 
 
 class Unavailable(NotDone):
-    """No node that can carry out the request was reached before its deadline.
+    """No node could serve the request before its deadline. It is safe to retry.
 
     :ivar waiting_for: the names or addresses of the missing nodes.
     :ivar without_address: the rest of a message that begins with a node's address; else empty.
@@ -144,7 +144,7 @@ class Unavailable(NotDone):
 
 
 class NotSent(Unavailable):
-    """Nothing of the request was sent, for example without a connection. Never crosses the wire."""
+    """The request never left this process. Nodes do not send this error."""
 
     code = ""
 
@@ -157,9 +157,9 @@ class EngineUnavailable(Unavailable):
 
 
 class KeyLocked(Unavailable):
-    """A transaction has the key, and has not ended in time. Its code is that of `Unavailable`.
+    """A transaction held the key until the deadline. Its wire code is that of `Unavailable`.
 
-    :ivar home: the partition that decides that transaction.
+    :ivar home: the partition that coordinates that transaction.
     """
 
     code = ""
@@ -173,9 +173,9 @@ class KeyLocked(Unavailable):
 
 
 class Overloaded(NotDone):
-    """A queue is full.
+    """The node has too many pending requests. The client retries most such requests by itself.
 
-    :ivar setting: the setting that limits the queue, such as ``requests_in_flight_max``.
+    :ivar setting: the name of the limit, such as ``requests_in_flight_max``.
     :ivar limit: the setting's value.
     """
 
@@ -209,12 +209,12 @@ class NotLeader(NotDone):
 class VersionMismatch(NotDone):
     """The key has another version than the request demands.
 
-    The client makes this error from an answer, because a value can be too long for an AMP error.
-
     :ivar version: the current version; 0 if the key does not exist.
     :ivar value: the current value; ``None`` if the key does not exist. It is also ``None`` if the
         first answer was lost: the partition remembers its answers without the values.
     """
+
+    # The client makes this error from an answer, because a value can be too long for an AMP error.
 
     def __init__(self, message: str = "", *, version: int = 0, value: bytes | None = None) -> None:
         super().__init__(message)
@@ -231,10 +231,10 @@ class FailedCondition(NamedTuple):
 
 
 class ConditionsFailed(VersionMismatch):
-    """A batch was not carried out, because keys have other versions than it demands.
+    """Conditions of a batch or transaction are false, so it had no effect.
 
-    :ivar failures: all conditions that did not hold. ``version`` and ``value`` of this error are
-        those of the first one.
+    :ivar failures: the false conditions, each as a ``FailedCondition(key, version, value)``. The
+        error's own `version` and `value` are those of the first.
     """
 
     def __init__(self, message: str = "", *, failures: Sequence[FailedCondition] = ()) -> None:
@@ -245,7 +245,7 @@ class ConditionsFailed(VersionMismatch):
 
 
 class NotANumber(NotDone):
-    """The value to increment is not an int64 in its shortest decimal form.
+    """The value to increment is not a 64-bit integer in its shortest decimal form.
 
     :ivar version: the version of this value.
     """
@@ -259,21 +259,20 @@ class NotANumber(NotDone):
 
 
 class OutOfRange(NotANumber):
-    """The sum of an increment is not an int64."""
+    """The sum of an increment does not fit into a 64-bit integer."""
 
     code = "OUT_OF_RANGE"
 
 
 class Compacted(NotDone):
-    """No replica within reach has the changes since the cursor of a watch.
+    """The reachable nodes no longer have the changes since a watch's cursor.
 
-    Some of them are lost for the watch. So scan the keys again, and watch from the cursor of that
-    scan.
+    Scan the keys again, and watch from the cursor of that scan.
     """
 
 
 class LockTaken(NotDone):
-    """Another client had the lock for as long as this one wanted to wait."""
+    """Another client held the lock for all of `wait_seconds`."""
 
 
 class JobExists(NotDone):
@@ -288,11 +287,11 @@ class JobExists(NotDone):
 
 
 class JobFailed(KvtwistError):
-    """The job that the caller waits for is a dead letter. The message has its last error."""
+    """The job that `Queue.wait` waits for is a dead letter. The message has its last error."""
 
 
 class InvalidValue(KvtwistError, ValueError):
-    """A stored value does not fit the type of a typed view.
+    """A stored value does not fit the type of a view. See docs/guides/typed.md#invalid-values.
 
     :ivar key: its key without the view's prefix, or the id of its job.
     :ivar value: the stored bytes.
@@ -305,8 +304,10 @@ class InvalidValue(KvtwistError, ValueError):
 
 
 class QueueEmpty(TimeoutError):
-    """No job was free for as long as the worker wanted to wait. It is no `KvtwistError`: nothing
-    has failed."""
+    """No job was free within the `wait_seconds` of `take`.
+
+    It is not a `KvtwistError`, because nothing has failed.
+    """
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message)
@@ -346,7 +347,7 @@ class WrongGeneration(NotDone):
 
 
 class Refused(NotDone):
-    """The cluster does not accept the request. The same request will fail again."""
+    """The cluster does not accept the request. Retrying does not help."""
 
     code = "REFUSED"
 
@@ -358,11 +359,11 @@ class Forbidden(Refused):
 
 
 class TooLarge(Refused):
-    """The request exceeds a limit.
+    """The request exceeds a limit. See docs/reference/limits.md.
 
     :ivar setting: the setting with the limit, such as ``value_bytes_max``.
     :ivar limit: the setting's value.
-    :ivar actual: the value in the request.
+    :ivar actual: the size in the request.
     """
 
     code = "TOO_LARGE"
@@ -378,35 +379,37 @@ class TooLarge(Refused):
 
 
 class DifferentTags(Refused):
-    """The keys of a batch have different tags, so they may be on different nodes.
+    """The keys of a batch have different hash tags, so they may be on different nodes.
 
-    The *tag* of a key is its part in braces. A transaction takes any keys, except in a cluster in
-    memory.
+    Use `transaction`, which takes any keys, except in a cluster in memory.
     """
 
     code = "DIFFERENT_TAGS"
 
 
 class MalformedRequest(Refused):
-    """An argument is missing or has the wrong type."""
+    """An argument of a wire command is missing or invalid."""
 
     code = "MALFORMED"
 
 
 class UnknownCommand(Refused):
-    """The other end does not know the command. Stock AMP uses the same code."""
+    """The node does not know the command, because it runs an older release.
+
+    Stock AMP uses the same error code.
+    """
 
     code = "UNHANDLED"
 
 
 class OutcomeUnknown(KvtwistError):
-    """The request was sent, and its outcome is unknown. A write may be done, now or later.
+    """The write was sent. It may have been applied, and may still be applied.
 
-    The message says only what has happened, because it crosses the wire to other releases.
-
-    :ivar advice: what ``kvcli`` and the proxies print after the message; empty if the message
-        says enough.
+    :ivar advice: what ``kvcli`` and the proxies print after the message; empty if the message says
+        enough.
     """
+
+    # The message says only what has happened, because it crosses the wire to other releases.
 
     code = "OUTCOME_UNKNOWN"
 
@@ -425,7 +428,10 @@ class OutcomeUnknown(KvtwistError):
 
 
 class NoAnswer(OutcomeUnknown):
-    """The request timed out, or the connection was lost. Never crosses the wire."""
+    """The deadline passed or the connection was lost before the answer came.
+
+    Nodes do not send this error.
+    """
 
     code = ""
     is_overtaken = False
@@ -439,10 +445,10 @@ class NodeFault(OutcomeUnknown):
 
 
 class LockLost(KvtwistError):
-    """The client no longer has the lock: the lease has ended, or the key was deleted.
+    """A lock, lease, permit or job was lost, because its TTL ended or its key was deleted.
 
-    A write with ``held=`` that fails with this error was not done. Everything else that the program
-    has done under the lock may have met the work of the next holder.
+    A write with ``held=`` that raises this was not applied. Other work under the lock may have
+    overlapped with that of the next holder.
 
     :ivar is_outage: the client was running, and the cluster did not answer its renewals.
     """
@@ -451,7 +457,7 @@ class LockLost(KvtwistError):
 
 
 class StorageError(KvtwistError):
-    """A problem of the node's disk or of the data on it."""
+    """The base class of problems with a node's disk, or with the data on it."""
 
 
 class StoreFailed(StorageError):
@@ -463,7 +469,9 @@ class StoreDamaged(StorageError):
 
 
 class DiskFull(StorageError, NotDone):
-    """The node's disk is full. Reads still work. Writes work again when there is room.
+    """The nodes' disks are full. Reads still work, and writes resume when there is room.
+
+    See docs/operations/runbooks.md#a-disk-is-full.
 
     :ivar setting: ``free_bytes_min`` if the write was refused to keep that reserve. Then deletes
         work too, and the client does not retry.
@@ -478,7 +486,7 @@ class DiskFull(StorageError, NotDone):
 
 
 class StoreLocked(ConfigurationError):
-    """Another process uses the data directory."""
+    """A node cannot start, because another process is using its data directory."""
 
 
 class ManyFailed(KvtwistError):

@@ -7,7 +7,8 @@ import sys
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.references import BLOCK, BLOCKS, PAGES, path_of, rewritten
+from kvtwist import aio
+from tests.references import BLOCK, BLOCKS, PAGES, path_of, rewritten, wrappers
 from tests.references.markdown import UNDESCRIBED
 
 
@@ -29,6 +30,27 @@ class ReferenceTests(SynchronousTestCase):
 
     def test_api(self):
         self.assert_current("reference/api")
+
+    def test_an_edited_description_is_restored(self):
+        page = path_of("reference/api").read_text("utf-8")
+        for words in ("replacing any old value", "It is safe to retry", "loopback addresses"):
+            self.assertIn(words, page)
+            page = page.replace(words, "EDITED")
+        self.assertFalse("EDITED" in rewritten(page))
+
+    def test_wrappers(self):
+        for path in wrappers.paths():
+            source = path.read_text("utf-8")
+            if wrappers.rewritten(path, source) != source:
+                self.fail(f"the docstrings in {path} are out of date: run `make references`")
+
+    def test_a_wrapper_keeps_only_the_text_of_its_own_keywords(self):
+        path = wrappers.source_of(aio.Client)
+        edited = kept = path.read_text("utf-8").replace(":param cancel:", ":param cancel: EDITED")
+        for words in (":param on_lost:", ":param when:", ":param peers:", "a context manager"):
+            self.assertIn(words, edited)
+            edited = edited.replace(words, f"{words} EDITED")
+        self.assertEqual(wrappers.rewritten(path, edited), kept)
 
     def test_alerts(self):
         self.assert_current("operations/monitoring")

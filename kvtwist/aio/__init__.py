@@ -5,7 +5,7 @@
     async with Client(":8001,:8002,:8003") as kv:
         await kv.put("user:42", "alice")
 
-`kvtwist.client.Client` does the work, and describes methods, arguments and errors.
+`kvtwist.client.Client` does the work. ``make references`` copies its docstrings into this package.
 """
 
 from __future__ import annotations
@@ -109,7 +109,10 @@ TypedJob: TypeAlias = _typed_queues.TypedJob[Asyncio, T, R]
 
 
 class Scan(AsyncIterator[Item]):
-    """`kvtwist.client.Scan` for asyncio."""
+    """An iterator over the `Item` of each key, in the order of the keys.
+
+    `Client.scan` returns it.
+    """
 
     def __init__(self, scan: TwistedScan) -> None:
         self._scan = scan
@@ -117,14 +120,18 @@ class Scan(AsyncIterator[Item]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where a watch can go on."""
+        """The position to pass as `after` to `watch`, or ``None`` before the first item.
+
+        That watch reports every change that the scan has missed, and possibly some that it has
+        seen.
+        """
         return self._scan.cursor
 
     def __anext__(self) -> Awaitable[Item]:
         return self._items.__anext__()
 
     async def aclose(self) -> None:
-        """End the scan."""
+        """End the scan early."""
         await self._items.aclose()
 
     async def _take(self, batches: Batches) -> AsyncGenerator[Item]:
@@ -139,7 +146,10 @@ class Scan(AsyncIterator[Item]):
 
 
 class Watch(AsyncIterator[Change]):
-    """`kvtwist.client.Watch` for asyncio."""
+    """An iterator over each `Change` to the keys with a prefix.
+
+    ``await``, ``async with`` or the first iteration starts it, and ``async with`` also closes it.
+    """
 
     def __init__(self, watch: TwistedWatch) -> None:
         self._watch = watch
@@ -147,7 +157,11 @@ class Watch(AsyncIterator[Change]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where another watch can go on."""
+        """The position after the last change that you have received, for ``watch(after=...)``.
+
+        It also advances while only other keys change. It is ``None`` until the watch has reached
+        the cluster.
+        """
         return self._watch.cursor
 
     async def __anext__(self) -> Change:
@@ -155,7 +169,7 @@ class Watch(AsyncIterator[Change]):
         return await waiting.asFuture(asyncio.get_running_loop())
 
     async def aclose(self) -> None:
-        """End the watch."""
+        """End the watch, and free its resources in the client."""
         await self._watch.aclose()
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -170,7 +184,40 @@ class Watch(AsyncIterator[Change]):
 
 
 class Client(LoopClient, _view.HasTypedViews):
-    """A client of one cluster, which belongs to the event loop of its first call."""
+    """An asyncio client of one cluster, which belongs to the event loop of its first call::
+
+        async with Client(":8001,:8002,:8003") as kv:
+            await kv.put("user:42", "alice")
+
+    It connects at its first call. `close`, or the end of the block, closes its connections.
+
+    Keys and values are ``bytes``, or ``str``, which is encoded as UTF-8. A duration is a number of
+    seconds, or a ``timedelta``. An invalid argument raises `TypeError` or `ValueError` before
+    anything is sent.
+
+    Any request can raise `Unavailable` if no node serves it in time, or `Refused` if the cluster
+    does not accept it. Such a request had no effect. A write that got no answer raises
+    `OutcomeUnknown`, and may still be applied.
+
+    :param peers: the addresses of some nodes, as a string such as ``":8001,:8002"``, or as a list.
+        The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
+    :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
+        See docs/guides/production.md#timeouts.
+    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
+        without a majority, but they can be hours old.
+    :param cert: the path of a certificate from ``kvcli cert client``. The default is
+        ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
+        docs/operations/security.md#client-certificates.
+    :param insecure: if true, the client connects without TLS, even to other machines. Anyone on the
+        network path can then read and change the data.
+    :param cluster_id: connect only to the cluster whose id begins with these 8 to 32 hex digits.
+        The default is ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client uses the
+        cluster of most of the `peers` that answer. See
+        docs/guides/production.md#pin-the-cluster-id.
+    :param on_call: a function that gets a `CallReport` of each finished call.
+    :raises ConfigurationError: if `peers` or `cluster_id` is invalid. The first call raises it if
+        the certificate is missing or invalid.
+    """
 
     _form = Asyncio()
 
@@ -182,7 +229,31 @@ class Client(LoopClient, _view.HasTypedViews):
     compare_and_set = awaited(TwistedClient.compare_and_set)
     increment = awaited(TwistedClient.increment)
     batch = typed_as(AsyncioBatch)(awaited(cast("Any", TwistedClient.batch)))
+    """Apply `operations` atomically to keys with one hash tag, and return the result of each.
+
+    For example, ``{cart:7}:total`` and ``{cart:7}:items`` have the same hash tag. Each
+    operation, such as a `Get` or a `Put`, sees the effects of those before it.
+
+    :param when: a list of `Condition` objects that must hold before the first operation.
+    :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+    :raises DifferentTags: if the hash tags differ. Use `transaction` for such keys.
+    :raises ConditionsFailed: if a condition is false. Nothing is changed.
+    :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+    """
     transaction = typed_as(AsyncioTransaction)(awaited(cast("Any", TwistedClient.transaction)))
+    """Apply `operations` atomically to any keys, and return the result of each.
+
+    Transactions are strictly serializable. The results have no new versions: a `Put` gives
+    ``None``, an `Increment` gives the sum, and a `Get` of a key that the transaction has
+    written has version 0. A read-only transaction needs no log entry and no write permission,
+    and its records have TTLs. See docs/guides/transactions.md.
+
+    :param when: a list of `Condition` objects that must hold before the first operation.
+    :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+    :raises KeyLocked: if another transaction blocks a key until the deadline.
+    :raises ConditionsFailed: if a condition is false. Nothing is changed.
+    :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+    """
     update = awaited(TwistedClient.update)
     update_many = awaited(TwistedClient.update_many)
     get_json = awaited(TwistedClient.get_json)
@@ -211,13 +282,27 @@ class Client(LoopClient, _view.HasTypedViews):
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[HeldLock]:
-        """As `kvtwist.client.Client.lock`, but the lock ends the block if it is lost.
+        """Return a context manager that holds the lock `key`, and gives its block a `HeldLock`.
 
-        It cancels the block at its next ``await``, as ``asyncio.timeout`` does. The block then
-        raises `LockLost`.
+        Only one client holds a lock at a time. The client renews it until the block ends. If it
+        cannot, it reports the loss before another client can take the lock. Pass the `HeldLock` as
+        ``held=`` to fence a write. See docs/guides/locks.md.
 
-        :param cancel: ``False`` lets the block go on. `HeldLock.check` says whether the lock is
-            lost.
+        Locks need a cluster on disk. In memory, a restart of a node frees its locks, and the next
+        fencing token may be lower.
+
+        :param ttl_seconds: how long the lock outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param value: the value of the key, which others can read. By default it names this host and
+            process.
+        :param on_lost: called without arguments if the lock is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises LockTaken: if the lock is not free within `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the lock was lost.
         """
         loss = Loss(on_lost, cancel)
         lock = self._twisted().lock(
@@ -233,7 +318,20 @@ class Client(LoopClient, _view.HasTypedViews):
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[Lease]:
-        """As `kvtwist.client.Client.lease`. *cancel* is as for `lock`."""
+        """Return a context manager with a `Lease`, whose keys are deleted when its block ends.
+
+        Pass the lease as ``lease=`` to a write, and the client keeps renewing that key. A key that
+        someone overwrites or deletes leaves the lease. If a key cannot be renewed in time, the
+        lease is lost with all its keys. See docs/guides/locks.md#delete-keys-when-a-process-ends.
+
+        :param ttl_seconds: how long the keys outlast a process that has died.
+        :param on_lost: called without arguments if the lease is lost. It runs on a new thread in
+            the blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises LockLost: at the end of the block, if the lease was lost.
+        """
         loss = Loss(on_lost, cancel)
         return loss.ends(self._twisted().lease(ttl_seconds=ttl_seconds, on_lost=loss))
 
@@ -248,7 +346,23 @@ class Client(LoopClient, _view.HasTypedViews):
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[HeldLock]:
-        """As `kvtwist.client.Client.semaphore`. *cancel* is as for `lock`."""
+        """Return a context manager that holds one of the `limit` permits of the semaphore `name`.
+
+        Its block gets a `HeldLock`, which the client renews. See
+        docs/guides/locks.md#limit-concurrency.
+
+        :param ttl_seconds: how long the permit outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param on_lost: called without arguments if the permit is lost. It runs on a new thread in
+            the blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises LockTaken: if no permit is free within `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the permit was lost.
+        :raises Refused: if the semaphore is held with another limit.
+        """
         loss = Loss(on_lost, cancel)
         permit = self._twisted().semaphore(
             name, limit, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
@@ -256,7 +370,7 @@ class Client(LoopClient, _view.HasTypedViews):
         return loss.ends_as(permit, Lock)
 
     def election(self, key: bytes | str) -> Election:
-        """As `kvtwist.client.Client.election`."""
+        """Return the `Election` whose leader holds the lock `key`. This sends no request."""
         checked_bytes("key", key)
         return Election(lambda: self._twisted().election(key))
 
@@ -268,7 +382,18 @@ class Client(LoopClient, _view.HasTypedViews):
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
     ) -> Queue:
-        """As `kvtwist.client.Client.queue`."""
+        """Return the durable `Queue` with this `name`. This sends no request.
+
+        A job's effects in the store happen exactly once. The options affect only `work` and `take`
+        on the returned object. See docs/guides/queues.md#retries-and-dead-letters.
+
+        :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
+        :param backoff: the pause after a failure, or a list of pauses whose last one repeats.
+            ``None`` selects the default of `work` or `take`.
+        :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
+            even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
+            with ``attempts_max=1``.
+        """
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
         pauses = policy.pauses_seconds or None
         return Queue(
@@ -279,7 +404,7 @@ class Client(LoopClient, _view.HasTypedViews):
         )
 
     async def close(self) -> None:
-        """Close all connections. Requests in flight fail."""
+        """Close all connections. Calls in flight raise `Unavailable` or `OutcomeUnknown`."""
         if self._made is not None:
             await self._made.close().asFuture(asyncio.get_running_loop())
 

@@ -21,7 +21,7 @@ def awaited(
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _Result]]:
     """The method for asyncio."""
 
-    @described(method, is_blocking=False)
+    @described(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _Result:
         # `Deferred.asFuture` makes a dozen more objects. In a large gather, the garbage collector
         # spends more time on them than the client on its calls.
@@ -51,7 +51,7 @@ def wrapped(
 ) -> Callable[Concatenate[Any, _P], _Wrapped]:
     """The method for asyncio, if it returns no Deferred."""
 
-    @described(method, is_blocking=False)
+    @described(method)
     def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _Wrapped:
         return wrap(method(self._twisted(), *args, **kwargs))
 

@@ -113,15 +113,21 @@ def entered(acquisition: Acquisition[_Held]) -> AbstractAsyncContextManager[_Hel
 
 
 class Lock(HeldLock):
-    """`kvtwist.client.HeldLock` for asyncio."""
+    """A `HeldLock` whose `give_back` runs on the asyncio event loop."""
 
     async def give_back(self) -> None:
-        """As `kvtwist.client.HeldLock.give_back`."""
+        """Release the lock before its block ends, by deleting its key.
+
+        If the cluster is unavailable, the lock is free when its TTL ends. With asyncio or Twisted,
+        this method is a coroutine.
+
+        :raises LockLost: if the lock is lost already.
+        """
         await Deferred.fromCoroutine(super().give_back()).asFuture(asyncio.get_running_loop())
 
 
 class Leader(Lock):
-    """`kvtwist.client.Leader` for asyncio."""
+    """The `HeldLock` of an elected leader, which can also publish a new value."""
 
     def __init__(self, leader: twisted_client.Leader) -> None:
         super().__init__(leader)
@@ -131,7 +137,10 @@ class Leader(Lock):
 
 
 class Job(ClaimedJob):
-    """`kvtwist.client.Job` for asyncio."""
+    """A claimed job, with its `id`, its `value` and its `attempt`, which counts from 1.
+
+    No other worker has the job for now. It is a `HeldLock`, so it can fence writes as ``held=``.
+    """
 
     def __init__(self, job: twisted_client.Job) -> None:
         super().__init__(job, job.id, job.value, job.attempt)
@@ -151,7 +160,20 @@ class Job(ClaimedJob):
         result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
         wait_seconds: Duration | None = None,
     ) -> Coroutine[Any, Any, tuple[TransactionResult, ...]]:
-        """As `kvtwist.client.Job.done`."""
+        """Remove the job, apply `operations` and store `result`, all in one transaction.
+
+        Returns the results of the operations. See docs/reference/queues.md#during-an-outage.
+
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param result: what `Queue.wait` and `Queue.result` return for this job.
+        :param result_ttl_seconds: how long the result is kept.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises OutcomeUnknown: if the job may have left the queue, through this call or otherwise.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        """
         self._called()
         return self._done(
             *operations,
@@ -162,21 +184,45 @@ class Job(ClaimedJob):
         )
 
     def give_back(self) -> Coroutine[Any, Any, None]:
-        """As `kvtwist.client.Job.give_back`."""
+        """Count this attempt as failed, and run the job again after the queue's backoff.
+
+        After its last attempt, the job becomes a dead letter. This does nothing if you have already
+        finished the job.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         self._called()
         return self._give_back()
 
     def retry(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Coroutine[Any, Any, None]:
-        """As `kvtwist.client.Job.retry`."""
+        """Count this attempt as failed, and put the job at the end of the queue.
+
+        If this was the last attempt, the job becomes a dead letter.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         self._called()
         return self._retry(delay_seconds, wait_seconds=wait_seconds)
 
     def release(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Coroutine[Any, Any, None]:
-        """As `kvtwist.client.Job.release`."""
+        """Put the job at the end of the queue, without counting this attempt.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         self._called()
         return self._release(delay_seconds, wait_seconds=wait_seconds)
 
@@ -193,7 +239,7 @@ class _Values(AsyncIterator[bytes | None]):
 
 
 class Election:
-    """`kvtwist.client.Election` for asyncio."""
+    """An election of one leader among many processes. `Client.election` returns it."""
 
     def __init__(self, make: Callable[[], twisted_client.Election]) -> None:
         self._twisted = make
@@ -211,7 +257,22 @@ class Election:
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[Leader]:
-        """As `kvtwist.client.Election.lead`. *cancel* is as for a lock."""
+        """Return a context manager that waits to be elected, and leads until its block ends.
+
+        The block gets a `Leader`, which the client renews, and which can fence writes as ``held=``.
+
+        :param value: what `leader` and `observe` report. By default it names this host and process.
+        :param ttl_seconds: how long the leadership outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param on_lost: called without arguments if the leadership is lost. It runs on a new thread
+            in the blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises LockTaken: if another process leads for all of `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the leadership was lost.
+        """
         loss = Loss(on_lost, cancel)
         leading = self._twisted().lead(
             value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
@@ -220,7 +281,7 @@ class Election:
 
 
 class Queue(NamedQueue, HasTypedJobs):
-    """`kvtwist.client.Queue` for asyncio."""
+    """A durable queue of jobs. `Client.queue` returns it. See docs/guides/queues.md."""
 
     _form = Asyncio()
 
@@ -232,7 +293,11 @@ class Queue(NamedQueue, HasTypedJobs):
 
     @property
     def dead_letters(self) -> Queue:
-        """The jobs that have used up their attempts."""
+        """A queue of the jobs that have used up their attempts.
+
+        If you take a job from it, ``job.attempt`` starts at 1 again, and has no limit. The job is
+        deleted if your block succeeds, and stays a dead letter if it fails.
+        """
         return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead)
 
     put = awaited(twisted_client.Queue.put)
@@ -254,7 +319,23 @@ class Queue(NamedQueue, HasTypedJobs):
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> AbstractAsyncContextManager[Job]:
-        """As `kvtwist.client.Queue.take`. *cancel* is as for a lock."""
+        """Return a context manager that waits for a `Job`, and claims it for its block.
+
+        The job is done when the block ends, and has failed if the block raises an exception. After
+        Ctrl-C or a cancellation, it returns to the queue. See
+        docs/reference/queues.md#write-your-own-worker-loop.
+
+        :param ttl_seconds: the time after which other workers get the job of a crashed worker.
+        :param wait_seconds: how long to wait for a job. ``None`` means for ever.
+        :param on_lost: called without arguments if the job is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :param cancel: if true, a loss cancels the block at its next ``await``, as
+            ``asyncio.timeout`` does, and the block raises `LockLost`. If false, the block goes on,
+            and `check` reports the loss.
+        :raises QueueEmpty: if there is no job within `wait_seconds`.
+        :raises LockLost: if another worker has claimed the job.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         loss = Loss(on_lost, cancel)
         taking = self._twisted().take(
             ttl_seconds=ttl_seconds, wait_seconds=wait_seconds, on_lost=loss
@@ -272,8 +353,22 @@ class Queue(NamedQueue, HasTypedJobs):
         until_empty: bool = False,
         stop: asyncio.Event | None = None,
     ) -> None:
-        """As `kvtwist.client.Queue.work`, until *stop* is set or this call is cancelled. It logs to
-        ``logging``, as ``kvtwist``."""
+        """Call ``handle(job)`` for each `Job`, until the worker is stopped.
+
+        A job is done when `handle` returns, and has failed if it raises an exception. Failures and
+        outages are logged. The blocking client runs `handle` on other threads. With asyncio or
+        Twisted, it can be a coroutine function, and cancelling this call stops the worker. See
+        docs/guides/queues.md#run-workers-in-production.
+
+        :param concurrency: the number of jobs that run at the same time.
+        :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
+        :param timeout_seconds: a job fails after this time. Its handler is cancelled, unless it
+            runs on a thread.
+        :param grace_seconds: how long running jobs get after a stop, before they are released.
+        :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param stop: an event that stops the worker when you set it. Cancelling this call stops the
+            worker too. The worker logs to the ``logging`` logger ``kvtwist``.
+        """
         options = checked_options(
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
         )

@@ -66,7 +66,13 @@ class InTransaction(Generic[_Result_co]):
 
 @dataclass(frozen=True, slots=True)
 class Put(Gives[int], InTransaction[None]):
-    """Write *value* under *key*, as `Client.put` does. Its result is the new version."""
+    """An operation that writes `value` under `key`.
+
+    Its result is the new version in a batch, and ``None`` in a transaction.
+
+    :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+    :param keep_ttl: if true, the key keeps its present expiry time.
+    """
 
     key: bytes | str
     value: bytes | str
@@ -80,7 +86,10 @@ class Put(Gives[int], InTransaction[None]):
 
 @dataclass(frozen=True, slots=True)
 class Delete(Gives[bool], InTransaction[bool]):
-    """Remove *key*, as `Client.delete` does. Its result is whether the key existed."""
+    """An operation that deletes `key`. Its result is whether the key existed.
+
+    :param version: works like a `Condition`, so it also fails if the key does not exist.
+    """
 
     key: bytes | str
     version: int | None = None
@@ -91,8 +100,12 @@ class Delete(Gives[bool], InTransaction[bool]):
 
 @dataclass(frozen=True, slots=True)
 class Increment(Gives[Counted], InTransaction[int]):
-    """Add *delta* to the number under *key*, as `Client.increment` does. Its result is a
-    `Counted`."""
+    """An operation that adds `delta` to the number in `key`.
+
+    Its result is a `Counted` in a batch, and only the sum in a transaction.
+
+    :param ttl_seconds: the TTL if this operation creates the key.
+    """
 
     key: bytes | str
     delta: int = 1
@@ -105,8 +118,11 @@ class Increment(Gives[Counted], InTransaction[int]):
 
 @dataclass(frozen=True, slots=True)
 class Touch(Gives[bool], InTransaction[bool]):
-    """Give *key* another time to live, as `Client.touch` does. Its result is whether the key
-    exists."""
+    """An operation that sets the TTL of `key`. Its result is whether the key exists.
+
+    :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+    :param version: works like a `Condition`, so it also fails if the key does not exist.
+    """
 
     key: bytes | str
     ttl_seconds: Duration | None
@@ -119,8 +135,11 @@ class Touch(Gives[bool], InTransaction[bool]):
 
 @dataclass(frozen=True, slots=True)
 class Get(Gives[Record | None], InTransaction[Record | None]):
-    """Read *key*. Its result is a `Record`, or ``None``. It sees the changes of the operations
-    before it."""
+    """An operation that reads `key`. Its result is a `Record`, or ``None``.
+
+    It sees the effects of the operations before it. If the same transaction has written the key,
+    the record has version 0 although the key exists, because its new version is not known yet.
+    """
 
     key: bytes | str
 
@@ -169,9 +188,9 @@ class WholePut(Put):
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A batch is carried out only if *key* has this *version* before its first operation.
+    """A condition for ``when=``: `key` must have this `version` before the first operation.
 
-    0 means that the key must not exist. ``None`` means that it must exist, at any version.
+    Version 0 means that the key must not exist, and ``None`` means that it must exist.
     """
 
     key: bytes | str

@@ -10,7 +10,7 @@ from kvtwist.core.state.outcomes import Counted
 
 
 class Item(NamedTuple):
-    """A key and its record.
+    """One `key` of a scan, with its `value` and its `version`.
 
     :ivar value: empty if the scan is for keys only.
     :ivar ttl_seconds: the time that is left until the key expires; ``None`` if it stays for ever.
@@ -23,11 +23,11 @@ class Item(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A key has changed.
+    """One change to a `key`, from a watch or a mirror.
 
     :ivar kind: ``"put"``, ``"deleted"`` or ``"expired"``.
     :ivar value: the new value; empty if the key is gone.
-    :ivar version: of the key. A deletion has a version, too.
+    :ivar version: the key's new version. A deletion has a version too.
     """
 
     kind: Literal["put", "deleted", "expired"]
@@ -37,10 +37,10 @@ class Change(NamedTuple):
 
 
 class Record(NamedTuple):
-    """The value of a key, and its version.
+    """The `value` and the `version` of a key.
 
-    :ivar ttl_seconds: the time that is left until the key expires; ``None`` if it stays for ever.
-        A `Get` in a batch, or in a transaction that writes, does not find out.
+    :ivar ttl_seconds: the time that is left, or ``None`` if the key does not expire. A `Get` in a
+        batch, or in a transaction that writes, always reports ``None``.
     """
 
     value: bytes
@@ -59,17 +59,17 @@ TransactionResult: TypeAlias = int | bool | Record | str | None
 class CallReport:
     """A finished call, as the client's ``on_call`` hook gets it.
 
-    :ivar operation: The name of the call, such as ``"put"`` or ``"scan"``.
-    :ivar key: The key, the prefix, or one of several keys. It includes the client's prefix.
-    :ivar started_at: The Unix time at which the call began.
-    :ivar duration_seconds: How long the caller waited, with connecting, queueing and retries.
-    :ivar attempts: The number of attempts of the request that needed the most.
-    :ivar retry_reason: The node and the error of the last attempt that failed, or ``None``.
-    :ivar partition: The last partition that the call waited for, or ``None`` if it is unknown.
-    :ivar node: The name of the last node that the call waited for, or ``None`` if it is unknown.
-    :ivar address: The ``host`` and ``port`` of that node, or ``None``.
+    :ivar operation: the name of the call, such as ``"put"`` or ``"scan"``.
+    :ivar key: the key, the prefix, or one of several keys. It includes the client's prefix.
+    :ivar started_at: the Unix time at which the call began.
+    :ivar duration_seconds: how long the caller waited, with connecting, queueing and retries.
+    :ivar attempts: the number of attempts of the request that needed the most.
+    :ivar retry_reason: the node and the error of the last attempt that failed, or ``None``.
+    :ivar partition: the last partition that the call waited for, or ``None`` if it is unknown.
+    :ivar node: the name of the last node that the call waited for, or ``None`` if it is unknown.
+    :ivar address: the ``host`` and ``port`` of that node, or ``None``.
     :ivar outcome: ``"done"``, ``"not_done"``, ``"unknown"`` or ``"cancelled"``.
-    :ivar error: The exception of the call, or ``None``.
+    :ivar error: the exception of the call, or ``None``.
     """
 
     operation: str

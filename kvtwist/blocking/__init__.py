@@ -8,7 +8,7 @@
 Any number of threads can share one client: their requests travel together. It works on one thread
 of its own in each process, also after a fork.
 
-`kvtwist.client.Client` does the work, and describes methods, arguments and errors.
+`kvtwist.client.Client` does the work. ``make references`` copies its docstrings into this package.
 """
 
 from __future__ import annotations
@@ -112,7 +112,10 @@ TypedJob: TypeAlias = _typed_queues.TypedJob[Blocking, T, R]
 
 
 class Scan(Iterator[Item]):
-    """`kvtwist.client.Scan` for blocking programs."""
+    """An iterator over the `Item` of each key, in the order of the keys.
+
+    `Client.scan` returns it.
+    """
 
     def __init__(self, scan: TwistedScan) -> None:
         self._scan = scan
@@ -121,14 +124,18 @@ class Scan(Iterator[Item]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where a watch can go on."""
+        """The position to pass as `after` to `watch`, or ``None`` before the first item.
+
+        That watch reports every change that the scan has missed, and possibly some that it has
+        seen.
+        """
         return self._scan.cursor
 
     def __next__(self) -> Item:
         return next(self._items)
 
     def close(self) -> None:
-        """End the scan."""
+        """End the scan early."""
         self._items.close()
 
     def _take(self, batches: Batches) -> Generator[Item]:
@@ -141,7 +148,7 @@ class Scan(Iterator[Item]):
 
 
 class Watch(Iterator[Change]):
-    """`kvtwist.client.Watch` for blocking programs."""
+    """An iterator over each `Change` to the keys with a prefix. A ``with`` block closes it."""
 
     def __init__(self, watch: TwistedWatch) -> None:
         self._watch = watch
@@ -155,7 +162,11 @@ class Watch(Iterator[Change]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where another watch can go on."""
+        """The position after the last change that you have received, for ``watch(after=...)``.
+
+        It also advances while only other keys change. It is ``None`` until the watch has reached
+        the cluster.
+        """
         return self._watch.cursor
 
     def __next__(self) -> Change:
@@ -179,7 +190,40 @@ class Watch(Iterator[Change]):
 
 
 class Client(LoopClient, _view.HasTypedViews):
-    """A client of one cluster, for any number of threads."""
+    """A blocking client of one cluster, which any number of threads can share::
+
+        with Client(":8001,:8002,:8003") as kv:
+            kv.put("user:42", "alice")
+
+    It connects at its first call. `close`, or the end of the block, closes its connections.
+
+    Keys and values are ``bytes``, or ``str``, which is encoded as UTF-8. A duration is a number of
+    seconds, or a ``timedelta``. An invalid argument raises `TypeError` or `ValueError` before
+    anything is sent.
+
+    Any request can raise `Unavailable` if no node serves it in time, or `Refused` if the cluster
+    does not accept it. Such a request had no effect. A write that got no answer raises
+    `OutcomeUnknown`, and may still be applied.
+
+    :param peers: the addresses of some nodes, as a string such as ``":8001,:8002"``, or as a list.
+        The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
+    :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
+        See docs/guides/production.md#timeouts.
+    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
+        without a majority, but they can be hours old.
+    :param cert: the path of a certificate from ``kvcli cert client``. The default is
+        ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
+        docs/operations/security.md#client-certificates.
+    :param insecure: if true, the client connects without TLS, even to other machines. Anyone on the
+        network path can then read and change the data.
+    :param cluster_id: connect only to the cluster whose id begins with these 8 to 32 hex digits.
+        The default is ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client uses the
+        cluster of most of the `peers` that answer. See
+        docs/guides/production.md#pin-the-cluster-id.
+    :param on_call: a function that gets a `CallReport` of each finished call.
+    :raises ConfigurationError: if `peers` or `cluster_id` is invalid. The first call raises it if
+        the certificate is missing or invalid.
+    """
 
     _form = Blocking()
 
@@ -193,7 +237,31 @@ class Client(LoopClient, _view.HasTypedViews):
     compare_and_set = blocked(TwistedClient.compare_and_set)
     increment = blocked(TwistedClient.increment)
     batch = typed_as(BlockingBatch)(blocked(cast("Any", TwistedClient.batch)))
+    """Apply `operations` atomically to keys with one hash tag, and return the result of each.
+
+    For example, ``{cart:7}:total`` and ``{cart:7}:items`` have the same hash tag. Each
+    operation, such as a `Get` or a `Put`, sees the effects of those before it.
+
+    :param when: a list of `Condition` objects that must hold before the first operation.
+    :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+    :raises DifferentTags: if the hash tags differ. Use `transaction` for such keys.
+    :raises ConditionsFailed: if a condition is false. Nothing is changed.
+    :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+    """
     transaction = typed_as(BlockingTransaction)(blocked(cast("Any", TwistedClient.transaction)))
+    """Apply `operations` atomically to any keys, and return the result of each.
+
+    Transactions are strictly serializable. The results have no new versions: a `Put` gives
+    ``None``, an `Increment` gives the sum, and a `Get` of a key that the transaction has
+    written has version 0. A read-only transaction needs no log entry and no write permission,
+    and its records have TTLs. See docs/guides/transactions.md.
+
+    :param when: a list of `Condition` objects that must hold before the first operation.
+    :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+    :raises KeyLocked: if another transaction blocks a key until the deadline.
+    :raises ConditionsFailed: if a condition is false. Nothing is changed.
+    :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+    """
     update = blocked(TwistedClient.update)
     update_many = blocked(TwistedClient.update_many)
     get_json = blocked(TwistedClient.get_json)
@@ -215,7 +283,7 @@ class Client(LoopClient, _view.HasTypedViews):
     register = decorating(wrapped(TwistedClient.register, entered))
 
     def election(self, key: bytes | str) -> Election:
-        """As `kvtwist.client.Client.election`."""
+        """Return the `Election` whose leader holds the lock `key`. This sends no request."""
         checked_bytes("key", key)
         return Election(lambda: self._twisted().election(key))
 
@@ -227,7 +295,18 @@ class Client(LoopClient, _view.HasTypedViews):
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
     ) -> Queue:
-        """As `kvtwist.client.Client.queue`."""
+        """Return the durable `Queue` with this `name`. This sends no request.
+
+        A job's effects in the store happen exactly once. The options affect only `work` and `take`
+        on the returned object. See docs/guides/queues.md#retries-and-dead-letters.
+
+        :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
+        :param backoff: the pause after a failure, or a list of pauses whose last one repeats.
+            ``None`` selects the default of `work` or `take`.
+        :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
+            even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
+            with ``attempts_max=1``.
+        """
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
         pauses = policy.pauses_seconds or None
         return Queue(
@@ -238,7 +317,7 @@ class Client(LoopClient, _view.HasTypedViews):
         )
 
     def close(self) -> None:
-        """Close all connections. Requests in flight fail."""
+        """Close all connections. Calls in flight raise `Unavailable` or `OutcomeUnknown`."""
         client = self._made
         if client is not None and not client.is_inherited:
             calls.worker.end(client.close)

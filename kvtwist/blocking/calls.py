@@ -120,7 +120,7 @@ def _translated(
     ]
     is_updating = any(name in _UPDATING for name, _ in special)
 
-    @described(method, is_blocking=True)
+    @described(method)
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         notice_fork()
         given, lender = [*args], _Lender() if is_updating else None

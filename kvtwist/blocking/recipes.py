@@ -79,7 +79,10 @@ def _held_on(
 
 class _Lock(HeldLock):
     def when_lost(self) -> Deferred[LockLost]:
-        """Fires on a new thread when the lock is lost."""
+        """Return a Twisted Deferred that fires if the lock is lost, but not when you release it.
+
+        In the blocking client, it fires on a new thread.
+        """
         lost: Deferred[LockLost] = Deferred()
         waiting = super().when_lost()
         if waiting.called:
@@ -88,7 +91,13 @@ class _Lock(HeldLock):
         return lost
 
     def give_back(self) -> Any:
-        """As `kvtwist.client.HeldLock.give_back`."""
+        """Release the lock before its block ends, by deleting its key.
+
+        If the cluster is unavailable, the lock is free when its TTL ends. With asyncio or Twisted,
+        this method is a coroutine.
+
+        :raises LockLost: if the lock is lost already.
+        """
         calls.worker.call(lambda: Deferred.fromCoroutine(self._own(self._renewal).give_back()))
 
     def _own(self, held: _Held) -> _Held:
@@ -104,7 +113,7 @@ def entered_lock(lock: Acquisition[HeldLock]) -> AbstractContextManager[_Lock]:
 
 
 class Leader(_Lock):
-    """`kvtwist.client.Leader` for blocking programs."""
+    """The `HeldLock` of an elected leader, which can also publish a new value."""
 
     def __init__(self, leader: twisted_client.Leader) -> None:
         super().__init__(leader)
@@ -114,7 +123,10 @@ class Leader(_Lock):
 
 
 class Job(_Lock, ClaimedJob):
-    """`kvtwist.client.Job` for blocking programs."""
+    """A claimed job, with its `id`, its `value` and its `attempt`, which counts from 1.
+
+    No other worker has the job for now. It is a `HeldLock`, so it can fence writes as ``held=``.
+    """
 
     def __init__(self, job: twisted_client.Job) -> None:
         ClaimedJob.__init__(self, job, job.id, job.value, job.attempt)
@@ -127,7 +139,13 @@ class Job(_Lock, ClaimedJob):
     release = blocked(twisted_client.Job.release)
 
     def give_back(self) -> Any:
-        """As `kvtwist.client.Job.give_back`."""
+        """Count this attempt as failed, and run the job again after the queue's backoff.
+
+        After its last attempt, the job becomes a dead letter. This does nothing if you have already
+        finished the job.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         self._give_back()
 
     def done(
@@ -138,7 +156,20 @@ class Job(_Lock, ClaimedJob):
         result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
         wait_seconds: Duration | None = None,
     ) -> tuple[TransactionResult, ...]:
-        """As `kvtwist.client.Job.done`."""
+        """Remove the job, apply `operations` and store `result`, all in one transaction.
+
+        Returns the results of the operations. See docs/reference/queues.md#during-an-outage.
+
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param result: what `Queue.wait` and `Queue.result` return for this job.
+        :param result_ttl_seconds: how long the result is kept.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises OutcomeUnknown: if the job may have left the queue, through this call or otherwise.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        """
         try:
             return self._done(
                 *operations,
@@ -163,7 +194,7 @@ def _values(values: AsyncIterator[bytes | None]) -> Iterator[bytes | None]:
 
 
 class Election:
-    """`kvtwist.client.Election` for blocking programs."""
+    """An election of one leader among many processes. `Client.election` returns it."""
 
     def __init__(self, make: Callable[[], twisted_client.Election]) -> None:
         self._twisted = make
@@ -174,7 +205,7 @@ class Election:
 
 
 class Queue(NamedQueue, HasTypedJobs):
-    """`kvtwist.client.Queue` for blocking programs, and any number of threads."""
+    """A durable queue of jobs, which threads can share. See docs/guides/queues.md."""
 
     _form = Blocking()
 
@@ -186,7 +217,11 @@ class Queue(NamedQueue, HasTypedJobs):
 
     @property
     def dead_letters(self) -> Queue:
-        """The jobs that have used up their attempts."""
+        """A queue of the jobs that have used up their attempts.
+
+        If you take a job from it, ``job.attempt`` starts at 1 again, and has no limit. The job is
+        deleted if your block succeeds, and stays a dead letter if it fails.
+        """
         return Queue(lambda: self._twisted().dead_letters, lambda: self._whole.dead)
 
     put = blocked(twisted_client.Queue.put)
@@ -212,9 +247,22 @@ class Queue(NamedQueue, HasTypedJobs):
         until_empty: bool = False,
         stop: threading.Event | None = None,
     ) -> None:
-        """As `kvtwist.client.Queue.work`, with *handle* on other threads. It returns after *stop*
-        is set, and on the main thread after SIGTERM or Ctrl-C. It logs to ``logging``, as
-        ``kvtwist``."""
+        """Call ``handle(job)`` for each `Job`, until the worker is stopped.
+
+        A job is done when `handle` returns, and has failed if it raises an exception. Failures and
+        outages are logged. The blocking client runs `handle` on other threads. With asyncio or
+        Twisted, it can be a coroutine function, and cancelling this call stops the worker. See
+        docs/guides/queues.md#run-workers-in-production.
+
+        :param concurrency: the number of jobs that run at the same time.
+        :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
+        :param timeout_seconds: a job fails after this time. Its handler is cancelled, unless it
+            runs on a thread.
+        :param grace_seconds: how long running jobs get after a stop, before they are released.
+        :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param stop: an event that stops the worker when you set it. On the main thread, SIGTERM and
+            Ctrl-C stop it too. The worker logs to the ``logging`` logger ``kvtwist``.
+        """
         options = checked_options(
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
         )

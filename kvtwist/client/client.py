@@ -79,56 +79,41 @@ CLUSTER_ID_VARIABLE = "KVTWIST_CLUSTER_ID"
 
 
 class Client(Recipes, HasTypedViews):
-    """A client of one cluster. Every method returns a Deferred, which you can await.
-
-    ::
+    """A Twisted client of one cluster. Each request returns a Deferred, which you can await::
 
         client = Client(reactor, ":8001,:8002,:8003")
         version = await client.put("user:42", "alice")
-        record = await client.get("user:42")        # Record(value=b"alice", version=...)
+        record = await client.get("user:42")  # Record(value=b"alice", version=...)
         await client.close()
 
-    Keys and values are bytes; a ``str`` is encoded as UTF-8. A duration is a number of seconds, or
-    a ``timedelta``.
+    Keys and values are ``bytes``, or ``str``, which is encoded as UTF-8. A duration is a number of
+    seconds, or a ``timedelta``. An invalid argument raises `TypeError` or `ValueError` before
+    anything is sent.
 
-    A write can have a time to live, ``ttl_seconds``. After this time the key does not exist any
-    more. ``None`` means that the key stays for ever, also if the old value had a time. With
-    ``keep_ttl=True`` the key expires when the old value would have expired.
+    Any request can raise `Unavailable` if no node serves it in time, or `Refused` if the cluster
+    does not accept it. Such a request had no effect. A write that got no answer raises
+    `OutcomeUnknown`, and may still be applied.
 
-    A write can have ``held=``, a lock that this client has taken (`lock`). The cluster carries out
-    the write only if the client still has the lock. Otherwise the method fails with `LockLost`. If
-    a key has another tag than the lock, the write is a `transaction`.
-
-    With ``lease=`` (`lease`), the client keeps the key alive for as long as the lease lasts.
-
-    These errors can come from every method:
-
-    * `Unavailable`: the client could not reach a node that can serve the request, or the cluster is
-      overloaded. Nothing was done.
-    * `Refused`: the cluster does not accept the request, for example because it is too large.
-    * `OutcomeUnknown`, for writes only: the client sent the write and got no answer. The write may
-      or may not have been done.
-
-    The documentation of a method names its other errors. A method raises `TypeError` or
-    `ValueError` at once if an argument is invalid.
-
-    :param peers: the addresses of some nodes: one string, such as ``":8001,:8002"``, or several.
-        The client learns the addresses of the other nodes. Default: the environment variable
-        ``KVTWIST_PEERS``.
-    :param timeout_seconds: how long one request may take, with all its attempts.
-    :param consistency: of `get` and `get_many`, unless a call names another one. Stale reads are
-        faster, and work without a majority. They may be hours old.
-    :param cert: the file with the certificate of this program (``kvcli cert client``). Default: the
-        environment variable ``KVTWIST_CERT``. A client without one reaches only nodes on this
-        machine.
-    :param insecure: connect without TLS, also to other machines. Everybody in between can read and
-        change the data.
-    :param cluster_id: use only the cluster whose id begins with these 8 to 32 hex digits. Default:
-        the environment variable ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client
-        uses the cluster of most of the *peers* that answer.
+    :param reactor: the reactor on which the client runs.
+    :param peers: the addresses of some nodes, as a string such as ``":8001,:8002"``, or as a list.
+        The client discovers the other nodes. The default is ``KVTWIST_PEERS`` in the environment.
+    :param timeout_seconds: the deadline of each call, including connecting, queueing and retries.
+        See docs/guides/production.md#timeouts.
+    :param consistency: the default for `get` and `get_many`. Stale reads are faster and work
+        without a majority, but they can be hours old.
+    :param cert: the path of a certificate from ``kvcli cert client``. The default is
+        ``KVTWIST_CERT``. Without a certificate, the client connects only to loopback addresses. See
+        docs/operations/security.md#client-certificates.
+    :param insecure: if true, the client connects without TLS, even to other machines. Anyone on the
+        network path can then read and change the data.
+    :param cluster_id: connect only to the cluster whose id begins with these 8 to 32 hex digits.
+        The default is ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client uses the
+        cluster of most of the `peers` that answer. See
+        docs/guides/production.md#pin-the-cluster-id.
     :param on_call: a function that gets a `CallReport` of each finished call.
-    :raises ConfigurationError: when *peers*, *cert* or *cluster_id* cannot be read, or the client
-        needs a certificate.
+    :param random: supplies the jitter of retries, for deterministic tests.
+    :raises ConfigurationError: if `peers`, `cert` or `cluster_id` is invalid, or the client needs a
+        certificate.
     """
 
     _form = Twisted()
@@ -175,24 +160,29 @@ class Client(Recipes, HasTypedViews):
 
     @property
     def is_inherited(self) -> bool:
-        """Whether the process was forked after this client had connected. Then it cannot be used
-        here: both processes would write in the same session."""
+        """Whether this process has forked since the client connected.
+
+        The child cannot use such a client, because both processes would write in the same session.
+        """
         return self._kv.links.is_inherited
 
     def with_timeout(self, timeout_seconds: Duration) -> Self:
-        """This client with another timeout: ``client.with_timeout(0.2).get("key")``.
+        """Return a view of this client whose calls have the deadline `timeout_seconds`::
 
-        The result is cheap, and uses the connections of this client. Closing it does nothing.
+            impatient = client.with_timeout(0.2)
+
+        The view is cheap, and shares this client's connections. Closing it does nothing.
         """
         kv = self._kv.with_timeout(checked_timeout(timeout_seconds))
         kv.limit_seconds = kv.timeout_seconds
         return self._with(kv)
 
     def with_prefix(self, prefix: bytes | str) -> Self:
-        """This client with *prefix* before all its keys. Results and changes come without it.
+        """Return a view of this client that puts `prefix` before every key.
 
-        The result is a view, as that of `with_timeout`. A hash tag in *prefix* takes the place of
-        those in the keys, so they are all in one partition.
+        Results and changes come without the prefix. A hash tag in the prefix overrides those in the
+        keys, which are then all in one partition. The view shares this client's connections, and
+        closing it does nothing.
         """
         kv = self._kv
         whole = checked_prefix(kv.prefix, prefix)
@@ -203,11 +193,12 @@ class Client(Recipes, HasTypedViews):
     def get(
         self, key: bytes | str, *, consistency: Consistency | None = None
     ) -> Deferred[Record | None]:
-        """Get the record of *key*, with ``.value``, ``.version`` and ``.ttl_seconds``.
+        """Return the `Record` of `key`, or ``None`` if the key does not exist.
 
-        Returns ``None`` if the key does not exist.
+        The record has the attributes `value`, `version` and `ttl_seconds`.
 
-        :param consistency: ``"linearizable"`` or ``"stale"``; by default the client's.
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         if consistency is None:
             return self._kv.get(key, self._consistency)
@@ -223,7 +214,14 @@ class Client(Recipes, HasTypedViews):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Deferred[int]:
-        """Write *value* under *key*, and replace an existing value. Returns the new version."""
+        """Write `value` under `key`, replacing any old value, and return the new version.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         if lease is not None:
             write = partial(fenced, held, self._kv.put, key, value)
             return leased(lease, self._kv, key, ttl_seconds is not None or keep_ttl, write)
@@ -234,10 +232,13 @@ class Client(Recipes, HasTypedViews):
     def delete(
         self, key: bytes | str, *, version: int | None = None, held: HeldLock | None = None
     ) -> Deferred[bool]:
-        """Remove *key*. Returns whether the key existed.
+        """Delete `key`, and return whether it existed.
 
-        :param version: remove only this version. If the key has another version, the method fails
-            with `VersionMismatch`.
+        :param version: delete the key only if it has this version.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises VersionMismatch: if the key has another version. A key that does not exist raises
+            this only if you pass both `version` and `held`.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return fenced(held, self._kv.delete, key, version)
 
@@ -249,11 +250,16 @@ class Client(Recipes, HasTypedViews):
         version: int | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[bool]:
-        """Give *key* another time to live. ``None`` means that the key stays for ever.
+        """Set the TTL of `key`, and return whether the key exists.
 
-        Returns whether the key exists. Its value and its version stay as they are.
+        The value and the version do not change.
 
-        :param version: as for `delete`.
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param version: set the TTL only if the key has this version.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises VersionMismatch: if the key has another version. A key that does not exist raises
+            this only if you pass both `version` and `held`.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return fenced(held, self._kv.touch, key, ttl_seconds, version)
 
@@ -266,8 +272,15 @@ class Client(Recipes, HasTypedViews):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Deferred[int | None]:
-        """Write *value* only if *key* does not exist. Returns the version, or ``None`` if the key
-        exists already."""
+        """Write `value` only if `key` does not exist.
+
+        Returns the new version, or ``None`` if the key exists.
+
+        :param ttl_seconds: the key expires after this time. ``None`` means never.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return none_if_exists(
             self.compare_and_set(key, value, 0, ttl_seconds=ttl_seconds, held=held, lease=lease)
         )
@@ -283,10 +296,16 @@ class Client(Recipes, HasTypedViews):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Deferred[int]:
-        """Write *value* only if *key* has this *version*; 0 means that the key does not exist.
+        """Write `value` only if `key` has this `version`, and return the new version.
 
-        Returns the new version. If the version is another, the method fails with `VersionMismatch`,
-        which has the current version and value.
+        :param version: 0 means that the key must not exist.
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises VersionMismatch: if the version differs. The error has the present version and
+            value.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         if checked_version(version) is None:
             raise TypeError("compare_and_set needs a version: 0 if the key must not exist")
@@ -303,14 +322,15 @@ class Client(Recipes, HasTypedViews):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[Counted]:
-        """Add *delta* to the number under *key*. A key that does not exist counts as 0.
+        """Add `delta` to the number in `key`. A key that does not exist counts as 0.
 
-        Returns the sum as ``.number``, and the new ``.version``. The cluster stores the number as
-        decimal digits. It must be an int64. If the stored value is not, the method fails with
-        `NotANumber`. If the sum is not, it fails with `OutOfRange`.
+        Returns a `Counted` with the new `version`, and the sum as `number`.
 
-        :param ttl_seconds: counts only if the key does not exist. Otherwise the key expires as
-            before.
+        :param ttl_seconds: the TTL if this call creates the key. An existing key keeps its expiry.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises NotANumber: if the stored value is not a 64-bit integer in decimal digits.
+        :raises OutOfRange: if the sum does not fit into a 64-bit integer.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return fenced(held, self._kv.increment, key, delta, ttl_seconds)
 
@@ -318,14 +338,16 @@ class Client(Recipes, HasTypedViews):
     def batch(
         self, *operations: Operation, when: Iterable[Condition] = (), held: HeldLock | None = None
     ) -> Deferred[tuple[BatchResult, ...]]:
-        """Carry out all *operations*, or none of them. Returns the result of each.
+        """Apply `operations` atomically to keys with one hash tag, and return the result of each.
 
-        All keys must have the same *tag*. That is the part in braces: ``{cart:7}:total`` and
-        ``{cart:7}:items`` have the same one. Otherwise the method fails with `DifferentTags`:
-        use `transaction`. Each operation sees the changes of those before it.
+        For example, ``{cart:7}:total`` and ``{cart:7}:items`` have the same hash tag. Each
+        operation, such as a `Get` or a `Put`, sees the effects of those before it.
 
-        :param when: versions that keys must have before the first operation. If one of them has
-            another version, the method fails with `ConditionsFailed`, and nothing is changed.
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises DifferentTags: if the hash tags differ. Use `transaction` for such keys.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return commit(self._kv, "batch", operations, when, held)
 
@@ -333,12 +355,18 @@ class Client(Recipes, HasTypedViews):
     def transaction(
         self, *operations: Operation, when: Iterable[Condition] = (), held: HeldLock | None = None
     ) -> Deferred[tuple[TransactionResult, ...]]:
-        """`batch` for any keys: atomic, and strictly serializable.
+        """Apply `operations` atomically to any keys, and return the result of each.
 
-        Its results have no new versions. A `Put` gives ``None``, and an `Increment` the sum. A
-        `Get` of a key that it has written has version 0.
+        Transactions are strictly serializable. The results have no new versions: a `Put` gives
+        ``None``, an `Increment` gives the sum, and a `Get` of a key that the transaction has
+        written has version 0. A read-only transaction needs no log entry and no write permission,
+        and its records have TTLs. See docs/guides/transactions.md.
 
-        One that only reads needs no log entry and no right to write, and its records have TTLs.
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises KeyLocked: if another transaction blocks a key until the deadline.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return commit(self._kv, "transaction", operations, when, held)
 
@@ -350,19 +378,20 @@ class Client(Recipes, HasTypedViews):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[Record | None]:
-        """Change the value of *key* to what *change* returns, and return the new record.
+        """Replace the value of `key` with what `change` returns, and return the new `Record`.
 
-        *change* gets the current record, or ``None``. If it returns ``None``, the key is deleted.
-        If another client writes the key at the same time, *change* is called again with the new
-        record. So it should do nothing but compute the value.
+        `change` gets the key's record, or ``None`` if the key does not exist. If it returns
+        ``None``, the key is deleted. After a conflict with another writer, `change` is called
+        again, so it should have no side effects.
 
-        Concurrent calls of one client share a read and a write. *change* may then get the result of
-        the call before it. If it reads the version of that, it is called again after the write.
+        Concurrent updates of one client share a read and a write, so `change` may get the result of
+        the update before it. If it reads the version of that record, it is called again after the
+        write.
 
-        If other clients are always faster, the method fails with `VersionMismatch` when its time is
-        up.
-
-        :param ttl_seconds: the new time to live. ``None``: the key expires as before.
+        :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises VersionMismatch: if conflicts continue until the deadline.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         checked_function("change", change)
         ask = partial(result_of_call, change)
@@ -378,11 +407,16 @@ class Client(Recipes, HasTypedViews):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[dict[KeyOrText, bytes | None]]:
-        """`update` any *keys* in one `transaction`. Returns the values that they have after it.
+        """Update several `keys` in one transaction, and return all their values after the commit.
 
-        *function* gets a dict of their records, and returns a dict of those to change. ``None``
-        deletes a key. If another client writes any of *keys* meanwhile, *function* is called again,
-        also if it has raised an exception. When the time is up, that is `ConditionsFailed`.
+        `function` gets a dictionary of their records, and returns a dictionary with the new values
+        of the keys to change. The value ``None`` deletes a key. If another client writes any of the
+        keys meanwhile, `function` is called again, even if it has raised an exception.
+
+        :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises ConditionsFailed: if conflicts continue until the deadline.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         checked_function("function", function)
         return self._kv.update_many(keys, function, ttl_seconds, guard_of(held))
@@ -390,9 +424,11 @@ class Client(Recipes, HasTypedViews):
     def get_json(
         self, key: bytes | str, default: Any = None, *, consistency: Consistency | None = None
     ) -> Deferred[Any]:
-        """Get the value of *key* as JSON, or *default* if the key does not exist.
+        """Return the value of `key` decoded as JSON, or `default` if the key does not exist.
 
-        The method fails with `ValueError` if the value is not JSON.
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises ValueError: if the value is not JSON.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return self.get(key, consistency=consistency).addCallback(
             lambda record: default if record is None else from_json(key, record.value)
@@ -408,7 +444,16 @@ class Client(Recipes, HasTypedViews):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Deferred[int]:
-        """`put` *value* as JSON. An ``int`` is then a number for `increment`, too."""
+        """Write `value` under `key` as JSON text, and return the new version.
+
+        NaN and infinity are refused. An ``int`` is stored in the form that `increment` uses.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         text = to_json("value", value)
         return self.put(
             key, text, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held, lease=lease
@@ -423,11 +468,16 @@ class Client(Recipes, HasTypedViews):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Deferred[Any]:
-        """`update` a JSON value, and return the new one.
+        """Replace the JSON value of `key` with what `change` returns, and return the new value.
 
-        *change* gets the value, or a copy of *default* if the key does not exist. It may modify
-        that, and must return the new value. ``None`` is a `TypeError`: most likely a ``return`` is
-        missing.
+        `change` gets the decoded value, or a copy of `default` if the key does not exist. It may
+        modify its argument, and is called again after a conflict with another writer.
+
+        :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises TypeError: if `change` returns ``None``, which suggests a missing ``return``.
+        :raises VersionMismatch: if conflicts continue until the deadline.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         checked_function("change", change)
         absent = to_json("default", default)
@@ -446,12 +496,13 @@ class Client(Recipes, HasTypedViews):
     def get_many(
         self, keys: Iterable[KeyOrText], *, consistency: Consistency | None = None
     ) -> Deferred[dict[KeyOrText, Record | None]]:
-        """Get the records of many keys, as a dictionary with the keys that you passed.
+        """Return a dictionary with the `Record` of each key, or ``None`` if it does not exist.
 
-        Each key is read on its own, so the result is not a snapshot. If some keys fail, the method
-        fails with `ManyFailed`, which has the results of the other keys.
+        The dictionary has the `keys` as you passed them. The read is not atomic.
 
-        :param consistency: as for `get`.
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return self._kv.get_many(keys, self._consistency_of(consistency))
 
@@ -462,12 +513,12 @@ class Client(Recipes, HasTypedViews):
         ttl_seconds: Duration | None = None,
         lease: Lease | None = None,
     ) -> Deferred[dict[KeyOrText, int]]:
-        """Write each value under its key. Returns the new version of each key.
+        """Write all items of `mapping`, and return the new version of each key. It is not atomic.
 
-        Each key is written on its own, so this is not atomic. The method fails with `ManyFailed`,
-        as `get_many` does.
-
-        :param ttl_seconds: for all keys.
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         if not callable(getattr(mapping, "values", None)):
             raise TypeError(f"mapping is a dict of keys and values, not {type(mapping).__name__}")
@@ -477,22 +528,23 @@ class Client(Recipes, HasTypedViews):
         return self._kv.put_many(mapping, ttl_seconds)
 
     def delete_many(self, keys: Iterable[KeyOrText]) -> Deferred[dict[KeyOrText, bool]]:
-        """Remove many keys. Returns for each of them whether it existed.
+        """Delete the `keys`, and return whether each of them existed. It is not atomic.
 
-        Each key is removed on its own, so this is not atomic. The method fails with `ManyFailed`,
-        as `get_many` does.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         return self._kv.delete_many(keys)
 
     def delete_prefix(self, prefix: bytes | str, *, helper_keys: bool = True) -> Deferred[int]:
-        """Remove all keys that begin with *prefix*, which must not be empty. Returns their number.
+        """Delete all keys with `prefix`, which must not be empty, and return their number.
 
-        This is not atomic: a key that is written meanwhile may stay. If the method fails after it
-        has removed some keys, the error is `OutcomeUnknown`. Call it again for the rest.
-        It leaves a record in ``kvcli events``.
+        The deletion is not atomic, so a key that is written meanwhile may stay. It leaves a record
+        in ``kvcli events``.
 
-        :param helper_keys: as for `scan`. ``False`` spares the jobs of a queue. Otherwise the
-            deleted queues also leave the index of queues, whose keys are not counted.
+        :param helper_keys: if false, spare the keys of locks, semaphores and queues, such as jobs.
+            Otherwise deleted queues also leave the index of queues, whose keys are not counted.
+        :raises OutcomeUnknown: if the call fails after deleting some keys. Repeat it for the rest.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return delete_prefix(self._kv, prefix, helper_keys, self._kv.delete_many)
 
@@ -504,7 +556,13 @@ class Client(Recipes, HasTypedViews):
         end: bytes | str | None = None,
         helper_keys: bool = True,
     ) -> Deferred[int]:
-        """The number of keys that `scan` finds with these arguments. The nodes read them all."""
+        """Return the number of keys with `prefix`. The nodes read all those keys.
+
+        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
+        :param end: the whole key before which the range ends.
+        :param helper_keys: if false, skip the helper keys of locks, semaphores and queues.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._kv.count(prefix, start=start, end=end, helper_keys=helper_keys)
 
     def scan(
@@ -520,28 +578,25 @@ class Client(Recipes, HasTypedViews):
         separator: bytes | str | None = None,
         snapshot: bool = False,
     ) -> Scan:
-        """Go through all keys that begin with *prefix*, in byte order::
+        """Return an iterator with an `Item` for each key with `prefix`, in byte order.
 
-            async for item in client.scan("user:"):
-                print(item.key, item.value)
+        A key that exists throughout the scan comes exactly once. Without `snapshot`, a key that is
+        written or deleted meanwhile may or may not come. See docs/guides/keys.md#list-keys.
 
-        A key that exists all the time comes exactly once. A key that is written or deleted during
-        the scan may come or not, unless you ask for a *snapshot*.
-
-        :param start: the lowest key. Both bounds are whole keys, which include the prefix:
-            ``scan("log/", start="log/0042")``.
-        :param end: the first key that is too high.
-        :param limit: the highest number of items.
-        :param keys_only: leave out the values, which saves time.
-        :param reverse: the same range, from its highest key down. Nodes that run 0.2.0 or older
-            answer with `Refused`.
-        :param helper_keys: ``False`` leaves out the keys that locks, semaphores and queues write
-            for themselves. They then do not count for *limit*.
-        :param separator: list one level. Keys that have it after the prefix come as one *folder*:
-            an item whose key ends with the separator, with version 0 and no value.
-        :param snapshot: the keys of one moment, strictly serializable with transactions. The client
-            collects the whole range first, and raises `TooLarge` over 32 MiB, in which each key
-            counts 128 bytes more. Writers of a busy range wait for a few round trips.
+        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
+        :param end: the whole key before which the range ends.
+        :param limit: the maximum number of items. Skipped keys do not count.
+        :param keys_only: if true, leave the values empty, which is faster.
+        :param reverse: if true, go through the same range from its highest key down. Nodes that run
+            0.2.0 or older answer with `Refused`.
+        :param helper_keys: if false, skip the helper keys of locks, semaphores and queues.
+        :param separator: list only one level. Keys that contain the separator after the prefix come
+            as one item, whose key ends with the separator, with version 0 and no value.
+        :param snapshot: if true, return the keys of one moment, strictly serializable with
+            transactions. The client collects the whole range first, and writers to a busy range
+            wait for a few round trips.
+        :raises TooLarge: if a snapshot exceeds 32 MiB, counting 128 extra bytes for each key.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return self._kv.scan(
             prefix,
@@ -556,8 +611,10 @@ class Client(Recipes, HasTypedViews):
         )
 
     def scan_sizes(self, prefix: bytes | str = b"") -> Scan:
-        """`scan`, with the length of each value in its place, in decimal digits. Nodes up to 0.3.0
-        leave it empty."""
+        """Scan the keys with `prefix`, with each value replaced by its length in decimal digits.
+
+        Nodes that run 0.3.0 or older leave the values empty.
+        """
         return self._kv.scan(prefix, keys_only=True, has_sizes=True)
 
     def watch(
@@ -568,28 +625,24 @@ class Client(Recipes, HasTypedViews):
         timeout_seconds: Duration | None = None,
         helper_keys: bool = True,
     ) -> Watch:
-        """Follow the changes of all keys that begin with *prefix*::
+        """Return an iterator with a `Change` for each change to the keys with `prefix`.
 
-            async for change in client.watch("config/"):
-                print(change.kind, change.key, change.value)
+        The changes of each key come in order, and the last one is never missed. A value that is
+        quickly overwritten may be skipped, and a change that comes twice has the same version. Only
+        keys with the same hash tag have an order between them.
 
-        You see the changes of each key in their order, and never miss the last one. A value that is
-        overwritten within moments may be skipped. There is no order between keys, unless they have
-        the same tag. A change that comes twice has the same version.
+        A watch survives the failure of nodes. In the blocking client it begins at this call, and in
+        the others at its first use. Its errors come from the iteration. See
+        docs/guides/watches.md#watch-a-prefix.
 
-        The blocking client's watch begins at this call. The others begin when they are awaited or
-        entered, or else with the loop.
-
-        A watch goes on when nodes fail. If a partition has no
-        leader for the client's timeout, it raises `Unavailable`. If the nodes have forgotten
-        changes that it needs, it raises `Compacted`. Then scan the keys again, and watch from the
-        cursor of that scan. It raises `Overloaded` if the client has more watches and waits than
-        the nodes' ``parked_requests_max``.
-
-        :param after: the ``cursor`` of an earlier watch or scan. The watch goes on from there.
-        :param timeout_seconds: if no change comes for so long, it raises `TimeoutError`, and can be
-            continued.
-        :param helper_keys: as for `scan`.
+        :param after: the `cursor` of a scan or of an earlier watch, from which to resume.
+        :param timeout_seconds: how long to wait for each change. ``None`` means for ever.
+        :param helper_keys: if false, skip the helper keys of locks, semaphores and queues.
+        :raises TimeoutError: if nothing changes in that time. You can continue the iteration.
+        :raises Compacted: if the nodes no longer have the changes that the watch needs. Scan the
+            keys again, and watch from the cursor of that scan.
+        :raises Unavailable: if a partition has no leader for the client's timeout.
+        :raises Overloaded: if the client's watches and waits exceed ``parked_requests_max``.
         """
         seconds = math.inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         return self._kv.watch(prefix, after, seconds, helper_keys)
@@ -602,19 +655,18 @@ class Client(Recipes, HasTypedViews):
         helper_keys: bool = True,
         snapshot: bool = False,
     ) -> Deferred[Mirror]:
-        """A local copy of all keys that begin with *prefix*, which follows their changes::
+        """Return a `Mirror`: a local copy of the keys with `prefix` that follows their changes.
 
-            settings = await client.mirror("config/")
-            print(settings.get("config/theme"), settings.is_in_sync)
+        The call returns once all keys are loaded, or fails as `scan` does. The mirror then recovers
+        from all errors by itself, until it or the client is closed. See docs/guides/watches.md.
 
-        The method returns when the copy is complete, or fails as `scan` does. From then on the
-        mirror recovers from all errors by itself, until it or this client is closed.
-
-        :param on_change: called after each change of the copy, also for its first keys. It runs on
-            the event loop, so it must not block. Blocking clients have a thread for these.
-        :param helper_keys: as for `scan`.
-        :param snapshot: show only states that have existed, and never a part of a transaction. The
-            limit and the cost for writers are those of a snapshot `scan`.
+        :param on_change: gets a change for each initial key, and then each later change. The
+            blocking client calls it on one thread for all mirrors. The others call it on the event
+            loop, where it must not block.
+        :param helper_keys: if false, skip the helper keys of locks, semaphores and queues.
+        :param snapshot: if true, show only states that have existed, and never a part of a
+            transaction. The size limit and the cost for writers are those of a snapshot `scan`.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         if on_change is not None:
             checked_function("on_change", on_change)
@@ -626,59 +678,73 @@ class Client(Recipes, HasTypedViews):
     def wait(
         self, key: bytes | str, version: int, *, timeout_seconds: Duration | None = None
     ) -> Deferred[Record | None]:
-        """Wait until *key* has another version than *version*. Returns its record as `get` does::
+        """Wait until the version of `key` differs from `version`, and return the key's `Record`.
 
-            record = await client.get("config/theme")
-            while True:
-                use(record)
-                record = await client.wait("config/theme", record.version if record else 0)
+        Returns ``None`` if the key is gone. The record is the latest one, so versions that were
+        quickly overwritten may be skipped. To follow a key, call this in a loop.
 
-        The result is the latest version. Those that were overwritten within moments may be skipped.
-
-        :param version: the one that you know; 0 means that the key does not exist.
-        :param timeout_seconds: after this time the method fails with `TimeoutError`. ``None`` means
-            that it waits for ever, also during an outage.
+        :param version: the version that you know. 0 means that the key does not exist.
+        :param timeout_seconds: how long to wait. ``None`` means for ever, even during an outage.
+        :raises TimeoutError: after that time. This is Python's built-in exception.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         if checked_version(version) is None:
             raise TypeError("wait needs the version that you know: 0 if the key does not exist")
         return self._kv.wait(key, version, timeout_seconds)
 
     def get_available(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Record | None]]:
-        """For proxies: a `transaction` of `Get`s that goes on without the keys that fail.
+        """Read `keys` atomically, and give up on those that still fail after 90% of the timeout.
 
-        It then fails with `ManyFailed`, whose results are of one moment. If a leader runs 0.2.0 or
-        an earlier release, it fails with `UnknownCommand`.
+        :raises ManyFailed: if some keys fail. Its results are of one moment.
+        :raises UnknownCommand: if a leader runs 0.2.0 or older.
         """
         return self._kv.get_available(keys)
 
     def observe(self, keys: Iterable[bytes | str]) -> Deferred[dict[bytes, Observation]]:
-        """For proxies: find out later whether keys have changed, also ones that are absent again.
+        """Return an `Observation` of each of up to 2,048 `keys`, to detect changes later.
 
-        ``later.confirms(earlier)`` tells that. Old leaders fail as for `get_available`.
+        ``later.confirms(earlier)`` is true only if the key has not changed in between, and was not
+        created and removed again. Gateways compare only versions.
+
+        :raises UnknownCommand: if a leader runs 0.2.0 or older.
         """
         return self._kv.observe(keys)
 
     def range_copy(
         self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]], bytes_max: int
     ) -> RangeCopy:
-        """For proxies: a snapshot of up to four disjoint ranges, which is cheap to take again.
+        """Return a snapshot of up to four disjoint ranges, which is cheap to refresh.
 
-        :param ranges: each has the prefix, start and end of a `scan`. The items have whole keys.
+        ``await copy.refresh()`` brings it to a new moment, and returns the changes.
+        ``copy.items()`` has the contents, with whole keys.
+
+        :param ranges: each has the prefix, start and end of a `scan`.
+        :param bytes_max: the size limit of the copy.
         """
         return self._kv.range_copy(ranges, bytes_max)
 
     def change_probe(
         self, ranges: Iterable[tuple[bytes, bytes | None, bytes | None]]
     ) -> ChangeProbe:
-        """For proxies: find out whether any key of such ranges has changed."""
+        """Return a probe that detects changes in `ranges`, each a prefix, a start and an end.
+
+        ``await probe.has_changed(key_count)`` says whether a key has changed since the last call,
+        or is ``None`` if that is unknown.
+        """
         return self._kv.change_probe(ranges)
 
     def topology(self) -> Deferred[PartitionMap]:
-        """Ask a node for the members, and for the replicas and the leader of each partition."""
+        """Return the `PartitionMap`: the members, and each partition's replicas and leader.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return Deferred.fromCoroutine(self._kv.topology())
 
     def status(self, address: str | Address) -> Deferred[Values]:
-        """Get the status of the node at *address* (`kvtwist.wire.commands.Status`)."""
+        """Return the status of the node at `address`, as the wire command ``Status`` reports it.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         node = address if isinstance(address, Address) else parse_address(address)
         return Deferred.fromCoroutine(self._kv.ask(node, commands.Status, {}, ATTEMPT_SECONDS))
 
@@ -689,9 +755,10 @@ class Client(Recipes, HasTypedViews):
         arguments: Values,
         timeout_seconds: Duration | None = None,
     ) -> Deferred[Values]:
-        """Send a command to the node at *address*, once. Only a write can be `OutcomeUnknown`.
+        """Send `command` with `arguments` to the node at `address`, once, and return its answer.
 
-        :param timeout_seconds: by default the client's.
+        :param timeout_seconds: the deadline. ``None`` means the client's.
+        :raises OutcomeUnknown: only if the command writes.
         """
         kv = self._kv
         seconds = (
@@ -702,22 +769,22 @@ class Client(Recipes, HasTypedViews):
     def ask_leader(
         self, partition: int, command: type[amp.Command], arguments: Values
     ) -> Deferred[tuple[Member, Values]]:
-        """Send a command that changes nothing to the leader of a partition.
+        """Send a read-only `command` with `arguments` to the leader of `partition`.
 
-        Returns the leader and its answer. If the leader changes, the client asks the new one, until
-        the client's timeout.
+        Returns the leader and its answer. The client follows changes of leader until its deadline.
         """
         return Deferred.fromCoroutine(self._kv.ask_leader(partition, command, arguments))
 
     def change_map(self, change: str, *subjects: str) -> Deferred[None]:
-        """Ask the cluster for other members or settings (`kvtwist.wire.commands.ChangeMap`).
+        """Request a `change` of members or settings, as ``kvcli member`` and ``cluster set`` do.
 
-        The request names a result. So the client sends it again until there is an answer.
+        `change` and `subjects` are those of the wire command ``ChangeMap``. The request is
+        idempotent, so the client repeats it until it gets an answer.
         """
         return Deferred.fromCoroutine(self._kv.change_map(change, subjects))
 
     def close(self) -> Deferred[None]:
-        """Close all connections. Requests in flight fail with `Unavailable` or `OutcomeUnknown`."""
+        """Close all connections. Calls in flight raise `Unavailable` or `OutcomeUnknown`."""
         if self._kv.origin is not None:
             return succeed(None)
         for follower in self._followers.copy():

@@ -40,7 +40,7 @@ from kvtwist.kv.sending.links import abandon
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 
-def described(method: Callable[..., Any], is_blocking: bool) -> Callable[[_Method], _Method]:
+def described(method: Callable[..., Any]) -> Callable[[_Method], _Method]:
     """Describe a method of another client as *method* is described, but without a Deferred."""
 
     def describe(own: _Method) -> _Method:
@@ -50,25 +50,13 @@ def described(method: Callable[..., Any], is_blocking: bool) -> Callable[[_Metho
         if result.startswith("Deferred["):
             result = result.removeprefix("Deferred[").removesuffix("]")
         own.__signature__ = signature.replace(return_annotation=result)  # type: ignore[attr-defined]
-        if is_blocking and own.__doc__:
-            own.__doc__ = own.__doc__.replace("async ", "").replace("await ", "")
         return own
 
     return describe
 
 
 class LoopClient:
-    """Makes the client that does the work, at the first call.
-
-    :param peers: the addresses of some nodes: one string, such as ``":8001,:8002"``, or several.
-        Default: the environment variable ``KVTWIST_PEERS``.
-    :param timeout_seconds: how long one request may take, with all its attempts.
-    :param consistency: of `get` and `get_many`, unless a call names another one.
-    :param cert: as for `kvtwist.client.Client`, like *insecure* and *cluster_id*.
-    :param on_call: a function that gets a `CallReport` of each finished call.
-    :raises ConfigurationError: when *peers* or *cluster_id* cannot be read. The first call can
-        raise it, too.
-    """
+    """The base of the blocking and asyncio clients. It makes a Twisted client at the first call."""
 
     _log = StandardLog()
 
@@ -126,16 +114,23 @@ class LoopClient:
         return not redirect.replaced.isdisjoint(self._peers)
 
     def with_timeout(self, timeout_seconds: Duration) -> Self:
-        """This client with another timeout: ``kv.with_timeout(0.2).get("key")``.
+        """Return a view of this client whose calls have the deadline `timeout_seconds`::
 
-        The result is cheap, and uses the connections of this client. Closing it does nothing.
+            impatient = client.with_timeout(0.2)
+
+        The view is cheap, and shares this client's connections. Closing it does nothing.
         """
         view = self._view()
         view._timeout_seconds = view._limit_seconds = checked_timeout(timeout_seconds)
         return view
 
     def with_prefix(self, prefix: bytes | str) -> Self:
-        """This client with *prefix* before all its keys: `kvtwist.client.Client.with_prefix`."""
+        """Return a view of this client that puts `prefix` before every key.
+
+        Results and changes come without the prefix. A hash tag in the prefix overrides those in the
+        keys, which are then all in one partition. The view shares this client's connections, and
+        closing it does nothing.
+        """
         view = self._view()
         view._own_prefix = checked_prefix(self._own_prefix, prefix)
         return view

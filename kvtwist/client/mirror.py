@@ -229,10 +229,10 @@ class SnapshotFollower(Follower):
 
 
 class Mirror(Mapping[bytes | str, bytes]):
-    """A read-only mapping of the keys with a prefix: `kvtwist.client.Client.mirror`.
+    """A read-only, thread-safe mapping of the keys with a prefix. `Client.mirror` returns it.
 
-    It is the same in all clients, any thread can use it, and nothing of it waits. Look keys up as
-    ``bytes`` or ``str``. A loop gets ``bytes``, from a copy that it makes at its start.
+    It is the same in all clients, and no method waits. Look keys up as ``bytes`` or ``str``. A loop
+    gets ``bytes``, from a copy that it makes at its start. A ``with`` block closes the mirror.
     """
 
     def __init__(self, follower: Follower, reactor: Any) -> None:
@@ -241,12 +241,12 @@ class Mirror(Mapping[bytes | str, bytes]):
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether it follows the cluster, as far as it knows. If not, it has its last contents."""
+        """Whether the mirror follows the cluster, as far as it knows. If not, its contents stay."""
         return self.error is None
 
     @property
     def error(self) -> KvtwistError | None:
-        """Why it is not in sync."""
+        """Why the mirror is not in sync, or ``None``."""
         follower, links = self._follower, self._follower.links
         if links.is_stopped:
             return Unavailable(links.why_stopped)
@@ -255,11 +255,11 @@ class Mirror(Mapping[bytes | str, bytes]):
         return follower.error
 
     def copy(self) -> dict[bytes, bytes]:
-        """The present contents, which later changes leave alone."""
+        """Return a copy of the present contents, as a dictionary whose keys are ``bytes``."""
         return self._values().copy()
 
     def close(self) -> None:
-        """Stop following the cluster. The contents stay."""
+        """Stop following the cluster. The contents stay readable."""
         self._follower.is_closed = True
         if not self._follower.links.is_stopped:
             with suppress(RuntimeError):  # the event loop is closed
@@ -275,12 +275,15 @@ class Mirror(Mapping[bytes | str, bytes]):
         return len(self._values())
 
     def keys(self) -> KeysView[bytes]:
+        """Return a copy of the present keys, so that later changes do not disturb your loop."""
         return self.copy().keys()
 
     def values(self) -> ValuesView[bytes]:
+        """Return a copy of the present values."""
         return self.copy().values()
 
     def items(self) -> ItemsView[bytes, bytes]:
+        """Return a copy of the present items."""
         return self.copy().items()
 
     def __enter__(self) -> Self:

@@ -133,7 +133,7 @@ def checked_scan(
 
 
 class Scan(AsyncIterator[Item]):
-    """The items of a scan, in the order of their keys: `kvtwist.client.Client.scan`.
+    """An iterator over the `Item` of each key, in the order of the keys. `Client.scan` returns it.
 
     :param runs: yields lists of them, none of which is empty, and updates *position*.
     """
@@ -145,10 +145,10 @@ class Scan(AsyncIterator[Item]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where a watch can go on. It gets all changes that this scan has missed, and perhaps some
-        that the scan has seen.
+        """The position to pass as `after` to `watch`, or ``None`` before the first item.
 
-        ``None`` before the first item.
+        That watch reports every change that the scan has missed, and possibly some that it has
+        seen.
         """
         return self._position.cursor
 
@@ -159,7 +159,7 @@ class Scan(AsyncIterator[Item]):
         return self._items.__anext__()
 
     async def aclose(self) -> None:
-        """End the scan."""
+        """End the scan early."""
         await self._items.aclose()
         await self._runs.aclose()
 

@@ -51,43 +51,52 @@ def _accepting_settings(config_class: type[NodeConfig]) -> type[NodeConfig]:
 @_accepting_settings
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The settings of a node.
+    """The configuration of a node.
 
-    :ivar name: its ``--id``.
-    :ivar listen: the address on which it listens.
-    :ivar advertise: the address that other nodes and clients connect to. Default: *listen*.
+    You can pass addresses as text, as in ``listen=":8001"`` and ``founders=":8001,:8002"``.
+
+    :ivar name: the node's name. The option is ``--id``.
+    :ivar listen: the address on which the node listens. The option is ``--addr``.
+    :ivar advertise: the address that other nodes and clients connect to. Default: *listen*. The
+        option is ``--advertise``.
     :ivar founders: the addresses of the initial members, which bootstrap the cluster. Default: only
-        this node. A node with a disk that is not among them joins their cluster.
+        this node. A node with a disk that is not among them joins their cluster. The option is
+        ``--peers``.
     :ivar join: addresses of members of a cluster. The node joins that cluster at its first start,
-        and never bootstraps one, even if it is among the *founders*.
-    :ivar replace: whether it then takes the place of a member that has the same name, and whose
-        disk is lost.
+        and never bootstraps one, even if it is among the *founders*. The option is ``--join``.
+    :ivar replace: whether the joining node takes the place of a member that has the same name, and
+        whose disk is lost. The option is ``--replace``.
     :ivar zone: nodes in the same zone can fail together. Default: the node keeps the zone that it
-        has, or is alone in its own.
-    :ivar partitions: the number of partitions of the ring, a power of two.
-    :ivar replicas: the number of replicas of each partition.
+        has, or is alone in its own. The option is ``--zone``.
+    :ivar partitions: the number of partitions of the ring, a power of two. The option is
+        ``--partitions``.
+    :ivar replicas: the number of replicas of each partition. The option is ``--replicas``.
     :ivar memory: whether to keep data in memory only. *memory*, *partitions* and *replicas* cannot
-        change after the founding. They must be the same on every node.
+        change after the bootstrap. They must be the same on every node. The option is ``--memory``.
     :ivar data_dir: the directory for the data. Default: ``NAME.kvtwist`` in the current directory.
-        ``None`` with *memory*.
-    :ivar engine: the URL of an external engine. It has the data, and the node is a gateway.
-    :ivar cert: the file with the certificate of this node. Then each caller needs one, too.
+        ``None`` with *memory*. The option is ``--data-dir``.
+    :ivar engine: the URL of an external engine. It has the data, and the node is a gateway. The
+        option is ``--engine``.
+    :ivar cert: the file with the certificate of this node. Then each caller needs one, too. The
+        option is ``--cert``.
     :ivar insecure: whether to serve other machines without a certificate. Then every program that
-        reaches the node can read, change and delete all data.
-    :ivar http: the address of the HTTP port. Default: the node opens none.
-    :ivar limits: of this node only.
+        reaches the node can read, change and delete all data. The option is ``--insecure``.
+    :ivar http: the address of the HTTP port. Default: the node opens none. The option is
+        ``--http``.
+    :ivar limits: this node's limits, with underscores in their names, as in
+        ``Limits(key_bytes_max=8192)``. See docs/reference/configuration.md#limits.
     :ivar cluster_version_max: keeps the cluster version from rising above this, so that the nodes
-        can be downgraded. 0 sets no limit.
-    :ivar tokens_per_member: the virtual nodes of each member on the ring, fixed like *partitions*.
+        can be downgraded. 0 sets no limit. The option is ``--cluster-version-max``.
+    :ivar tokens_per_member: the number of positions of each member on the hash ring. It is fixed at
+        the bootstrap.
     :ivar bootstrap_wait_seconds: how long an initial member listens for members of an existing
-        cluster before it bootstraps.
+        cluster before it bootstraps. The option is ``--bootstrap-wait``.
     :ivar groups: ``each``, ``one`` or ``auto``: the Raft groups of a cluster that it bootstraps.
+        The option is ``--groups``.
     :ivar dismiss: the ids of accusations that come from copies of this cluster, as ``kvcli status``
-        prints them. They do not keep the node from voting.
+        prints them. They do not keep the node from voting. The option is ``--dismiss``.
     :ivar settings: *partitions*, *replicas* and *memory* in the form that the cluster stores.
-    :raises ConfigurationError: when a value is invalid, or two values contradict each other.
-
-    Addresses can also be given as text, such as ``listen=":8001"`` and ``founders=":8001,:8002"``.
+    :raises ConfigurationError: if a value is invalid, or two values contradict each other.
     """
 
     name: str

@@ -23,7 +23,7 @@ _Held = TypeVar("_Held")
 
 
 class Acquisition(ABC, Generic[_Held]):
-    """Use it in ``async with``, or call `take` and `give_back`.
+    """A lock, lease or job to acquire. Use it in ``async with``, or call `take` and `give_back`.
 
     :param call: has made it, for errors.
     """
@@ -34,9 +34,9 @@ class Acquisition(ABC, Generic[_Held]):
         self._held: _Held | None = None
 
     def take(self) -> Deferred[_Held]:
-        """Take it. If another client has it, wait.
+        """Wait for the lock, and fire with the `HeldLock`, `Lease` or `Job`. Call it only once.
 
-        :raises LockTaken: when another client had it for all of the time to wait.
+        :raises LockTaken: if another client holds the lock for all of `wait_seconds`.
         """
         if self._is_used:
             raise used_twice(self)
@@ -44,19 +44,22 @@ class Acquisition(ABC, Generic[_Held]):
         return Deferred.fromCoroutine(self._take()).addCallback(self._taken)
 
     def give_back(self) -> Deferred[None]:
-        """Free it. If it was not taken, nothing happens.
+        """Release the lock, if it was taken.
 
-        :raises LockLost: when it was lost before.
+        :raises LockLost: if the lock is lost already.
         """
         held = self._held
         return succeed(None) if held is None else Deferred.fromCoroutine(self._give_back(held))
 
     def finish(self) -> Deferred[None]:
-        """End the block without an exception. Except for a job, that is `give_back`."""
+        """Release a lock, or mark a job as done, as the normal end of a block does."""
         return self.give_back()
 
     def abandon(self, error: BaseException) -> Deferred[None]:
-        """End the block with an exception. Except for a job, that is `give_back`."""
+        """Release a lock, or fail a job, as the exception `error` in a block does.
+
+        See docs/reference/queues.md#what-counts-as-an-attempt.
+        """
         return self.give_back()
 
     async def __aenter__(self) -> _Held:

@@ -19,18 +19,20 @@ from kvtwist.recipes.outages import (
 
 
 class Leader(HeldLock):
-    """The lock of the elected one."""
+    """The `HeldLock` of an elected leader, which can also publish a new value."""
 
     def set_value(self, value: bytes | str) -> Deferred[None]:
-        """Publish another value. The token stays, and fenced writes in flight go on.
+        """Publish another `value`. The fencing token stays, and fenced writes in flight go on.
 
-        :raises LockLost: when this client no longer leads.
+        If the write gets no answer, the client retries until it succeeds or the leadership is lost.
+
+        :raises LockLost: if this client no longer leads.
         """
         return self._renewal.set_value(checked_bytes("value", value))
 
 
 class Election:
-    """`kvtwist.client.Client.election`."""
+    """An election of one leader among many processes. `Client.election` returns it."""
 
     def __init__(self, kv: KV, key: bytes | str) -> None:
         self._kv = kv
@@ -44,17 +46,35 @@ class Election:
         wait_seconds: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Acquisition[Leader]:
-        """Wait to be elected, and lead until the block ends. The arguments are those of a lock."""
+        """Return a context manager that waits to be elected, and leads until its block ends.
+
+        The block gets a `Leader`, which the client renews, and which can fence writes as ``held=``.
+
+        :param value: what `leader` and `observe` report. By default it names this host and process.
+        :param ttl_seconds: how long the leadership outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param on_lost: called without arguments if the leadership is lost. It runs on a new thread
+            in the blocking client, and on the event loop in the others.
+        :raises LockTaken: if another process leads for all of `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the leadership was lost.
+        """
         return _Leading(Lock(self._kv, self._key, ttl_seconds, wait_seconds, value, on_lost))
 
     def leader(self) -> Deferred[bytes | None]:
-        """The value of the leader; ``None`` if there is none."""
+        """Return the present leader's value, or ``None`` if there is no leader.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._kv.get(self._key).addCallback(
             lambda record: None if record is None else record.value
         )
 
     def observe(self) -> AsyncIterator[bytes | None]:
-        """Yield `leader` now, and after each change. It waits during an outage."""
+        """Yield the present leader's value or ``None``, and then each new one.
+
+        It waits out outages.
+        """
         return _Observer(self._kv, self._key)
 
 

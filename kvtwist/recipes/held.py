@@ -23,53 +23,76 @@ _Result = TypeVar("_Result")
 
 
 class HeldLock:
-    """A lock that this client has taken. `token` and `check` can be used in any thread."""
+    """A lock or a permit that this client holds. Any thread can use `token` and `check`.
+
+    A write with ``held=`` is applied only if the lock is still held. If its key has another hash
+    tag than the lock, the write runs as a transaction.
+    """
 
     def __init__(self, source: Renewal | HeldLock) -> None:
         self._renewal: Renewal = source._renewal if isinstance(source, HeldLock) else source
 
     @property
     def token(self) -> int:
-        """The fencing token. Send it to other systems, which must refuse a lower one than before.
+        """The fencing token, which is higher for each later holder of the lock.
 
-        :raises LockLost: when the client no longer has the lock.
+        Send it to other systems, which must refuse a token lower than one that they have seen. See
+        docs/guides/locks.md#fence-your-writes.
+
+        :raises LockLost: if the lock is lost.
         """
         self.check()
         return self._renewal.token
 
     @property
     def seconds_left(self) -> float:
-        """How long the client can count on the lock if no renewal succeeds; 0 if it is lost."""
+        """How long the lock remains safe without another renewal. It is 0 if the lock is lost."""
         return 0.0 if self._renewal.tell() else self._renewal.seconds_left
 
     def check(self) -> None:
-        """:raises LockLost: when the client can no longer count on the lock.
-        :raises Unavailable: instead, in a forked child: it does not see its parent's renewals.
+        """Raise `LockLost` if the lock is lost. This sends no request, and works in any thread.
+
+        :raises Unavailable: instead in a forked child, which does not see its parent's renewals.
         """
         self._renewal.check()
 
     def when_lost(self) -> Deferred[LockLost]:
-        """Fires when the lock is lost, but not when the client gives it back."""
+        """Return a Twisted Deferred that fires if the lock is lost, but not when you release it.
+
+        In the blocking client, it fires on a new thread.
+        """
         return self._renewal.when_lost()
 
     def write(self, operation: Operation, *when: Condition) -> Deferred[Any]:
-        """Carry out *operation* only if this client still has the lock. Returns its result."""
+        """Apply `operation` if the lock is held and the conditions `when` hold.
+
+        Return its result.
+        """
         return self.batch((operation,), when).addCallback(lambda results: results[0])
 
     def batch(
         self, operations: Iterable[Operation], when: Iterable[Condition]
     ) -> Deferred[tuple[BatchResult, ...]]:
-        """The same for a batch."""
+        """Apply `operations` if the lock is held and the conditions `when` hold.
+
+        Return the results.
+        """
         return commit(self._renewal.kv, "batch", [*operations], when, self)
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
-        """Call *send* with the condition that the lock is held. It must be the first one."""
+        """Call `send` with the condition that the lock is held, which it must put first.
+
+        :raises LockLost: if that condition fails.
+        """
         return self._renewal.guard(send)
 
     async def give_back(self) -> None:
-        """Delete the key. If no node can be reached, the lock is free when its lease ends.
+        """Release the lock before its block ends, by deleting its key.
 
-        :raises LockLost: when the client no longer has the lock.
+        If the cluster is unavailable, the lock is free when its TTL ends. With asyncio or Twisted,
+        this method is a coroutine.
+
+        :raises LockLost: if the lock is lost already.
         """
         await self._renewal.give_back()
 

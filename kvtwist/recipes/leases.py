@@ -22,7 +22,7 @@ _Result = TypeVar("_Result")
 
 
 class Lease:
-    """What a write takes as ``lease=``. It is the same in all clients, and for any thread.
+    """A lease, which keeps alive the keys written with ``lease=``. Any thread can use it.
 
     :param kv: has no prefix, because the lease can get keys from any view of its client.
     """
@@ -35,7 +35,7 @@ class Lease:
         self._why_over = ""
 
     def check(self) -> None:
-        """:raises LockLost: when one of its keys could not be renewed in time."""
+        """Raise `LockLost` if a key was not renewed in time, or the lease's block has ended."""
         for each in self._renewals.copy().values():
             if each.tell().startswith(LEASE_OVER):
                 if self._kv.links.is_inherited:

@@ -44,41 +44,40 @@ class Recipes:
         value: bytes | str | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Lock:
-        """A lock that only one client has at a time::
+        """Return a context manager that holds the lock `key`, and gives its block a `HeldLock`.
 
-            async with client.lock("{report}:lock") as held:
-                await client.put("{report}:state", "begun", held=held)
-                await upload(report, fencing_token=held.token)
+        Only one client holds a lock at a time. The client renews it until the block ends. If it
+        cannot, it reports the loss before another client can take the lock. Pass the `HeldLock` as
+        ``held=`` to fence a write. See docs/guides/locks.md.
 
-        The client renews the lock until the block ends. If it cannot, the lock is lost before
-        another client can take it (`HeldLock`). At its end the block then raises `LockLost`.
+        Locks need a cluster on disk. In memory, a restart of a node frees its locks, and the next
+        fencing token may be lower.
 
-        Locks need a cluster on disk. In memory, a lock is free when its node restarts, and the next
-        token may be lower.
-
-        :param ttl_seconds: after a crash of this program, the lock is free after this time.
-        :param wait_seconds: how long to wait if another client has the lock. Then the block raises
-            `LockTaken`. ``None`` means for ever, and 0 means not at all. It also waits so long
-            for the end of an outage, and then raises `Unavailable`.
-        :param value: of the key. Other clients can read it, for example to find the elected one. By
-            default it names this process.
-        :param on_lost: called without arguments when the lock is lost: on the event loop, or by the
-            blocking client on a new thread.
+        :param ttl_seconds: how long the lock outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param value: the value of the key, which others can read. By default it names this host and
+            process.
+        :param on_lost: called without arguments if the lock is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :raises LockTaken: if the lock is not free within `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the lock was lost.
         """
         return Lock(self._kv, key, ttl_seconds, wait_seconds, value, on_lost)
 
     def lease(
         self, *, ttl_seconds: Duration = TTL_SECONDS, on_lost: Callable[[], object] | None = None
     ) -> Acquisition[Lease]:
-        """Keys that end with the block, or *ttl_seconds* after this process::
+        """Return a context manager with a `Lease`, whose keys are deleted when its block ends.
 
-            async with client.lease() as lease:
-                await client.put("hosts/web-1/http", "10.0.0.1:80", lease=lease)
+        Pass the lease as ``lease=`` to a write, and the client keeps renewing that key. A key that
+        someone overwrites or deletes leaves the lease. If a key cannot be renewed in time, the
+        lease is lost with all its keys. See docs/guides/locks.md#delete-keys-when-a-process-ends.
 
-        A key that somebody overwrites or deletes leaves the lease. If one cannot be renewed in
-        time, the lease is lost with all its keys, and the block raises `LockLost` at its end.
-
-        :param on_lost: as for `lock`.
+        :param ttl_seconds: how long the keys outlast a process that has died.
+        :param on_lost: called without arguments if the lease is lost. It runs on a new thread in
+            the blocking client, and on the event loop in the others.
+        :raises LockLost: at the end of the block, if the lease was lost.
         """
         return Leasing(self._kv.without_prefix(), ttl_seconds, on_lost)
 
@@ -90,24 +89,21 @@ class Recipes:
         ttl_seconds: Duration = TTL_SECONDS,
         wait_seconds: Duration | None = None,
     ) -> Acquisition[Registration]:
-        """A key that ends as that of a `lease`, but comes back after an outage or a restore::
+        """Return a context manager that keeps `key` in the cluster, with `value`, during its block.
 
-            async with client.register("services/web/1", "10.0.0.1:80"):
-                await serve()
+        The block gets a `Registration`. The client renews the key, and creates it again after an
+        outage or a restore. It never overwrites the key, so a program that has crashed waits for
+        its earlier registration to expire. See docs/guides/locks.md#register-a-service.
 
-        :param wait_seconds: as for `lock`. The key is never overwritten, so a program that has
-            crashed waits for its earlier registration to expire.
+        :param ttl_seconds: how long the key outlasts a process that has died.
+        :param wait_seconds: how long to wait for the key. ``None`` means for ever.
+        :raises LockTaken: if another process has the key for all of `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
         """
         return Registering(self._kv, key, value, ttl_seconds, wait_seconds)
 
     def election(self, key: bytes | str) -> Election:
-        """Elects one of many processes, and tells the others about it::
-
-            async with client.election("scheduler").lead("10.0.0.1:80") as leader:
-                await client.put("schedule", plan, held=leader)
-
-        It is the `lock` with this key.
-        """
+        """Return the `Election` whose leader holds the lock `key`. This sends no request."""
         return Election(self._kv, key)
 
     def semaphore(
@@ -119,12 +115,19 @@ class Recipes:
         wait_seconds: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Acquisition[HeldLock]:
-        """A `lock` that up to *limit* holders have at a time::
+        """Return a context manager that holds one of the `limit` permits of the semaphore `name`.
 
-            async with client.semaphore("crawler", 4):
-                await crawl()
+        Its block gets a `HeldLock`, which the client renews. See
+        docs/guides/locks.md#limit-concurrency.
 
-        While it is held with another limit, the block raises `Refused`.
+        :param ttl_seconds: how long the permit outlasts a holder that has died.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param on_lost: called without arguments if the permit is lost. It runs on a new thread in
+            the blocking client, and on the event loop in the others.
+        :raises LockTaken: if no permit is free within `wait_seconds`.
+        :raises Unavailable: if an outage lasts that long.
+        :raises LockLost: at the end of the block, if the permit was lost.
+        :raises Refused: if the semaphore is held with another limit.
         """
         return Permit(self._kv, name, limit, ttl_seconds, wait_seconds, on_lost)
 
@@ -136,18 +139,17 @@ class Recipes:
         backoff: Duration | Iterable[Duration] | None = None,
         strict_attempts: bool | None = None,
     ) -> Queue:
-        """A durable queue, whose jobs have their effects in the store exactly once::
+        """Return the durable `Queue` with this `name`. This sends no request.
 
-            jobs = client.queue("mail")
-            await jobs.put("order 7", Put("order:7", "paid"))
-            async with jobs.take() as job:
-                await job.done(Increment("mails-sent"))
+        A job's effects in the store happen exactly once. The options affect only `work` and `take`
+        on the returned object. See docs/guides/queues.md#retries-and-dead-letters.
 
-        :param attempts_max: after so many failures a job is a dead letter. ``None``: never.
-        :param backoff: the pause after the first failure, the second, and so on. The last repeats.
-        :param strict_attempts: whether each run counts that the program does not ``release``, also
-            one that a stop, an outage or a crash ends. By default, only under ``take`` with
-            ``attempts_max=1``.
+        :param attempts_max: after this many failures, a job is a dead letter. ``None`` means never.
+        :param backoff: the pause after a failure, or a list of pauses whose last one repeats.
+            ``None`` selects the default of `work` or `take`.
+        :param strict_attempts: if true, each run that you do not `release` counts as an attempt,
+            even if a stop, an outage or a crash ends it. With ``None``, that holds only for `take`
+            with ``attempts_max=1``.
         """
         layout, policy = checked_queue(name, attempts_max, backoff, strict_attempts)
         return Queue(source_of(self._kv, name, layout, policy))
@@ -155,11 +157,13 @@ class Recipes:
     def queues(
         self, prefix: bytes | str = b"", *, scan_all: bool = False
     ) -> Deferred[list[QueueStats]]:
-        """The `Queue.stats` of the queues whose names begin with *prefix*, as far as the client's
-        certificate may read them.
+        """Return the `QueueStats` of the queues whose names begin with `prefix`.
 
-        :param scan_all: also find those that no client of this release has used for 30 days. That
-            reads all keys with the prefix.
+        It lists those that were used in the last 30 days, and that your certificate may read.
+
+        :param scan_all: if true, read all keys with the prefix. That also finds older queues, and
+            those that only clients of early releases use.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         counting = self._queue_stats(checked_bytes("prefix", prefix), scan_all, inf)
         return Deferred.fromCoroutine(counting).addCallback(

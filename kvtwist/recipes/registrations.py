@@ -41,7 +41,7 @@ class Registration:
 
     @property
     def error(self) -> KvtwistError | None:
-        """Why it does not."""
+        """Why the key is not registered, or ``None``."""
         try:
             self._renewal.check()
         except KvtwistError as error:

@@ -81,14 +81,15 @@ _log = Logger(namespace="kvtwist.node")
 
 
 class Node(Service):
-    """A node of a cluster.
+    """A node of a cluster, as a Twisted service.
 
     Its objects are created when it starts, because its identity is in its data directory.
 
-    :param reactor: the reactor for all objects of the node.
-    :param on_fatal_error: called with the reason when the node can never join its cluster, or
-        cannot go on. The node does nothing more after that. By default it logs the reason and stops
-        itself.
+    :param reactor: the reactor on which the node runs.
+    :param config: the node's `NodeConfig`.
+    :param on_fatal_error: a function that gets the error if the node can never join its cluster, or
+        cannot continue. The node does nothing more after that. By default, it logs the error and
+        stops itself.
     :param identity: 32 hexadecimal digits, for a new node. A node in memory needs a new one at each
         start.
     :param random: numbers from 0 to 1, for jitter.
@@ -96,7 +97,6 @@ class Node(Service):
     :param open_storage: opens the data directory.
     :param open_engine: makes the external engine of a gateway.
     :raises ConfigurationError: when the configuration contradicts itself.
-
     :ivar cluster: exists after the start, like *events*, *peers* and *server*.
     """
 
@@ -154,7 +154,7 @@ class Node(Service):
         return tls
 
     def privilegedStartService(self) -> None:
-        """Listen.
+        """Open the ports.
 
         :raises ConfigurationError: when the node cannot listen on its addresses.
         """
@@ -162,7 +162,7 @@ class Node(Service):
         super().privilegedStartService()
 
     def startService(self) -> None:
-        """Open the data directory, connect to the other nodes, and found or join the cluster.
+        """Open the data directory, connect to the other nodes, and bootstrap or join the cluster.
 
         :raises ConfigurationError: when the data directory belongs to another node.
         :raises StorageError: when the data directory cannot be used.
@@ -188,8 +188,12 @@ class Node(Service):
         self._has_parts = True
 
     def stopService(self) -> Deferred[None]:
-        """Hand over leaderships, refuse new connections and requests, answer open requests, and
-        close all connections, in this order (T11)."""
+        """Stop the node cleanly.
+
+        It hands over its leaderships, refuses new connections and requests, finishes the requests
+        in flight, and closes all connections, in this order.
+        """
+        # T11 explains the order.
         super().stopService()
         return Deferred.fromCoroutine(self._stop())
 
@@ -230,9 +234,9 @@ class Node(Service):
             self._report_fatal_error(error)
 
     def trouble(self) -> str:
-        """Why this node should get no requests now; empty if it should.
+        """Return why the node is not ready, or an empty string if it is ready.
 
-        So it says when a load balancer should use other nodes.
+        A load balancer should use other nodes while this one is not ready.
         """
         if not self.running:
             return f"{self._config.name} is stopping"
@@ -245,7 +249,10 @@ class Node(Service):
         return self._parts.assembly.reports.trouble()
 
     def status(self) -> Deferred[dict[str, Any]]:
-        """The status of the cluster, as ``kvcli status --json`` prints it."""
+        """Return the cluster's status, as ``kvcli status --json`` prints it.
+
+        See docs/reference/metrics.md#status-fields.
+        """
         survey = Survey(self._parts.asker.ask)
         asking = Deferred.fromCoroutine(survey.ask_everything(self._all_addresses()))
         return asking.addCallback(lambda _: status_object(survey))

@@ -66,6 +66,8 @@ class SimulatedCluster:
     Use it in a ``with`` statement, or call `close` at the end. Until then there is no garbage
     collection in the whole process.
 
+    :param nodes: the number of nodes. They are named ``node-1``, ``node-2`` and so on.
+    :param seed: the seed of all random decisions.
     :ivar reactor: for programs that set timers or make connections of their own. It has only
         ``callLater``, ``seconds``, ``connectTCP`` and ``listenTCP``.
     :ivar addresses: of all nodes, for programs that make their own `Client`.
@@ -107,7 +109,10 @@ class SimulatedCluster:
         self.close()
 
     def close(self) -> None:
-        """End everything at once."""
+        """Stop all nodes and clients.
+
+        Until then, garbage collection is off in the whole process.
+        """
         if self._is_open:
             self._is_open = False
             self._network.close()
@@ -117,9 +122,9 @@ class SimulatedCluster:
     # -- the program under test -----------------------------------------------------------------
 
     def client(self, **options: Any) -> Client:
-        """Make a client of the cluster.
+        """Return a Twisted client of the cluster.
 
-        :param options: of `kvtwist.client.Client`, for example ``timeout_seconds``.
+        :param options: the keywords of `Client`, such as `timeout_seconds`.
         """
         self._check_open()
         options.setdefault("random", self._client_random.random)
@@ -131,10 +136,10 @@ class SimulatedCluster:
         work: Deferred[_Result] | Coroutine[Any, Any, _Result],
         seconds_max: float = RESULT_SECONDS_MAX,
     ) -> _Result:
-        """Let time pass until *work* is done. Returns its result, or raises its error.
+        """Advance the simulated time until `work` is done. Return its result, or raise its error.
 
         :param work: a Deferred, or the coroutine that a call of an ``async def`` function returns.
-        :raises TimeoutError: when it is not done after *seconds_max* virtual seconds.
+        :raises TimeoutError: after `seconds_max` of simulated time.
         """
         outcome: list[Any] = []
         with self._time_passes() as clock:
@@ -149,13 +154,14 @@ class SimulatedCluster:
         return result  # type: ignore[no-any-return]
 
     def advance(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the simulated time by `seconds`."""
         with self._time_passes() as clock:
             clock.run_until(clock.now + seconds)
 
     def record(self, path: str | Path, title: str = "") -> None:
-        """Write a page that shows in a browser what has happened so far. It is one HTML file, and
-        needs no server. It has the names of nodes, but no keys and no values.
+        """Write the run so far into an HTML file at `path`, which replays it in the dashboard.
+
+        The file needs no server. It contains the names of nodes, but no keys or values.
 
         :param title: the first line of the page.
         """
@@ -163,9 +169,9 @@ class SimulatedCluster:
         Path(path).write_bytes(self._recorder.html(title))
 
     def note(self, text: str, why: str = "") -> None:
-        """Add a sentence to the recording, for example what the program under test does now.
+        """Add the sentence `text` to the timeline of the recording.
 
-        :param why: the page shows it when somebody asks "Why?".
+        :param why: a longer explanation, which the button "Why?" shows.
         """
         self._check_open()
         self._recorder.note(text, why)
@@ -174,21 +180,21 @@ class SimulatedCluster:
 
     @property
     def nodes(self) -> list[SimulatedNode]:
-        """All nodes, also those that are down."""
+        """All nodes, including those that are down."""
         self._check_open()
         return [SimulatedNode(machine) for machine in self._machines.values()]
 
     def node(self, name: str) -> SimulatedNode:
-        """The node with this name."""
+        """Return the node with this `name`."""
         self._check_open()
         if name not in self._machines:
             raise ValueError(f"there is no node {name!r}, only {', '.join(self._machines)}")
         return SimulatedNode(self._machines[name])
 
     def leader(self, key: str | bytes) -> SimulatedNode:
-        """The node that leads the partition of *key*: it carries out all requests for *key*.
+        """Return the node that leads the partition of `key`, and so serves its requests.
 
-        If an election is under way, time passes until it is over.
+        During an election, the simulated time advances until there is a leader.
 
         :raises TimeoutError: when too few nodes are left to elect a leader.
         """
@@ -203,11 +209,12 @@ class SimulatedCluster:
     # -- the network ----------------------------------------------------------------------------
 
     def cut(self, name: str, *others: str) -> None:
-        """Cut the network between one machine and some others, until `mend`. Connections stay open,
-        but nothing arrives.
+        """Cut the network between machines, until `mend`.
 
-        :param name: of a node, or ``"client"``. All clients run on that machine.
-        :param others: the same. Without them, *name* reaches nothing any more.
+        Connections stay open, but no data arrives.
+
+        :param name: the name of a node, or ``"client"`` for the machine of all clients.
+        :param others: the machines that it cannot reach. The default is every other machine.
         """
         ips = self._ips()
         if unknown := {name, *others} - set(ips):
@@ -217,7 +224,7 @@ class SimulatedCluster:
             self._network.cuts |= {(here, there), (there, here)}
 
     def mend(self) -> None:
-        """Repair the network between all machines. Data that was under way arrives now."""
+        """Repair all cuts. The data that was held back arrives now."""
         self._network.cuts = frozenset()
 
     # -- what is behind it ----------------------------------------------------------------------

@@ -24,17 +24,18 @@ class SimulatedNode:
 
     @property
     def name(self) -> str:
+        """The name of the node, such as ``"node-1"``."""
         return self._machine.name
 
     @property
     def state(self) -> str:
-        """``"up"``, ``"down"`` or ``"frozen"``."""
+        """The state of the node: ``"up"``, ``"down"`` or ``"frozen"``."""
         machine = self._machine
         return "frozen" if machine.is_frozen else "up" if machine.is_up else "down"
 
     @property
     def error(self) -> KvtwistError | None:
-        """Why the node has stopped by itself, for example because its disk has failed."""
+        """Why the node has stopped by itself, such as a failed disk, or ``None``."""
         return self._machine.error
 
     def start(self) -> None:
@@ -52,44 +53,42 @@ class SimulatedNode:
             raise machine.error
 
     def stop(self) -> Deferred[None]:
-        """Stop the node properly, as `twistd` does after SIGTERM. It first gives its partitions to
-        other nodes. The Deferred fires when it has stopped."""
+        """Shut the node down cleanly, as SIGTERM does.
+
+        It first hands its partitions to other nodes. The Deferred fires when it has stopped.
+        """
         if self._machine.is_frozen:
             raise RuntimeError(f"{self.name} is frozen, so it cannot stop: use wake() or kill()")
         return self._machine.stop()
 
     def kill(self) -> None:
-        """End the node at once, like ``kill -9``. The other nodes see that their connections
-        close."""
+        """Kill the node, as ``kill -9`` does. Its peers see their connections close."""
         self._machine.crash("killed")
 
     def cut_power(self) -> None:
-        """Switch the machine off. The other nodes notice only that there are no more answers."""
+        """Cut the node's power. Its peers notice only that it no longer answers."""
         self._machine.crash("power")
 
     def freeze(self) -> None:
-        """Stop the node until `wake`, like a virtual machine that is paused. Its connections stay
-        open."""
+        """Pause the node until you call `wake`. Its connections stay open."""
         self._check_up("freeze")
         self._machine.host.freeze()
 
     def wake(self) -> None:
-        """Let a frozen node continue. First it does everything that is late."""
+        """Resume a frozen node. It first runs everything that is overdue."""
         if self._machine.is_frozen:
             self._machine.host.thaw()
 
     def fill_disk(self) -> None:
-        """Leave no room on the node's disk until `free_disk_space`. The node refuses writes, and
-        other nodes take over."""
+        """Fill the disk until `free_disk_space`. The node refuses writes, and others take over."""
         self._machine.disk.trouble = full()
 
     def free_disk_space(self) -> None:
-        """The disk has room again. The node soon continues by itself."""
+        """Make room on the disk again. The node soon continues by itself."""
         self._machine.disk.trouble = None
 
     def break_disk(self) -> None:
-        """Let the next write to the disk fail. Then the node stops by itself. `start` starts it
-        with a working disk."""
+        """Make the next disk write fail, which stops the node. `start` gives it a working disk."""
         self._check_up("break the disk of")
         self._machine.disk.trouble = failed()
 

@@ -64,15 +64,18 @@ class RealCluster:
         self.prefix = f"test-{next(_numbers)}:"
 
     def kill(self, name: str) -> None:
-        """Kill a node, as by ``kill -9``. It keeps its data."""
+        """Kill a node, as ``kill -9`` does. The node keeps its data.
+
+        :param name: ``"node-1"``, ``"node-2"`` or ``"node-3"``.
+        """
         self._processes.nodes[self._number(name)].kill()
 
     def start(self, name: str) -> None:
-        """Start a node that was killed. Returns when it is back in the cluster."""
+        """Restart the killed node `name`, and return when it is back in the cluster."""
         self._start(self._number(name))
 
     def restore(self) -> None:
-        """Start the nodes that earlier tests have killed."""
+        """Restart all killed nodes. The fixture calls this before each test."""
         self._start(*self._processes.nodes)
 
     def _start(self, *numbers: int) -> None:

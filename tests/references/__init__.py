@@ -1,8 +1,8 @@
 """Generates parts of the reference pages: ``python -m tests.references --rewrite``.
 
 A page has blocks between ``<!-- generated: FUNCTION ARGUMENT... -->`` and ``<!-- end -->``, and the
-function of that name in `BLOCKS` writes the block. Where the code has a help text, that is the
-meaning. Other descriptions are written in the page, and a rewrite keeps them.
+function of that name in `BLOCKS` writes the block. Where the code has a help text or a docstring,
+that is the meaning. Other descriptions are written in the page, and a rewrite keeps them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import ast
 import re
 import shutil
 from dataclasses import fields
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -36,11 +35,11 @@ from tests.certificates import Certificates
 from tests.cluster import ip_of
 from tests.durable import DurableCluster
 from tests.references import api
+from tests.references.docstrings import CHECKOUT
 from tests.references.markdown import BY_HAND, Sections, code, sections, table
 from tests.web.test_contrib import ALERTS
 from tests.web.test_node import HTTP_PORT, get
 
-CHECKOUT = Path(__file__).resolve().parents[2]
 PAGES = (
     *("reference/configuration", "reference/kvcli", "reference/api", "reference/metrics"),
     *("operations/monitoring", "internals/events", "internals/client"),
@@ -54,7 +53,7 @@ def rewritten(page):
     def block(found):
         name, *arguments = found[2].split()
         made = BLOCKS[name](*arguments)
-        text = (sections if isinstance(made, Sections) else table)(*made, before=found[3])
+        text = sections(*made) if isinstance(made, Sections) else table(*made, before=found[3])
         return f"{found[1]}\n{text}\n\n{found[4]}"
 
     return BLOCK.sub(block, page)

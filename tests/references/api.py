@@ -1,4 +1,4 @@
-"""The blocks of the Python API reference, from the signatures in the source."""
+"""The blocks of the Python API reference, from the signatures and docstrings in the source."""
 
 import inspect
 import pkgutil
@@ -8,7 +8,8 @@ from itertools import takewhile
 from typing import get_origin
 
 from kvtwist import aio, blocking, client, errors
-from tests.references.markdown import BY_HAND, Sections, code
+from tests.references.docstrings import cell, entry, field
+from tests.references.markdown import Sections, code
 
 COMMON = {"key", "keys", "prefix", "name", "value", "start", "end", "held", "lease", "on_lost"}
 COMMON |= {"when", "operations", "consistency"}
@@ -61,7 +62,7 @@ def signature(name, member):
         getter = member.fget if isinstance(member, property) else member.func
         return f"{name}: {getter.__annotations__['return']}"
     found = inspect.signature(member)
-    is_result = inspect.isclass(member) and issubclass(member, tuple)
+    is_result = inspect.isclass(member) and issubclass(member, tuple | client.CallReport)
     parts = []
     for each in found.parameters.values():
         if each.kind == each.KEYWORD_ONLY and not any(part[0] == "*" for part in parts):
@@ -87,7 +88,7 @@ def members(cls):
         for name, member in vars(each).items():
             is_listed = name[0] != "_" and name not in INTERNAL_METHODS.get(each, ())
             if is_listed and (inspect.isroutine(member) or isinstance(member, property)):
-                found.setdefault(name, signature(name, member))
+                found.setdefault(name, (signature(name, member), entry(member)))
     return found
 
 
@@ -97,7 +98,10 @@ def methods(path):
     found = {f"{cls.__name__}.{name}": text for name, text in members(cls).items()}
     if path.startswith("kvtwist.blocking."):
         for pattern, replacement in AS_BLOCKING:
-            found = {name: re.sub(pattern, replacement, text) for name, text in found.items()}
+            found = {
+                name: (re.sub(pattern, replacement, line), text)
+                for name, (line, text) in found.items()
+            }
     return Sections(found)
 
 
@@ -108,30 +112,30 @@ def twisted_only():
 
 
 def internal_methods():
-    texts = [
-        signature(name, getattr(cls, name))
-        for cls, names in INTERNAL_METHODS.items()
-        for name in names
-    ]
-    lines = [re.sub(r"(?<=\()\n +|,\n(?=\))", "", text) for text in texts]
-    return ("signature", "meaning"), [(code(line), BY_HAND) for line in lines]
+    rows = []
+    for cls, names in INTERNAL_METHODS.items():
+        for name in names:
+            method = getattr(cls, name)
+            line = re.sub(r"(?<=\()\n +|,\n(?=\))", "", signature(f"{cls.__name__}.{name}", method))
+            rows.append((code(line), cell(method).replace("](#", "](../reference/api.md#")))
+    return ("signature", "meaning"), rows
 
 
 def constructors(module, *names):
-    return Sections(
-        {name: signature(name, pkgutil.resolve_name(f"{module}.{name}")) for name in names}
-    )
+    classes = {name: pkgutil.resolve_name(f"{module}.{name}") for name in names}
+    return Sections({name: (signature(name, cls), entry(cls)) for name, cls in classes.items()})
 
 
 def parameters(path):
+    cls = pkgutil.resolve_name(path)
     rows = [
         (
             code(each.name),
             code(annotation(each.annotation)),
             code(default_of(each)) if default_of(each) else "required",
-            BY_HAND,
+            field(cls, each.name),
         )
-        for each in inspect.signature(pkgutil.resolve_name(path)).parameters.values()
+        for each in inspect.signature(cls).parameters.values()
         if each.name not in TEST_PARAMETERS
     ]
     return ("parameter", "type", "default", "meaning"), rows
@@ -141,7 +145,7 @@ def exceptions():
     def rows(cls):
         bases = (each.__name__ for each in cls.__bases__)
         details = [*inspect.signature(cls).parameters][1:] if cls is not errors.QueueEmpty else ()
-        yield code(cls.__name__), code(*bases), code(*details), BY_HAND
+        yield code(cls.__name__), code(*bases), code(*details), cell(cls, details)
         for each in vars(errors).values():
             if inspect.isclass(each) and each.__bases__[0] is cls and each not in INTERNAL_ERRORS:
                 yield from rows(each)

@@ -1,4 +1,4 @@
-"""The two forms of a generated block. Both keep the descriptions that are written in the page."""
+"""The two forms of a generated block. A table can keep descriptions that are in the page."""
 
 import re
 from typing import NamedTuple
@@ -9,20 +9,15 @@ BY_HAND = object()
 
 
 class Sections(NamedTuple):
-    """A heading and a signature for each name, followed by its description."""
+    """The signature and the description for each heading."""
 
-    signatures: dict[str, str]
+    entries: dict[str, tuple[str, str]]
 
 
-def sections(signatures, before):
-    _, *parts = re.split(r"(?m)^### (.*)\n", before)
-    written = {
-        name: re.sub(r"(?s)^```.*?```", "", text.strip()).strip()
-        for name, text in zip(parts[::2], parts[1::2], strict=True)
-    }
+def sections(entries):
     return "\n\n".join(
-        f"### {name}\n\n```python\n{signature}\n```\n\n{written.get(name) or UNDESCRIBED}"
-        for name, signature in signatures.items()
+        f"### {name}\n\n```python\n{signature}\n```\n\n{description or UNDESCRIBED}"
+        for name, (signature, description) in entries.items()
     )
 
 

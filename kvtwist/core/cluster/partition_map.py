@@ -48,24 +48,28 @@ class PartitionMap:
     reserves_versions: bool = False
 
     def partition_of(self, key: bytes) -> int:
+        """Return the number of the partition of `key`."""
         return partition_of(key, self.settings.partitions)
 
     def leader_address(self, partition: int) -> Address:
-        """The address of the leader, or of the first preferred replica if the leader is unknown.
+        """Return the address of the leader of `partition`.
 
-        That is the owner, unless it is suspect. The owner leads its partition most of the time.
+        If the leader is unknown, it returns that of the first preferred replica. Unless it is
+        suspect, that is the partition's owner, which usually leads.
         """
         leader = self.leaders[partition] if self.leaders else None
         return (leader or self.preferred_replicas(partition)[0]).address
 
     def preferred_replicas(self, partition: int) -> tuple[Member, ...]:
-        """The members that hold the partition and are not suspect.
+        """Return the replicas of `partition` that are not suspected to have failed.
 
-        If they are no majority, the node that sent the map may be cut off. Then all members count.
+        If those are not a majority, it returns all replicas, because the node that sent the map may
+        be cut off.
         """
         row = self.replicas[partition]
         trusted = tuple(each for each in row if each.name not in self.suspects)
         return trusted if 2 * len(trusted) > len(row) else row
 
     def member(self, name: str) -> Member | None:
+        """Return the member with this `name`, or ``None``."""
         return next((member for member in self.members if member.name == name), None)

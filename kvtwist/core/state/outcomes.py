@@ -49,10 +49,10 @@ class Unchanged:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """The number was incremented.
+    """The result of an increment.
 
     :ivar version: the key's new version.
-    :ivar number: the new number. A session stores it for retries, because it is small.
+    :ivar number: the sum. It is small, so the client's session stores it for retries.
     """
 
     version: int

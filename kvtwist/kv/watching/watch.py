@@ -29,10 +29,10 @@ __all__ = ["Change", "Watch", "close_with"]
 
 
 class Watch(AsyncIterator[Change]):
-    """The changes of all keys with a prefix: `kvtwist.client.Client.watch`.
+    """An iterator over each `Change` to the keys with a prefix. `Client.watch` returns it.
 
-    It is started by ``await``, by ``async with``, or by the first wait for a change. From then on
-    it follows the cluster until it is closed, and keeps about 1 MiB of changes for a busy program.
+    ``await``, ``async with`` or the first iteration starts it. It then follows the cluster until it
+    is closed, and buffers about 1 MiB of changes for a busy program.
 
     :param position: where it begins. If this is empty, it begins when it is started.
     :param wait_seconds: for each change.
@@ -56,10 +56,10 @@ class Watch(AsyncIterator[Change]):
 
     @property
     def cursor(self) -> bytes | None:
-        """Where another watch can go on: after the last change that the program has got.
+        """The position after the last change that you have received, for ``watch(after=...)``.
 
-        It also advances while only other keys change. ``None`` before the watch has reached the
-        cluster.
+        It also advances while only other keys change. It is ``None`` until the watch has reached
+        the cluster.
         """
         return self._backlog.position.cursor
 
@@ -97,7 +97,7 @@ class Watch(AsyncIterator[Change]):
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
-        """End the watch. Nothing of it is left in the client."""
+        """End the watch, and free its resources in the client."""
         self._polls.close()
 
     async def _wait(self, end_seconds: float) -> None:

@@ -65,11 +65,16 @@ class _JobFields(NamedTuple):
 
 
 class JobInfo(_JobFields):
-    """Times are in Unix seconds. What is unknown, or has not happened, is ``None``.
+    """The state of one job.
 
-    :ivar attempts: with a running one, and without those that were released.
-    :ivar worker: of the last attempt: host, process id, and a random part.
-    :ivar traceback: of a dead letter's error. It is no item of the tuple, whose length is fixed.
+    Times are Unix times in seconds. A field is ``None`` if it is unknown, or the event has not
+    happened.
+
+    :ivar attempts: the number of attempts, including a running one, but not those that were
+        released.
+    :ivar worker: the host name, process id and a random suffix of the last attempt's worker.
+    :ivar traceback: the traceback of a dead letter's error. It is an attribute, and not in the
+        tuple.
     """
 
     traceback: str | None = None

@@ -47,7 +47,10 @@ class ClaimedJob(HeldLock):
 
 
 class Job(ClaimedJob):
-    """A job of a queue, which no other worker has for now."""
+    """A claimed job, with its `id`, its `value` and its `attempt`, which counts from 1.
+
+    No other worker has the job for now. It is a `HeldLock`, so it can fence writes as ``held=``.
+    """
 
     def __init__(self, attempt: Attempt) -> None:
         super().__init__(attempt.claim, attempt.id, attempt.value, attempt.note.attempt)
@@ -61,13 +64,19 @@ class Job(ClaimedJob):
         result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
         wait_seconds: Duration | None = None,
     ) -> Deferred[tuple[TransactionResult, ...]]:
-        """Remove the job, in one transaction with *operations*. Returns their results.
+        """Remove the job, apply `operations` and store `result`, all in one transaction.
 
-        :param result: what `Queue.wait` and `Queue.result` return, for *result_ttl_seconds*.
-        :param wait_seconds: how long it waits for the end of an outage. By default that is for
-            ever, or the time of ``with_timeout``. 0 means the client's timeout.
-        :raises LockLost: when another worker has claimed the job. This call has changed nothing.
-        :raises OutcomeUnknown: when the job may have left, by this call or not.
+        Returns the results of the operations. See docs/reference/queues.md#during-an-outage.
+
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param result: what `Queue.wait` and `Queue.result` return for this job.
+        :param result_ttl_seconds: how long the result is kept.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises OutcomeUnknown: if the job may have left the queue, through this call or otherwise.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
         """
         self._called()
         attempt, put = self._attempt, None
@@ -82,19 +91,41 @@ class Job(ClaimedJob):
     def retry(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Deferred[None]:
-        """Count a failure, and put the job at the end of the queue. After its last attempt it
-        becomes a dead letter. *wait_seconds* is as for `done`."""
+        """Count this attempt as failed, and put the job at the end of the queue.
+
+        If this was the last attempt, the job becomes a dead letter.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._put_back(Event.RETRY, delay_seconds, wait_seconds)
 
     def release(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Deferred[None]:
-        """Put the job at the end of the queue, as if this attempt had not begun. *wait_seconds* is
-        as for `done`."""
+        """Put the job at the end of the queue, without counting this attempt.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._put_back(Event.RELEASE, delay_seconds, wait_seconds)
 
     async def give_back(self) -> None:
-        """`retry` after the queue's backoff, unless the job has left."""
+        """Count this attempt as failed, and run the job again after the queue's backoff.
+
+        After its last attempt, the job becomes a dead letter. This does nothing if you have already
+        finished the job.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         await self._give_back()
 
     def _give_back(self) -> Deferred[None]:

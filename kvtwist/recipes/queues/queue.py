@@ -74,10 +74,15 @@ class NamedQueue:
         delay_seconds: Duration = 0,
         due_at: datetime | None = None,
     ) -> Enqueue:
-        """`put` as an operation, for ``done``, ``transaction`` and ``batch``. Its result is the
-        job's id, or ``None`` if a job has that id already. The other operations commit even then.
+        """Return an operation that adds a job with `value`.
 
-        By itself it adds nothing, and warns if it is dropped unused.
+        Nothing happens until you pass it to `transaction`, `batch` or `Job.done`, and it warns if
+        you drop it unused. Its result is the id of the job.
+
+        :param id: the job's id. If a job has it already, the result is ``None``, and the other
+            operations still commit.
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param due_at: no worker gets the job before this time, which needs a time zone.
         """
         stored_id, seconds = b"" if id is None else stored(id), checked_delay(delay_seconds)
         due_seconds = checked_due_time(due_at, seconds)
@@ -86,7 +91,7 @@ class NamedQueue:
 
 
 class Queue(NamedQueue, HasTypedJobs):
-    """`kvtwist.client.Client.queue`."""
+    """A durable queue of jobs. `Client.queue` returns it. See docs/guides/queues.md."""
 
     _form = Twisted()
 
@@ -96,7 +101,11 @@ class Queue(NamedQueue, HasTypedJobs):
 
     @property
     def dead_letters(self) -> Queue:
-        """The jobs that have used up their attempts, as a queue whose attempts have no limit."""
+        """A queue of the jobs that have used up their attempts.
+
+        If you take a job from it, ``job.attempt`` starts at 1 again, and has no limit. The job is
+        deleted if your block succeeds, and stays a dead letter if it fails.
+        """
         source = self._source
         known = known_queue(source.kv, source.whole.dead)
         policy = Policy(pauses_seconds=source.policy.pauses_seconds)
@@ -113,13 +122,18 @@ class Queue(NamedQueue, HasTypedJobs):
         due_at: datetime | None = None,
         exist_ok: bool = True,
     ) -> Deferred[str]:
-        """Add a job, in one transaction with *operations*. Returns its id.
+        """Add a job with `value`, in one transaction with `operations`, and return its id.
 
-        :param id: while a job has it, also a dead letter, this call changes nothing.
-        :param delay_seconds: no worker gets it earlier.
-        :param due_at: no worker gets it before this time, which needs a time zone.
-        :param exist_ok: whether a taken *id* is returned, or raises `JobExists`. If that drops
-            *operations* or another value, it is logged.
+        :param id: the job's id. If a job or a dead letter has it, the call changes nothing.
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param due_at: no worker gets the job before this time, which needs a time zone.
+        :param exist_ok: if true, return an `id` that exists. If that drops `operations` or a
+            different value, the client logs it.
+        :raises JobExists: if the `id` exists, and `exist_ok` is false.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
 
         def exists(failure: Failure) -> Failure | None:
@@ -151,11 +165,19 @@ class Queue(NamedQueue, HasTypedJobs):
         wait_seconds: Duration | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Acquisition[Job]:
-        """Wait for a job, and keep it until the block ends. Then it is done. After an exception it
-        has failed; after Ctrl-C or a cancellation it comes back.
+        """Return a context manager that waits for a `Job`, and claims it for its block.
 
-        :param ttl_seconds: after a crash of this program, the job comes back after this time.
-        :param wait_seconds: then the block raises `QueueEmpty`. ``None`` means for ever.
+        The job is done when the block ends, and has failed if the block raises an exception. After
+        Ctrl-C or a cancellation, it returns to the queue. See
+        docs/reference/queues.md#write-your-own-worker-loop.
+
+        :param ttl_seconds: the time after which other workers get the job of a crashed worker.
+        :param wait_seconds: how long to wait for a job. ``None`` means for ever.
+        :param on_lost: called without arguments if the job is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :raises QueueEmpty: if there is no job within `wait_seconds`.
+        :raises LockLost: if another worker has claimed the job.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         return Taking(
             self._source,
@@ -174,13 +196,19 @@ class Queue(NamedQueue, HasTypedJobs):
         grace_seconds: Duration = GRACE_SECONDS,
         until_empty: bool = False,
     ) -> Deferred[None]:
-        """Call ``handle(job)`` for each job, until the result is cancelled. *handle* may be async,
-        and ends a job as the block of `take` does. Failures and outages are logged.
+        """Call ``handle(job)`` for each `Job`, until the worker is stopped.
 
-        :param concurrency: so many jobs run at a time.
-        :param timeout_seconds: then a job has failed, and its handler is cancelled.
-        :param grace_seconds: after a stop, running jobs have so long. Then they are released.
-        :param until_empty: also return once no job is waiting, and no handler of this call runs.
+        A job is done when `handle` returns, and has failed if it raises an exception. Failures and
+        outages are logged. The blocking client runs `handle` on other threads. With asyncio or
+        Twisted, it can be a coroutine function, and cancelling this call stops the worker. See
+        docs/guides/queues.md#run-workers-in-production.
+
+        :param concurrency: the number of jobs that run at the same time.
+        :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
+        :param timeout_seconds: a job fails after this time. Its handler is cancelled, unless it
+            runs on a thread.
+        :param grace_seconds: how long running jobs get after a stop, before they are released.
+        :param until_empty: if true, return once no job is waiting and no handler of this call runs.
         """
         options = checked_options(
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
@@ -188,48 +216,84 @@ class Queue(NamedQueue, HasTypedJobs):
         return Worker(self._source, options, partial(twisted_start, handle)).run()
 
     def wait(self, id: str, *, timeout_seconds: Duration | None = None) -> Deferred[bytes | None]:
-        """Wait until the job with this id has left the queue, and return its `result`.
+        """Wait until the job with this `id` is done, and return its result.
 
-        :param timeout_seconds: then it raises `TimeoutError`. ``None`` means for ever, also during
-            an outage, and 0 looks once.
-        :raises JobFailed: when the job is a dead letter.
+        Returns ``None`` if the job has no result or does not exist.
+
+        :param timeout_seconds: how long to wait. ``None`` means for ever, even during an outage,
+            and 0 checks once.
+        :raises TimeoutError: after `timeout_seconds`.
+        :raises JobFailed: if the job is a dead letter.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         seconds = inf if timeout_seconds is None else checked_timeout(timeout_seconds)
         return wait_for_result(self._source, stored(id), seconds)
 
     def result(self, id: str) -> Deferred[bytes | None]:
-        """What the last job with this id has passed to ``done(result=...)``, until it expires."""
+        """Return what the last finished job with this `id` has passed to ``done(result=...)``.
+
+        Returns ``None`` if there is no result, or it has expired. This does not wait for the job.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return read_result(self._source, stored(id))
 
     def count(self) -> Deferred[int]:
-        """The number of jobs, with delayed and claimed ones. It scans them."""
+        """Return the number of waiting, delayed and running jobs. This reads all their keys.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return Deferred.fromCoroutine(inspection.count_jobs(self._source.kv, self._source.layout))
 
     def stats(self) -> Deferred[QueueStats]:
-        """The number of jobs in each state. It scans them."""
+        """Return the number of jobs in each state, as `QueueStats`. This reads all their keys.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return Deferred.fromCoroutine(stats.stats(self._source))
 
     def list(
         self, state: JobState | None = None, *, limit: int | None = 100
     ) -> Deferred[Sequence[JobInfo]]:
-        """The first jobs in the order of their due times, and then the dead letters."""
+        """Return a `JobInfo` for each job, ordered by due time, and then for each dead letter.
+
+        :param state: return only the jobs in this state.
+        :param limit: the maximum number of jobs. ``None`` means all.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         most = inf if limit is None else checked_count("limit", limit, 10**9)
         return Deferred.fromCoroutine(inspection.listed(self._source, checked_state(state), most))
 
     def show(self, id: str) -> Deferred[JobInfo | None]:
-        """The job with this id, also a dead letter."""
+        """Return the `JobInfo` of the job or dead letter with this `id`, or ``None``.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return Deferred.fromCoroutine(inspection.described(self._source, stored(id)))
 
     def retry(self, id: str) -> Deferred[bool]:
-        """Let a dead letter begin again, or end a delay. Returns whether the job was either."""
+        """Restart the dead letter with this `id`, or make a delayed job due now.
+
+        Returns false if the job was in neither state.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return Deferred.fromCoroutine(repair.retry(self._source, stored(id)))
 
     def retry_all(self) -> Deferred[int]:
-        """Let all dead letters begin again. Returns their number."""
+        """Restart all dead letters, and return their number.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return Deferred.fromCoroutine(repair.retry_all(self._source))
 
     def cancel(self, id: str) -> Deferred[bool]:
-        """Remove a job, and return whether there was one. If it runs, its ``done`` fails."""
+        """Remove the job with this `id`, in any state, and return whether it existed.
+
+        If the job is running, its `done` fails.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return Deferred.fromCoroutine(repair.cancel(self._source, stored(id)))
 
 

@@ -96,15 +96,24 @@ class HasTypedJobs:
         *,
         check_round_trip: bool = True,
     ) -> TypedQueue[F, Any, Any]:
-        """Return a view of this queue whose jobs, and their results, are objects stored as JSON.
+        """Return a `TypedQueue`: a view whose jobs and results are objects stored as JSON.
 
-        Both types and *check_round_trip* are as for the client's ``typed``.
+        :param value_type: the type of the jobs' values: a type that pydantic supports, or a pair of
+            functions, ``(encode, decode)``.
+        :param result_type: the type of their results, in the same form, if they have results.
+        :param check_round_trip: if true, a write raises `ValueError` if its object has the wrong
+            class, or would change each time that it is read and written again. See
+            docs/guides/typed.md#what-a-write-checks.
         """
         return TypedQueue(self._form, self, value_type, result_type, check_round_trip)
 
 
 class TypedQueue(Generic[F, T, R]):
-    """A queue of objects. The methods work as the untyped queue's methods of the same names."""
+    """A view of a queue whose jobs and results are objects. `Queue.typed` returns it.
+
+    All three clients share this class: where a signature says ``Awaitable[X]``, the blocking client
+    returns ``X`` itself.
+    """
 
     def __init__(
         self,
@@ -137,7 +146,17 @@ class TypedQueue(Generic[F, T, R]):
         delay_seconds: Duration = 0,
         due_at: datetime | None = None,
     ) -> Enqueue:
-        """Return an operation that adds a job, for ``done``, ``transaction`` and ``batch``."""
+        """Return an operation that adds a job with `value`.
+
+        Nothing happens until you pass it to `transaction`, `batch` or `Job.done`, and it warns if
+        you drop it unused. Its result is the id of the job.
+
+        :param id: the job's id. If a job has it already, the result is ``None``, and the other
+            operations still commit.
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param due_at: no worker gets the job before this time, which needs a time zone.
+        :raises ValueError: if an object to write does not fit the type.
+        """
         stored = self._values.encode(id or "", value)
         return self._queue.enqueue(stored, id=id, delay_seconds=delay_seconds, due_at=due_at)
 
@@ -153,7 +172,20 @@ class TypedQueue(Generic[F, T, R]):
         due_at: datetime | None = None,
         exist_ok: bool = True,
     ) -> Awaitable[str]:
-        """Add a job, in one transaction with *operations*, and return its id."""
+        """Add a job with `value`, in one transaction with `operations`, and return its id.
+
+        :param id: the job's id. If a job or a dead letter has it, the call changes nothing.
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param due_at: no worker gets the job before this time, which needs a time zone.
+        :param exist_ok: if true, return an `id` that exists. If that drops `operations` or a
+            different value, the client logs it.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises JobExists: if the `id` exists, and `exist_ok` is false.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         put = partial(self._queue.put, self._values.encode(id or "", value), *operations, id=id)
         return put(
             delay_seconds=delay_seconds, when=when, held=held, due_at=due_at, exist_ok=exist_ok
@@ -163,7 +195,19 @@ class TypedQueue(Generic[F, T, R]):
     def work(
         self, handle: Callable[[TypedJob[F, T, R]], object], **options: Unpack[WorkOptions]
     ) -> Awaitable[None]:
-        """Call ``handle(job)`` for each job. A job with an invalid value fails without a call."""
+        """Call ``handle(job)`` for each `TypedJob`, until the worker is stopped.
+
+        A job is done when `handle` returns, and has failed if it raises an exception. A job with an
+        invalid value fails without a call of `handle`.
+
+        :param concurrency: the number of jobs that run at the same time.
+        :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
+        :param timeout_seconds: a job fails after this time. Its handler is cancelled, unless it
+            runs on a thread.
+        :param grace_seconds: how long running jobs get after a stop, before they are released.
+        :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
+        """
         if isinstance(self._form, Blocking) or not callable(handle):
             checked_function("handle", handle)
 
@@ -176,43 +220,93 @@ class TypedQueue(Generic[F, T, R]):
 
     @returns_context_manager
     def take(self, **options: Unpack[TakeOptions]) -> AbstractContextManager[TypedJob[F, T, R]]:
-        """Wait for a job, and keep it until the block ends."""
+        """Return a context manager that waits for a `TypedJob`, and claims it for its block.
+
+        The job is done when the block ends, and has failed if the block raises an exception.
+
+        :param ttl_seconds: the time after which other workers get the job of a crashed worker.
+        :param wait_seconds: how long to wait for a job. ``None`` means for ever.
+        :param on_lost: called without arguments if the job is lost. It runs on a new thread in the
+            blocking client, and on the event loop in the others.
+        :param cancel: only for asyncio. If false, the block is not cancelled when the job is lost.
+        :raises QueueEmpty: if there is no job within `wait_seconds`.
+        :raises LockLost: if another worker has claimed the job.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return _Taking(self._queue.take(**options), partial(TypedJob, self))
 
     @returns_result
     def wait(self, id: str, *, timeout_seconds: Duration | None = None) -> Awaitable[R | None]:
-        """Wait until the job with this id has left the queue, and return its result."""
+        """Wait until the job with this `id` is done, and return its result.
+
+        Returns ``None`` if the job has no result or does not exist.
+
+        :param timeout_seconds: how long to wait. ``None`` means for ever, even during an outage,
+            and 0 checks once.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises TimeoutError: after `timeout_seconds`.
+        :raises JobFailed: if the job is a dead letter.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         call = partial(self._queue.wait, id, timeout_seconds=timeout_seconds)
         return self._form.then(call, partial(self._decode_result, id))
 
     @returns_result
     def result(self, id: str) -> Awaitable[R | None]:
-        """Return what the job with this id has passed to ``done(result=...)``, or ``None``."""
+        """Return what the last finished job with this `id` has passed to ``done(result=...)``.
+
+        Returns ``None`` if there is no result, or it has expired. This does not wait for the job.
+
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._form.then(partial(self._queue.result, id), partial(self._decode_result, id))
 
     @returns_result
     def show(self, id: str) -> Awaitable[TypedJobInfo[T] | None]:
-        """Return the job with this id, also a dead letter, or ``None``."""
+        """Return the job or dead letter with this `id`, or ``None``.
+
+        The result has the fields of `JobInfo`, and its `value` is an object.
+
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._form.then(partial(self._queue.show, id), self._decode_info)
 
     @returns_result
     def retry(self, id: str) -> Awaitable[bool]:
-        """Let a dead letter begin again, or end a delay. Returns whether the job was either."""
+        """Restart the dead letter with this `id`, or make a delayed job due now.
+
+        Returns false if the job was in neither state.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._queue.retry(id)
 
     @returns_result
     def cancel(self, id: str) -> Awaitable[bool]:
-        """Remove a job, and return whether there was one."""
+        """Remove the job with this `id`, in any state, and return whether it existed.
+
+        If the job is running, its `done` fails.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._queue.cancel(id)
 
     @returns_result
     def count(self) -> Awaitable[int]:
-        """Count the jobs, whether their values are valid or not."""
+        """Return the number of waiting, delayed and running jobs, even those with invalid values.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._queue.count()
 
     @returns_result
     def stats(self) -> Awaitable[QueueStats]:
-        """Count the jobs in each state."""
+        """Return the number of jobs in each state, as `QueueStats`. This reads all their keys.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._queue.stats()
 
     def _decode_info(self, info: JobInfo | None) -> TypedJobInfo[T] | None:
@@ -253,7 +347,21 @@ class TypedJob(HeldLock, Generic[F, T, R]):
         result_ttl_seconds: Duration = RESULT_TTL_SECONDS,
         wait_seconds: Duration | None = None,
     ) -> Awaitable[tuple[TransactionResult, ...]]:
-        """Remove the job, in one transaction with *operations*, and return their results."""
+        """Remove the job, apply `operations` and store `result`, all in one transaction.
+
+        Returns the results of the operations. See docs/reference/queues.md#during-an-outage.
+
+        :param when: a list of `Condition` objects that must hold before the first operation.
+        :param result: what `Queue.wait` and `Queue.result` return for this job.
+        :param result_ttl_seconds: how long the result is kept.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises ConditionsFailed: if a condition is false. Nothing is changed.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises OutcomeUnknown: if the job may have left the queue, through this call or otherwise.
+        """
         try:
             stored = None if result is None else self._queue._results.encode(self.id, result)
         except ValueError:
@@ -266,18 +374,42 @@ class TypedJob(HeldLock, Generic[F, T, R]):
     def retry(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Awaitable[None]:
-        """Count a failure, and put the job at the end of the queue."""
+        """Count this attempt as failed, and put the job at the end of the queue.
+
+        If this was the last attempt, the job becomes a dead letter.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._untyped.retry(delay_seconds, wait_seconds=wait_seconds)
 
     @returns_result
     def release(
         self, delay_seconds: Duration = 0, *, wait_seconds: Duration | None = None
     ) -> Awaitable[None]:
-        """Put the job at the end of the queue, as if this attempt had not begun."""
+        """Put the job at the end of the queue, without counting this attempt.
+
+        :param delay_seconds: no worker gets the job before this delay has passed.
+        :param wait_seconds: how long to wait during an outage. The default is for ever, or the time
+            of `with_timeout`. 0 means the client's timeout.
+        :raises LockLost: if another worker has claimed the job, or `Queue.cancel` has removed it.
+            The call has then changed nothing.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._untyped.release(delay_seconds, wait_seconds=wait_seconds)
 
     def give_back(self) -> Any:
-        """Retry the job after the queue's backoff, unless it has left."""
+        """Count this attempt as failed, and run the job again after the queue's backoff.
+
+        After its last attempt, the job becomes a dead letter. This does nothing if you have already
+        finished the job.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._untyped.give_back()
 
     def when_lost(self) -> Any:

@@ -40,12 +40,12 @@ class TypedMirror(Mapping[str, T]):
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether it follows the cluster, as far as it knows."""
+        """Whether the mirror follows the cluster, as far as it knows. If not, its contents stay."""
         return self.error is None
 
     @property
     def error(self) -> KvtwistError | None:
-        """Why it is not in sync."""
+        """Why the mirror is not in sync, or ``None``."""
         error: KvtwistError | None = self._untyped.error
         return error
 
@@ -67,7 +67,7 @@ class TypedMirror(Mapping[str, T]):
         return contents
 
     def close(self) -> None:
-        """Stop following the cluster. The contents stay."""
+        """Stop following the cluster. The contents stay readable."""
         self._untyped.close()
 
     def __getitem__(self, key: str) -> T:
@@ -85,12 +85,15 @@ class TypedMirror(Mapping[str, T]):
         return max(0, len(self._untyped) - sum(map(self._is_left_out, self._invalid.copy())))
 
     def keys(self) -> KeysView[str]:
+        """Return a copy of the present keys, so that later changes do not disturb your loop."""
         return self.copy().keys()
 
     def values(self) -> ValuesView[T]:
+        """Return a copy of the present values."""
         return self.copy().values()
 
     def items(self) -> ItemsView[str, T]:
+        """Return a copy of the present items."""
         return self.copy().items()
 
     def __enter__(self) -> Self:

@@ -58,27 +58,30 @@ class HasTypedViews:
         keep_unknown: bool = False,
         check_round_trip: bool = True,
     ) -> TypedView[F, Any]:
-        """Return a view of the keys with *prefix*, whose values are objects stored as JSON::
+        """Return a `TypedView` of the keys with `prefix`, whose values are objects stored as JSON::
 
             users = client.typed("user:", User)
 
         :param value_type: a dataclass, a TypedDict, a pydantic model, ``list[int]`` or another type
-            that pydantic supports, which needs ``kvtwist[typed]``. Or a pair of functions,
-            ``(encode, decode)``, from an object to JSON text and back.
-        :param keep_unknown: whether updates keep the stored parts that their function has not
-            changed, such as the fields of a later version of the type.
-        :param check_round_trip: whether a write raises `ValueError` if its object has the wrong
-            class, or would change each time that it is read and written again.
+            that pydantic supports, which needs ``kvtwist[typed]``. It can also be a pair of
+            functions, ``(encode, decode)``, from an object to JSON text and back. See
+            docs/guides/typed.md#your-own-serializer.
+        :param keep_unknown: if true, updates keep the stored parts that their function has not
+            changed, such as the fields of a later version of the type. See
+            docs/guides/typed.md#change-a-type.
+        :param check_round_trip: if true, a write raises `ValueError` if its object has the wrong
+            class, or would change each time that it is read and written again. See
+            docs/guides/typed.md#what-a-write-checks.
         """
         prefix = checked_text("prefix", prefix)
         return TypedView(self._form, self, prefix, value_type, keep_unknown, check_round_trip)
 
 
 class TypedView(Generic[F, T]):
-    """The keys with a prefix, as text without that prefix, and their values as objects.
+    """A view of the keys with a prefix, whose values are objects. `Client.typed` returns it.
 
-    The methods work as the client's methods of the same names. A read raises `InvalidValue` if the
-    stored value does not fit the type. A write raises `ValueError` if its object does not.
+    Its keys are ``str``, without that prefix. All three clients share this class: where a signature
+    says ``Awaitable[X]``, the blocking client returns ``X`` itself. See docs/guides/typed.md.
     """
 
     def __init__(
@@ -103,7 +106,12 @@ class TypedView(Generic[F, T]):
 
     @returns_result
     def get(self, key: str, *, consistency: Consistency | None = None) -> Awaitable[T | None]:
-        """Return the object under *key*, or ``None`` if the key does not exist."""
+        """Return the object under `key`, or ``None`` if the key does not exist.
+
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         call = partial(self._client.get, _key(key), consistency=consistency)
         return self._form.then(call, partial(self.decode, key))
 
@@ -111,7 +119,12 @@ class TypedView(Generic[F, T]):
     def get_item(
         self, key: str, *, consistency: Consistency | None = None
     ) -> Awaitable[TypedItem[T] | None]:
-        """Return the object under *key* with its version and its TTL, or ``None``."""
+        """Return the object under `key` with its version and TTL, or ``None`` if there is none.
+
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         call = partial(self._client.get, _key(key), consistency=consistency)
         return self._form.then(call, partial(self._item, key))
 
@@ -119,7 +132,13 @@ class TypedView(Generic[F, T]):
     def get_many(
         self, keys: Iterable[str], *, consistency: Consistency | None = None
     ) -> Awaitable[dict[str, T | None]]:
-        """Return the object or ``None`` for each key. The result is not a snapshot."""
+        """Return the object, or ``None``, for each of the `keys`. The read is not atomic.
+
+        :param consistency: ``"linearizable"`` or ``"stale"``. The default is the client's.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         call = partial(self._client.get_many, _keys(keys), consistency=consistency)
         return self._form.then(call, self._decode_all, self._decode_partial_results)
 
@@ -127,7 +146,16 @@ class TypedView(Generic[F, T]):
     def wait(
         self, key: str, version: int, *, timeout_seconds: Duration | None = None
     ) -> Awaitable[TypedItem[T] | None]:
-        """Wait until *key* has another version, and return what `get_item` does."""
+        """Wait until the version of `key` differs from `version`.
+
+        Returns the object with its version and TTL, or ``None`` if the key is gone.
+
+        :param version: the version that you know. 0 means that the key does not exist.
+        :param timeout_seconds: how long to wait. ``None`` means for ever, even during an outage.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises TimeoutError: after that time. This is Python's built-in exception.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         call = partial(self._client.wait, _key(key), version, timeout_seconds=timeout_seconds)
         return self._form.then(call, partial(self._item, key))
 
@@ -142,7 +170,15 @@ class TypedView(Generic[F, T]):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Awaitable[int]:
-        """Write *value* under *key*, and return the new version."""
+        """Write `value` under `key`, replacing any old value, and return the new version.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         stored = self._encode(key, value)
         return self._client.put(
             key, stored, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held, lease=lease
@@ -158,7 +194,16 @@ class TypedView(Generic[F, T]):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Awaitable[int | None]:
-        """Write *value* only if *key* does not exist. Returns the version, or ``None``."""
+        """Write `value` only if `key` does not exist.
+
+        Returns the new version, or ``None`` if the key exists.
+
+        :param ttl_seconds: the key expires after this time. ``None`` means never.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         stored = self._encode(key, value)
         return self._client.add(key, stored, ttl_seconds=ttl_seconds, held=held, lease=lease)
 
@@ -174,7 +219,18 @@ class TypedView(Generic[F, T]):
         held: HeldLock | None = None,
         lease: Lease | None = None,
     ) -> Awaitable[int]:
-        """Write *value* only if *key* has this *version*, and return the new version."""
+        """Write `value` only if `key` has this `version`, and return the new version.
+
+        :param version: 0 means that the key must not exist.
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises VersionMismatch: if the version differs. The error has the present version and
+            value.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         stored = self._encode(key, value)
         return self._client.compare_and_set(
             key, stored, version, ttl_seconds=ttl_seconds, keep_ttl=keep_ttl, held=held, lease=lease
@@ -188,7 +244,16 @@ class TypedView(Generic[F, T]):
         ttl_seconds: Duration | None = None,
         lease: Lease | None = None,
     ) -> Awaitable[dict[str, int]]:
-        """Write each object under its key, and return the versions. This is not atomic."""
+        """Write all objects of `mapping`, and return the new version of each key.
+
+        All objects are validated before any is written. The write is not atomic.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param lease: a `Lease` that keeps the key alive. You cannot combine it with a TTL option.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         stored = {key: self._encode(key, each) for key, each in _items("mapping", mapping)}
         return self._client.put_many(stored, ttl_seconds=ttl_seconds, lease=lease)
 
@@ -201,24 +266,48 @@ class TypedView(Generic[F, T]):
         version: int | None = None,
         held: HeldLock | None = None,
     ) -> Awaitable[bool]:
-        """Give *key* another TTL, or none, and return whether it exists."""
+        """Set the TTL of `key`, and return whether the key exists.
+
+        The value and the version do not change.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param version: set the TTL only if the key has this version.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises VersionMismatch: if the key has another version. A key that does not exist raises
+            this only if you pass both `version` and `held`.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._client.touch(_key(key), ttl_seconds, version=version, held=held)
 
     @returns_result
     def delete(
         self, key: str, *, version: int | None = None, held: HeldLock | None = None
     ) -> Awaitable[bool]:
-        """Remove *key*, and return whether it existed."""
+        """Delete `key`, and return whether it existed.
+
+        :param version: delete the key only if it has this version.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises VersionMismatch: if the key has another version. A key that does not exist raises
+            this only if you pass both `version` and `held`.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._client.delete(_key(key), version=version, held=held)
 
     @returns_result
     def delete_many(self, keys: Iterable[str]) -> Awaitable[dict[str, bool]]:
-        """Remove *keys*, and return whether each existed. This is not atomic."""
+        """Delete the `keys`, and return whether each of them existed. It is not atomic.
+
+        :raises ManyFailed: if some keys fail. The error has the results of the others.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
         return self._client.delete_many(_keys(keys))
 
     @returns_result
     def count(self, prefix: str = "") -> Awaitable[int]:
-        """Count the keys that begin with *prefix*, whether their values are valid or not."""
+        """Return the number of keys with `prefix`, including those with invalid values.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         return self._client.count(checked_text("prefix", prefix), helper_keys=False)
 
     @returns_result
@@ -231,10 +320,19 @@ class TypedView(Generic[F, T]):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Awaitable[T]:
-        """Replace the object under *key* with what *change* returns, and return the new object.
+        """Replace the object under `key` with what `change` returns, and return the new object.
 
-        *change* may modify its argument, and may be called several times. If the key does not
-        exist, it gets a copy of *default*. Without a default, the method then raises `KeyError`.
+        `change` gets the object, or a copy of `default` if the key does not exist. It may modify
+        its argument, and is called again after a conflict with another writer.
+
+        :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises KeyError: if the key does not exist, and there is no `default`.
+        :raises TypeError: if `change` returns ``None``.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises VersionMismatch: if conflicts continue until the deadline.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         checked_function("change", change)
         absent = None if default is None else self._encode(key, default)
@@ -262,9 +360,17 @@ class TypedView(Generic[F, T]):
         ttl_seconds: Duration | None = None,
         held: HeldLock | None = None,
     ) -> Awaitable[dict[str, T | None]]:
-        """Update several keys in one transaction, and return their objects after it.
+        """Update several `keys` in one transaction, and return their objects after the commit.
 
-        *function* gets their objects, and returns those to change. ``None`` is an absent key.
+        `function` gets a dictionary of their objects, and returns a dictionary of those to change.
+        ``None`` stands for a key that does not exist, or that is to be deleted.
+
+        :param ttl_seconds: the new TTL. With ``None``, a key keeps its expiry time.
+        :param held: write only if this `HeldLock` is still held, and raise `LockLost` otherwise.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises ValueError: if an object to write does not fit the type.
+        :raises ConditionsFailed: if conflicts continue until the deadline.
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
         """
         checked_function("function", function)
 
@@ -294,10 +400,23 @@ class TypedView(Generic[F, T]):
         snapshot: bool = False,
         on_invalid: OnInvalid | None = None,
     ) -> Stream[TypedItem[T]] | AsyncStream[TypedItem[T]]:
-        """Go through the keys that begin with *prefix*, in order.
+        """Return an iterator with a `TypedItem` for each key with `prefix`, in byte order.
 
-        :param on_invalid: gets each `InvalidValue` instead of the loop, which skips that key.
-            A skipped key does not count for *limit*.
+        The iterator has a `cursor` and can be closed, like a `Scan`.
+
+        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
+        :param end: the whole key before which the range ends.
+        :param limit: the maximum number of items. Skipped keys do not count.
+        :param reverse: if true, go through the same range from its highest key down. Nodes that run
+            0.2.0 or older answer with `Refused`.
+        :param snapshot: if true, return the keys of one moment, strictly serializable with
+            transactions. The client collects the whole range first, and writers to a busy range
+            wait for a few round trips.
+        :param on_invalid: gets each `InvalidValue`, and the iterator skips that key instead of
+            raising the error. See docs/guides/typed.md#invalid-values.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises TooLarge: if a snapshot exceeds 32 MiB, counting 128 extra bytes for each key.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
         scan = partial(self._client.scan, checked_text("prefix", prefix), helper_keys=False)
         scan = partial(scan, start=start, end=end, reverse=reverse, snapshot=snapshot)
@@ -321,7 +440,19 @@ class TypedView(Generic[F, T]):
         timeout_seconds: Duration | None = None,
         on_invalid: OnInvalid | None = None,
     ) -> Stream[TypedChange[T]] | AsyncStream[TypedChange[T]]:
-        """Follow the changes of the keys that begin with *prefix*. *on_invalid* is as in `scan`."""
+        """Return an iterator with a `TypedChange` for each change to the keys with `prefix`.
+
+        :param after: the `cursor` of a scan or of an earlier watch, from which to resume.
+        :param timeout_seconds: how long to wait for each change. ``None`` means for ever.
+        :param on_invalid: gets each `InvalidValue`, and the iterator skips that key instead of
+            raising the error. See docs/guides/typed.md#invalid-values.
+        :raises InvalidValue: if a stored value does not fit the type.
+        :raises TimeoutError: if nothing changes in that time. You can continue the iteration.
+        :raises Compacted: if the nodes no longer have the changes that the watch needs. Scan the
+            keys again, and watch from the cursor of that scan.
+        :raises Unavailable: if a partition has no leader for the client's timeout.
+        :raises Overloaded: if the client's watches and waits exceed ``parked_requests_max``.
+        """
         watch = partial(self._client.watch, checked_text("prefix", prefix), helper_keys=False)
         changes = watch(after=after, timeout_seconds=timeout_seconds)
         return self._form.stream(changes, self._codec.decode_change, on_invalid)
@@ -334,7 +465,18 @@ class TypedView(Generic[F, T]):
         on_change: Callable[[TypedChange[T]], object] | None = None,
         snapshot: bool = False,
     ) -> Awaitable[TypedMirror[T]]:
-        """Return a local copy of the keys that begin with *prefix*, which follows their changes."""
+        """Return a local copy of the objects with `prefix`, which follows their changes.
+
+        It maps ``str`` to objects, and has the methods of a `Mirror`. Its attribute `invalid` is a
+        dictionary with the errors of the keys whose stored values are invalid.
+
+        :param on_change: gets a change for each initial key, and then each later change. The
+            blocking client calls it on one thread for all mirrors. The others call it on the event
+            loop, where it must not block.
+        :param snapshot: if true, show only states that have existed, and never a part of a
+            transaction. The size limit and the cost for writers are those of a snapshot `scan`.
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
         if on_change is not None:
             checked_function("on_change", on_change)
         mirror = TypedMirror(self._codec, on_change, snapshot)
@@ -343,17 +485,27 @@ class TypedView(Generic[F, T]):
         return self._form.then(partial(call, on_change=validate, snapshot=snapshot), mirror._attach)
 
     def key(self, key: str) -> str:
-        """Return *key* with the view's prefix, for the client's own methods and operations."""
+        """Return `key` with the view's prefix, for the client's own methods and operations."""
         return self._prefix + _key(key)
 
     def put_operation(
         self, key: str, value: T, *, ttl_seconds: Duration | None = None, keep_ttl: bool = False
     ) -> Put:
-        """Return a `Put` for a transaction of the client that has made this view."""
+        """Return a `Put` of `value` under `key`, for a transaction of the view's client.
+
+        :param ttl_seconds: the key expires after this time. ``None`` removes any TTL.
+        :param keep_ttl: if true, the key keeps its present expiry time.
+        :raises ValueError: if an object to write does not fit the type.
+        """
         return Put(self.key(key), self._encode(key, value), ttl_seconds, keep_ttl)
 
     def decode(self, key: str, record: Record | None) -> T | None:
-        """Return the object in *record*, which is the result of ``Get(view.key(key))``."""
+        """Return the object in `record`, the result of a `Get` of `key`, or ``None`` for ``None``.
+
+        Make that operation with ``Get(view.key(key))``.
+
+        :raises InvalidValue: if a stored value does not fit the type.
+        """
         return None if record is None else self._codec.decode(_key(key), record.value)
 
     def _encode(self, key: str, value: T) -> bytes:

@@ -1,0 +1,129 @@
+"""Parses public docstrings, and renders them as Markdown.
+
+A docstring has paragraphs, and then the fields ``:param NAME:``, ``:ivar NAME:`` and
+``:raises ERROR:``. An example is indented, after ``::``. On a page, a path such as
+``docs/guides/locks.md#fence-your-writes`` becomes a link with the title of that section, and the
+name of a class in backticks links to its entry.
+"""
+
+import inspect
+import re
+import textwrap
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+
+COMMON_ERRORS = (
+    "`Unavailable` or `Refused`, as any request can.",
+    "`Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.",
+)
+"""Texts of ``:raises KvtwistError:``. The page says this once, for all methods."""
+
+
+class Docstring(NamedTuple):
+    """The paragraphs, and the text of each field, such as ``fields["param held"]``."""
+
+    prose: str
+    fields: dict[str, str]
+
+    @classmethod
+    def parse(cls, text):
+        prose, *parts = re.split(
+            r"(?m)^:((?:param|ivar|raises) \w+):", inspect.cleandoc(text or "")
+        )
+        return cls(prose.strip(), dict(zip(parts[::2], map(str.strip, parts[1::2]), strict=True)))
+
+    def __str__(self):
+        fields = "\n".join(f":{name}: {text}" for name, text in self.fields.items())
+        return f"{self.prose}\n\n{fields}".strip()
+
+
+def parameter_names(member):
+    """The parameters of a function or a class, with ``**options: Unpack[...]`` spelled out."""
+    names = []
+    for each in inspect.signature(member).parameters.values() if callable(member) else ():
+        if unpacked := re.fullmatch(r"Unpack\[(\w+)\]", str(each.annotation)):
+            names += getattr(inspect.getmodule(member), unpacked[1]).__annotations__
+        elif each.name != "self":
+            names.append(each.name)
+    return names
+
+
+def entry(member):
+    """The whole docstring, with its fields as a list."""
+    prose, fields = Docstring.parse(member.__doc__)
+    blocks = [
+        f"```python\n{textwrap.dedent(block)}\n```" if block[:1] == " " else filled(inline(block))
+        for block in prose.split("\n\n")
+    ]
+    items = [filled(f"* {text}", "  ") for text in sentences(fields)]
+    return "\n\n".join([*blocks, "\n".join(items)]).strip()
+
+
+def cell(member, attributes=()):
+    """The docstring on one line, with only these of its *attributes*."""
+    prose, fields = Docstring.parse(member.__doc__)
+    for label in [*fields]:
+        if label.startswith("ivar ") and label.split()[1] not in attributes:
+            del fields[label]
+    return " ".join([inline(prose), *sentences(fields)])
+
+
+def field(cls, name):
+    """What the docstring of a class says about one parameter."""
+    fields = Docstring.parse(cls.__doc__).fields
+    text = inline(fields.get(f"param {name}") or fields.get(f"ivar {name}", ""))
+    return text[:1].upper() + text[1:]
+
+
+def sentences(fields):
+    for label, text in fields.items():
+        kind, name = label.split()
+        if text not in COMMON_ERRORS:
+            yield inline(f"Raises `{name}` {text}" if kind == "raises" else f"`{name}`: {text}")
+
+
+def inline(text):
+    text = re.sub(r"::$", ":", " ".join(text.split())).replace("``", "`")
+    text = re.sub(r"(?<![\w*])\*(\w+)\*", r"`\1`", text)
+    text = re.sub(r"\bdocs/(\w+/[\w-]+\.md)(?:#([\w-]+))?", link_to_page, text)
+    return re.sub(r"`([A-Z][\w.]+)`", link_to_entry, text)
+
+
+def link_to_page(found):
+    titles = headings(found[1])
+    if found[2] and found[2] not in titles:
+        raise ValueError(f"a docstring points to {found[0]}, which does not exist")
+    title = titles[found[2]] if found[2] else next(iter(titles.values()))
+    return f"[{title}](../{found[0].removeprefix('docs/')})"
+
+
+def link_to_entry(found):
+    if found[1] not in headings("reference/api.md").values():
+        return found[0]
+    return f"[{found[0]}](#{anchor(found[1])})"
+
+
+def headings(page):
+    """The titles of a page of the manual, by their anchors."""
+    return headings_in((CHECKOUT / "docs" / page).read_text("utf-8"))
+
+
+@cache
+def headings_in(text):
+    titles = re.findall(r"(?m)^#+ (.*)", re.sub(r"(?s)```.*?```", "", text))
+    return {anchor(title): title for title in titles}
+
+
+def anchor(title):
+    return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+
+
+def filled(text, indent="", width=120):
+    """Wrap lines, but not within a link or code."""
+    text = re.sub(r"``.*?``|`.*?`|\[.*?\]", lambda found: found[0].replace(" ", "\0"), text)
+    return textwrap.fill(
+        text, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
+    ).replace("\0", " ")
