@@ -68,6 +68,7 @@ REAL_TIME = (
     "tests.client.test_forms.",
     "tests.client.test_lifetime.",
     "tests.client.test_lock_forms.",
+    "tests.client.test_otel.",
     "tests.client.test_selector_thread.",
     "tests.redis.test_scripts.",
     "tests.storage.test_crashes.FaultTests.test_a_look_up_that_takes_long",

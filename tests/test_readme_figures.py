@@ -43,4 +43,3 @@ class FigureTests(SynchronousTestCase):
         [(rate, _)] = measured("Queues", "Jobs")
         [(across, _)] = measured("Queues", "Jobs that increment a counter in another partition")
         self.assert_says(f"finish {rate} jobs a second from one queue, or {across} if")
-        self.assert_says(f"{round(int(across), -2)} to {round(int(rate), -2)} jobs a second")

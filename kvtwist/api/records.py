@@ -64,7 +64,7 @@ class CallReport:
     :ivar started_at: the Unix time at which the call began.
     :ivar duration_seconds: how long the caller waited, with connecting, queueing and retries.
     :ivar attempts: the number of attempts of the request that needed the most.
-    :ivar retry_reason: the node and the error of the last attempt that failed, or ``None``.
+    :ivar retry_reason: the node and the error of the first attempt that failed, or ``None``.
     :ivar partition: the last partition that the call waited for, or ``None`` if it is unknown.
     :ivar node: the name of the last node that the call waited for, or ``None`` if it is unknown.
     :ivar address: the ``host`` and ``port`` of that node, or ``None``.

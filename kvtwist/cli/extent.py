@@ -50,5 +50,5 @@ class Extent:
 
 def reworded(error: KvtwistError, message: str) -> KvtwistError:
     """The class and the details stay, for the exit code and ``--json``."""
-    error.args = (message,)
+    error.args = (message.replace(f" [{error._call}]", "") if error._call else message,)
     return error

@@ -32,6 +32,7 @@ from kvtwist.errors import (
     NotDone,
     OutcomeUnknown,
     Refused,
+    Unavailable,
     VersionMismatch,
 )
 from kvtwist.startup import end_imports
@@ -172,6 +173,8 @@ def interrupted(advice: str) -> OutcomeUnknown:
 
 def report(error: KvtwistError, printer: Printer, extent: Extent | None = None) -> int:
     """Print *error*, and return its exit code."""
+    if not isinstance(error, Unavailable | OutcomeUnknown):
+        error._call = ""  # the user has typed the call, and its node matters only in an outage
     if extent is not None:
         error = extent.added_to(error)
     if printer.as_json:

@@ -60,13 +60,13 @@ class LockCase(DurableCase):
 
     def until_add(self, client: Client) -> float:
         """Run until *client* has looked for a claim, and adds the key. Returns that time."""
-        add, clock, times = client.add, self.cluster.network.clock, []
+        add, clock, times = client._kv.add, self.cluster.network.clock, []
 
         def noted(*arguments: Any, **options: Any) -> Deferred[Any]:
             times.append(clock.now)
             return add(*arguments, **options)
 
-        noting = self.patch(client, "add", noted)
+        noting = self.patch(client._kv, "add", noted)
         while not times:
             self.cluster.run(0.0005)
         noting.restore()
@@ -190,22 +190,22 @@ class TakeTests(LockCase):
 
     def test_answer_is_lost(self) -> None:
         """The client finds its own lock by the random part of the value."""
-        add = self.client.add
+        add = self.client._kv.add
 
         def lose(*arguments: Any, **options: Any) -> Deferred[Any]:
             def lost(_: object) -> None:
                 raise OutcomeUnknown("no answer")
 
-            self.client.add = add  # type: ignore[method-assign]
+            self.client._kv.add = add  # type: ignore[method-assign]
             return add(*arguments, **options).addCallback(lost)
 
-        self.client.add = lose  # type: ignore[method-assign]
+        self.client._kv.add = lose  # type: ignore[method-assign]
         began = self.cluster.network.clock.now
         lock, held = self.take()
         self.assertLess(self.cluster.network.clock.now - began, 0.5)
         self.assertEqual(self.result(self.client.get(KEY)).version, held.token)
         self.result(lock.give_back())
-        self.client.add = lose  # type: ignore[method-assign]
+        self.client._kv.add = lose  # type: ignore[method-assign]
         began = self.cluster.network.clock.now
         self.take(value="web-1", ttl_seconds=5)
         self.assertGreater(self.cluster.network.clock.now - began, 5, "it can be anybody's")

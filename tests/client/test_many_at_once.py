@@ -167,7 +167,9 @@ class ManyTests(ReachCase):
         self.begin(parked=1)
         self.result(self.client.get("k"))
         options = [{}, {"cert": "missing.pem"}]
-        successor = Successor(self.client._kv.links, lambda: self.cluster.client(**options.pop()))
+        successor = Successor(
+            self.client._kv.links, lambda: self.cluster.client(**options.pop())._kv
+        )
         self.assertRaises(ConfigurationError, successor.find)
         self.assertIsNone(self.result(successor.find()))
         self.assertEqual(options, [])

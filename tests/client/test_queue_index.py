@@ -2,10 +2,10 @@
 
 from twisted.internet.defer import fail
 
-from kvtwist.client import Client
 from kvtwist.core import rights
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Unavailable
+from kvtwist.kv.kv import KV
 from tests.certificates import Certificates
 from tests.cli.data.test_import import ClusterCommandTestCase
 from tests.durable import DurableCluster
@@ -55,7 +55,7 @@ class IndexTests(RecipeCase):
             return delete_many(client, keys)
 
         await self.kv.queue("q").put("")
-        delete_many, patch = Client.delete_many, self.patch(Client, "delete_many", fails)
+        delete_many, patch = KV.delete_many, self.patch(KV, "delete_many", fails)
         with self.assertRaises(OutcomeUnknown):
             await self.kv.delete_prefix("q")
         patch.restore()

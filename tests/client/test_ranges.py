@@ -21,9 +21,11 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(self.result(self.client.count("a/", start="a/2", end="a/3")), 1)
 
     def test_delete_in_parts(self):
-        parts, delete_many = [], self.client.delete_many
+        parts, delete_many = [], self.client._kv.delete_many
         self.patch(ranges, "KEYS_AT_ONCE", 2)
-        self.patch(self.client, "delete_many", lambda keys: parts.append(keys) or delete_many(keys))
+        self.patch(
+            self.client._kv, "delete_many", lambda keys: parts.append(keys) or delete_many(keys)
+        )
         self.assertEqual(self.result(self.client.delete_prefix("a/")), 3)
         self.assertEqual(parts, [[b"a/1", b"a/2"], [b"a/3"]])
         self.assertEqual(self.result(self.client.delete_prefix("a/")), 0)
@@ -41,5 +43,5 @@ class RangeTests(SynchronousTestCase):
             (True, [Unavailable()], OutcomeUnknown),
         ):
             failed = ManyFailed(results={b"a/1": existed}, errors=dict(enumerate(errors)))
-            self.patch(self.client, "delete_many", lambda _, failed=failed: fail(failed))
+            self.patch(self.client._kv, "delete_many", lambda _, failed=failed: fail(failed))
             self.assertRaises(expected, self.result, self.client.delete_prefix("a/"))

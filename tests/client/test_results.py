@@ -5,7 +5,6 @@ the answer to a `put`, it must not report that the key does not exist."""
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any, cast
 
 from twisted.internet.defer import Deferred
@@ -57,7 +56,8 @@ class RequestTests(SynchronousTestCase):
         self.wire.pump()
         return request
 
-    links = SimpleNamespace(mark=lambda error: error)
+    def explained(self, request, error):
+        return error
 
     def failed(self, request: Request, error: KvtwistError) -> None:
         """There is no other attempt."""

@@ -284,9 +284,9 @@ class WorkTests(ScanCase):
         self.pages = self.records = 0
         read_page, scan = self.client._kv.pages.read, MemoryView.scan
 
-        def counted_page(seconds, arguments, bounds):
+        def counted_page(trace, seconds, arguments, bounds):
             self.pages += len(bounds)
-            return read_page(seconds, arguments, bounds)
+            return read_page(trace, seconds, arguments, bounds)
 
         def counted_scan(*arguments: Any, **options: Any) -> Any:
             for key, value in scan(*arguments, **options):

@@ -1,9 +1,9 @@
 """Snapshot mirrors show only states that have existed."""
 
 from kvtwist.client import Delete, Increment, Put
+from kvtwist.client import mirror as mirror_module
 from kvtwist.errors import TooLarge
 from kvtwist.kv.snapshots.copy import RangeCopy
-from kvtwist.kv.watching import mirror as mirror_module
 from tests.client import test_mirror
 from tests.client.test_snapshots import KEYS, SnapshotCase
 from tests.cluster import MemoryCluster

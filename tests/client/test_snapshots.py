@@ -217,7 +217,7 @@ class DiskTests(SnapshotCase):
     def test_a_reader_that_never_releases(self):
         """Its holds overlap, and want all keys. Each write gets its turn, and most do not wait."""
         self.result(self.writer.put("p/due", "", ttl_seconds=0.5))
-        rounds, ids = self.client._rounds([(b"p/", None, None)], False), count(1)
+        rounds, ids = self.client._kv._rounds([(b"p/", None, None)], False), count(1)
         self.snapshot()
 
         def hold():
@@ -345,7 +345,7 @@ class BoundTests(SnapshotCase):
     def test_huge_bounds(self):
         """They are cut to the longest key, and hold nothing."""
         huge = KEYS[3] + bytes(1 << 20)
-        rounds = self.client._rounds([(b"p/", huge, None)], False)
+        rounds = self.client._kv._rounds([(b"p/", huge, None)], False)
         self.assertEqual([*self.snapshot(start=huge)], KEYS[4:])
         self.assertEqual(len(ranges_of(range_arguments(rounds.ranges))[0].start), 1 << 16)
         rounds.hold(1, False)

@@ -92,7 +92,7 @@ class StatusTests(SynchronousTestCase):
         new = self.gateways.client(1, timeout_seconds=2)
         for call in (client.get("fig"), client.put("fig", ""), new.put("fig", "")):
             with self.assertRaisesRegex(
-                Unavailable, r"^the dictionary is closed \(timeout: 2 s\)$"
+                Unavailable, r"^the dictionary is closed \(timeout: 2 s\) \[... 'fig', .*gate-1]$"
             ):
                 network.result_of(call)
         self.assertEqual(self.gateways.nodes[1].trouble(), "the dictionary is closed")

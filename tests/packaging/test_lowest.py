@@ -31,7 +31,13 @@ def lowest(allowed: SpecifierSet) -> str:
 def pins() -> list[str]:
     """Each runtime dependency at its lower bound."""
     extras = PROJECT["optional-dependencies"]
-    texts = (*PROJECT["dependencies"], *extras["sql"], *extras["redis"], *extras["typed"])
+    texts = (
+        *PROJECT["dependencies"],
+        *extras["sql"],
+        *extras["redis"],
+        *extras["typed"],
+        *extras["otel"],
+    )
     requirements = [Requirement(text) for text in texts]
     for each in requirements:
         each.specifier = SpecifierSet(f"=={lowest(each.specifier)}")

@@ -83,6 +83,9 @@ class DocumentTests(SynchronousTestCase):
     def test_guides_production(self):
         self.assert_runs("docs/guides/production.md")
 
+    def test_guides_slow_calls(self):
+        self.assert_runs("docs/guides/slow-calls.md")
+
     def test_guides_moving_in(self):
         self.assert_runs("docs/guides/moving-in.md", "redis-server", "redis-cli", "etcd", "etcdctl")
 

@@ -9,6 +9,7 @@ from twisted.internet.task import deferLater
 
 from kvtwist.client import Client
 from kvtwist.core.rights import INDEX_PREFIX
+from kvtwist.kv.kv import KV
 from tests.cluster import PORT, ip_of
 from tests.durable import DurableCase
 
@@ -73,6 +74,6 @@ class RecipeCase(DurableCase):
 
     def calls(self, name):
         """A list that gets the arguments of each call of this method, by any client."""
-        made, method = [], getattr(Client, name)
-        self.patch(Client, name, lambda *args, **more: made.append(args) or method(*args, **more))
+        made, method = [], getattr(KV, name)
+        self.patch(KV, name, lambda *args, **more: made.append(args) or method(*args, **more))
         return made

@@ -5,8 +5,9 @@ from random import Random
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvtwist.client import Client, Touch
+from kvtwist.client import Touch
 from kvtwist.errors import LockTaken
+from kvtwist.kv.kv import KV
 from tests.client.test_peek import leave_in_doubt
 from tests.recipes.case import RecipeCase, simulated, together
 
@@ -193,7 +194,7 @@ class CancellationTests(RecipeCase):
     async def test_while_a_waiter_that_gave_up_leaves_the_line(self):
         await self.other.semaphore("s", 1).take()
         leaving = []
-        self.patch(Client, "delete", lambda *_, **__: leaving.append(Deferred()) or leaving[-1])
+        self.patch(KV, "delete", lambda *_, **__: leaving.append(Deferred()) or leaving[-1])
         taking = self.kv.semaphore("s", 1, wait_seconds=0.5).take()
         while not leaving:
             await self.sleep(0.1)

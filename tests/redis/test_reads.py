@@ -2,7 +2,7 @@
 
 from twisted.logger import capturedLogs
 
-from kvtwist.kv.transactions import Transactions
+from kvtwist.kv.transactions import Transaction
 from tests.client.atomic_reads import as_old_nodes
 from tests.redis.replies import NULL_ARRAY
 from tests.redis.simulated import ProxyTestCase
@@ -23,7 +23,7 @@ class ReadTests(ProxyTestCase):
         self.assertEqual(replies, [len(value), 100, "+PONG"] * 3)
 
     def test_no_transaction_at_any_size(self):
-        self.patch(Transactions, "_send", None)
+        self.patch(Transaction, "_send", None)
         self.assert_reads(bytes(40_000))
         self.assert_reads(bytes(4 << 20))
 

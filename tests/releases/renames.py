@@ -6,6 +6,7 @@ MOVED = "sending|loops|updating|snapshots|watching|prefixes|dropped|transactions
 MOVED += "|atomic_reads|successor|cursor|scan|ranges"
 
 MODULES = (
+    (r"client\.watching import mirror", "client import mirror"),
     (r"client\.watching\.mirror", "client.mirror"),
     (rf"kvtwist\.client\.({MOVED})\b", r"kvtwist.kv.\1"),
     (rf"from kvtwist\.client import ({MOVED})\b", r"from kvtwist.kv import \1"),
@@ -15,6 +16,12 @@ MODULES = (
     (r"\._core\b", "._twisted"),
 )
 ATTRIBUTES = (
+    (r"patch\(client, \"add\"", 'patch(client._kv, "add"'),
+    (r"client\.add\b(?!\()", "client._kv.add"),
+    (r"\(Client, name\b", "(type(self.client._kv), name"),
+    (r"(kv\.transactions import) Transactions", r"\1 Transaction as Transactions"),
+    (r"from kvtwist.client.client import add_many", "add_many = lambda c, v: c._kv.add_many(v)"),
+    (r"def counted_page\(|return read_page\(", r"\g<0>trace, "),
     (r"from kvtwist.recipes.context import Context", "from kvtwist.kv.kv import KV"),
     (r"(?<![.\w])Context\b", "KV"),
     (
@@ -23,6 +30,7 @@ ATTRIBUTES = (
     ),
     (r"\._context\(\)", "._kv"),
     (r"source\.context(\.store)?", "source.kv"),
+    (r"client\._rounds", "client._kv._rounds"),
     (r"context\.connections", "context.links"),
     (
         r"(client|kv|other|idle|clients\[0\]|_twisted\(\))"

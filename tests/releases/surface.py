@@ -55,6 +55,7 @@ EXPORTING = (
     "kvtwist.service",
     "kvtwist.testing",
     "kvtwist.testing.pytest_plugin",
+    "kvtwist.otel",
     "kvtwist.typed",
 )
 EXPORTING_NAMES_ONLY = (

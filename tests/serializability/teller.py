@@ -22,6 +22,7 @@ from kvtwist.errors import (
     OutcomeUnknown,
     VersionMismatch,
 )
+from kvtwist.kv.transactions import Transaction
 from kvtwist.kv.updating.pending_records import PendingRecord
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.renewal import Renewal
@@ -513,7 +514,7 @@ class Teller:
             parts, conditions = checked_batch(operations, when, kind)
             key = self._random.choice([*conditions] or [*parts]).key
             asked = {"key": key, "conditions": conditions, "operations": parts, "fails_early": True}
-            return client._transactions._send(asked, None)
+            return Transaction(client._kv, client._kv.trace(kind, key))._send(asked, None)
         if kind == "transaction":
             return client.transaction(*operations, when=when, held=held)
         if kind == "batch":

@@ -10,7 +10,7 @@ from twisted.internet.task import deferLater
 from kvtwist.client import Client
 from kvtwist.core.address import Address
 from kvtwist.errors import OutcomeUnknown, Unavailable
-from kvtwist.kv.transactions import Transactions
+from kvtwist.kv.transactions import Transaction
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.server import Proxy
 from kvtwist.testing import SimulatedCluster
@@ -133,7 +133,7 @@ class ProxyTests(HistoryCase):
 
             return transaction
 
-        self.assert_found(lambda patch: patch.replace(Transactions, "transaction", made))
+        self.assert_found(lambda patch: patch.replace(Transaction, "transaction", made))
 
     def test_a_wrong_not_done_is_found(self):
         """A commit without an answer counts as not done."""
@@ -146,4 +146,4 @@ class ProxyTests(HistoryCase):
         def made(before):
             return lambda *arguments, **options: before(*arguments, **options).addErrback(not_done)
 
-        self.assert_found(lambda patch: patch.replace(Transactions, "transaction", made))
+        self.assert_found(lambda patch: patch.replace(Transaction, "transaction", made))

@@ -23,6 +23,7 @@ from kvtwist.core.address import Address
 from kvtwist.core.state.scan import RECORDS_MAX
 from kvtwist.errors import KvtwistError, Unavailable, UnknownCommand
 from kvtwist.kv.sending.node_calls import NodeCalls
+from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import Scan, ScanMany, ScanReverse
@@ -59,12 +60,17 @@ class _Read:
 
 @dataclass(slots=True)
 class _Queue:
-    """:ivar trouble: the error of the last page, if it has failed."""
+    """The reads of one partition, or those of several.
+
+    :ivar trouble: the error of the last page, if it has failed.
+    :ivar troubled: the partition and the node of that error.
+    """
 
     waiting: deque[tuple[_Read, Deferred[Pages]]] = field(default_factory=deque)
     in_flight: int = 0
     answered_at: float = 0.0
     trouble: KvtwistError | None = None
+    troubled: tuple[int | None, Route | None] = None, None
     is_draining: bool = False
 
 
@@ -104,22 +110,23 @@ class ScanPages:
             if queue.trouble is not None:
                 seconds -= self._seconds() - max(read.began, queue.answered_at)
                 if seconds <= 0:
+                    read.trace.note(1, *queue.troubled)
                     answer.errback(Failure(queue.trouble))
                     continue
             queue.in_flight += 1
             ask = partial(self._ask, read)
             asking = self._calls.ask_leaders([*read.bounds], ask, seconds, read.trace)
             read.reading = Deferred.fromCoroutine(asking)
-            read.reading.addBoth(self._ended, name, answer)
+            read.reading.addBoth(self._ended, name, answer, read.trace)
         queue.is_draining = False
 
-    def _ended(self, result: Any, name: int, answer: Deferred[Pages]) -> None:
+    def _ended(self, result: Any, name: int, answer: Deferred[Pages], trace: Trace) -> None:
         queue = self._queues[name]
         queue.in_flight -= 1
         if not isinstance(result, Failure):
             queue.answered_at, queue.trouble = self._seconds(), None
         elif isinstance(result.value, Unavailable):
-            queue.trouble = result.value
+            queue.trouble, queue.troubled = result.value, (trace.partition, trace.route)
         if not answer.called:
             answer.callback(result)  # of a failure, its errback
         self._drain(name)

@@ -72,7 +72,8 @@ class Trace:
     ) -> None:
         """Note and log that an attempt has failed, and may be repeated."""
         self.note(attempts, partition, route)
-        self.retry_reason = (f"{_name_of(route)}: " if route else "") + str(error.args[0])
+        where = f"{_name_of(route)}: " if route else ""
+        self.retry_reason = self.retry_reason or f"{where}{error.args[0]}"
         if (log := self._leaders.links.log).wants_debug:
             log.debug(self._description(), f"has failed attempt {attempts}: {error.args[0]}")
 
@@ -85,16 +86,16 @@ class Trace:
             if self._hook is not None and ended.write_attempts is not None:
                 opening = ended.runner.failed_openings.get(partition.number)
                 if opening and opening.seconds > self._began:
-                    attempts, reason = attempts + opening.failures, reason or opening.reason
+                    attempts, reason = attempts + opening.failures, opening.reason
             self.note(attempts, partition.number, ended.link or partition.route)
-            self.retry_reason = reason or self.retry_reason
+            self.retry_reason = self.retry_reason or reason
         self._request = request
 
     def share(self, sender: Trace) -> None:
         """Take the attempts of *sender*, whose requests have also served this call."""
         request = sender._request
         self.note(sender.attempts, sender.partition, sender.route)
-        self._request, self.retry_reason = request, sender.retry_reason or self.retry_reason
+        self._request, self.retry_reason = request, self.retry_reason or sender.retry_reason
 
     def blame(self, keys: Collection[bytes]) -> None:
         """Name one of the call's own *keys* and a partition, even if the call was never sent."""

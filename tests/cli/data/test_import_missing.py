@@ -10,7 +10,6 @@ from kvtwist.cli.data.importing.transfer import Transfer
 from kvtwist.cli.show import Printer
 from kvtwist.cli.source import Source
 from kvtwist.client import Client
-from kvtwist.client.client import add_many
 from kvtwist.wire import commands
 from tests.cli.test_show import Console
 from tests.client.test_scan import without_commands
@@ -74,7 +73,7 @@ class MissingTests(SynchronousTestCase):
                 cluster.run(2)
             older.restore()
             follower = replicas_of(cluster.nodes[1 + leader % 3]).partition(0).raft
-            before, adding = follower.last_index, add_many(client, {b"a": b"new", b"b": b"new"})
+            before, adding = follower.last_index, client._kv.add_many({b"a": b"new", b"b": b"new"})
             while is_done and follower.last_index == before:
                 cluster.run(0.0001)
             self.assertNoResult(adding)

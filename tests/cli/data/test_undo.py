@@ -27,6 +27,7 @@ from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.snapshot import Snapshot
 from kvtwist.core.state.transactions import Intent
 from kvtwist.errors import ConfigurationError
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import unique_name
 from kvtwist.storage import backup
 from kvtwist.storage.backup import BackupHeader, BackupReader, BackupWriter
@@ -223,12 +224,12 @@ class MissingTests(ClusterCommandTestCase):
 
     def test_a_writer_comes_first(self):
         """Just before the import's write, whatever the import has read."""
-        write = transfer.add_many
+        write = KV.add_many
 
         def overtaken(client, values):
             return client.put("c", "theirs").addCallback(lambda _: write(client, values))
 
-        self.patch(transfer, "add_many", overtaken)
+        self.patch(KV, "add_many", overtaken)
         self.assertIn("1 skipped", self.command("import", "--missing", text=GOOD)[1])
         self.assertEqual(self.command("get", "c")[1], "theirs\n")
 

@@ -64,7 +64,7 @@ class RecordTests(SynchronousTestCase):
         self.assertEqual(self.records(), [("admin anna", CLIENT_IP, "app:", 2)])
 
     def test_interrupted(self):
-        self.web.delete_many = lambda keys: fail(Unavailable("cut off"))
+        self.web._kv.delete_many = lambda keys: fail(Unavailable("cut off"))
         self.assertRaises(Unavailable, self.result, self.web.delete_prefix("app:"))
         self.assertEqual(self.records(), [("client web", CLIENT_IP, "app:", None)])
 

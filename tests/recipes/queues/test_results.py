@@ -6,8 +6,9 @@ from datetime import UTC, datetime, timedelta, timezone
 from twisted.internet.defer import gatherResults
 from twisted.logger import capturedLogs, formatEvent
 
-from kvtwist.client import Client, Put
+from kvtwist.client import Put
 from kvtwist.errors import JobExists, JobFailed
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.layout import Layout
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
@@ -108,7 +109,7 @@ class LookupTests(QueueCase):
     @simulated
     async def test_a_late_cleanup_does_not_fail_a_committed_done(self):
         await self.jobs.put("", id="x")
-        job, transaction = await self.jobs.take().take(), Client.transaction
+        job, transaction = await self.jobs.take().take(), KV.transaction
         with ExitStack() as cuts:
 
             async def commit_late(*operations, **options):
@@ -117,7 +118,7 @@ class LookupTests(QueueCase):
                 cuts.enter_context(self.cut_off(self.kv))
                 return results
 
-            self.patch(Client, "transaction", lambda *a, **k: start(commit_late(*a, **k)))
+            self.patch(KV, "transaction", lambda *a, **k: start(commit_late(*a, **k)))
             await job.done(*(Put(f"k{each}", "") for each in range(1020)), wait_seconds=2)
         self.assertEqual(await self.other.count("k1019"), 1)
 

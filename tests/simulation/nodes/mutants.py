@@ -12,7 +12,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from kvtwist.client import Client
 from kvtwist.core.cluster.groups import NEW, Group, WantedReplica
 from kvtwist.core.cluster.topology import Member, Topology
 from kvtwist.core.controller import members, planner
@@ -34,6 +33,7 @@ from kvtwist.core.state.outcomes import Changed, Found
 from kvtwist.core.state.sessions import Session, Sessions
 from kvtwist.core.status.status import ClusterStatus
 from kvtwist.errors import KvtwistError, SessionRefused, Unavailable
+from kvtwist.kv.kv import KV
 from kvtwist.kv.scan import _Partition
 from kvtwist.kv.sending.maps import Maps
 from kvtwist.kv.sending.sessions import WriteAttempts
@@ -962,10 +962,10 @@ def lock_deleted_without_version(patch: Patch) -> None:
     """A client that gives a lock back deletes the key, even if another client has the lock now."""
 
     def made(before: Any) -> Any:
-        def delete(self: Client, key: bytes, **how: Any) -> Deferred[bool]:
-            done: Deferred[bool] = before(self, key)
+        def delete(self: KV, key: bytes, *given: Any, **how: Any) -> Deferred[bool]:
+            done: Deferred[bool] = before(self, key, *given)
             return done
 
         return delete
 
-    patch.replace(Client, "delete", made)
+    patch.replace(KV, "delete", made)

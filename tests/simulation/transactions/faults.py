@@ -214,7 +214,7 @@ class Saboteur(Nemesis):
     def _made_read(self, before: Any) -> Any:
         async def read(rounds: Any, *arguments: Any, **options: Any) -> Any:
             if not self._is_over and (seconds := self._hold_round()):
-                await deferLater(rounds.source.client._kv.reactor, seconds)
+                await deferLater(rounds.view.reactor, seconds)
             return await before(rounds, *arguments, **options)
 
         return read

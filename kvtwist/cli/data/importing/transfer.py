@@ -281,7 +281,7 @@ class Transfer:
             except ConditionsFailed:
                 return False
             except (Forbidden, TooLarge) as error:
-                why = str(error)
+                why = error.args[0]
             else:
                 if self._is_tagged:
                     self._notes.add(place, _TAGGED_FLAGS)

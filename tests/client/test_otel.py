@@ -1,0 +1,100 @@
+"""`kvtwist.otel` with the real SDK."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.trace import SpanKind, StatusCode
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist import aio, blocking
+from kvtwist.errors import ConditionsFailed, NotANumber
+from kvtwist.otel import BUCKETS_SECONDS, Telemetry
+from tests.client.node_thread import NodeThread
+
+
+class TelemetryTests(SynchronousTestCase):
+    def setUp(self):
+        self.node, exporter = NodeThread(), InMemorySpanExporter()
+        self.addCleanup(self.node.stop)
+        self.tracers, self.reader = TracerProvider(shutdown_on_exit=False), InMemoryMetricReader()
+        self.tracers.add_span_processor(SimpleSpanProcessor(exporter))
+        self.spans = exporter.get_finished_spans
+        self.span = self.tracers.get_tracer("test").start_as_current_span
+
+    def hook(self, **options):
+        meters = MeterProvider([self.reader], shutdown_on_exit=False)
+        return Telemetry(tracer_provider=self.tracers, meter_provider=meters, **options)
+
+    def assert_children_of_their_keys(self, count):
+        names = {each.context.span_id: each.name for each in self.spans()}
+        calls = [each for each in self.spans() if each.kind is SpanKind.CLIENT]
+        parents = [names[each.parent.span_id] for each in calls]
+        self.assertEqual(parents, [each.attributes["kvtwist.key"] for each in calls])
+        self.assertEqual(len(calls), count)
+
+    def test_parents_in_threads(self):
+        def work(key):
+            with self.span(key):
+                kv.put(key, "v")
+                kv.update(key, lambda _: "w")
+                list(kv.scan(key))
+
+        kv = blocking.Client(self.node.peers, on_call=self.hook(include_keys=True))
+        with kv, ThreadPoolExecutor(8) as pool:
+            list(pool.map(work, "abcdefgh"))
+        self.assert_children_of_their_keys(24)
+
+    def test_parents_in_tasks(self):
+        async def work(kv, key):
+            with self.span(key):
+                await kv.put(key, "v")
+                await kv.get_many([key])
+
+        async def main():
+            async with aio.Client(self.node.peers, on_call=self.hook(include_keys=True)) as kv:
+                await asyncio.gather(*(work(kv, key) for key in "abcdefgh"))
+
+        asyncio.run(main())
+        self.assert_children_of_their_keys(16)
+
+    def test_a_renewal_has_no_parent(self):
+        def hook(call):
+            telemetry(call)
+            if call.operation == "touch":
+                renewed.set()
+
+        telemetry, renewed = self.hook(), Event()
+        kv = blocking.Client(self.node.peers, on_call=hook)
+        with kv, self.span("request"), kv.lock("lock", ttl_seconds=2):
+            self.assertTrue(renewed.wait(30))
+        self.assertEqual({each.parent for each in self.spans() if each.name == "touch"}, {None})
+
+    def test_attributes_and_histogram(self):
+        with blocking.Client(self.node.peers, on_call=self.hook()) as kv:
+            kv.put("private", "text")
+            self.assertRaises(NotANumber, kv.batch, blocking.Increment("private"))
+            self.assertRaises(ConditionsFailed, kv.batch, when=[blocking.Condition("private", 0)])
+        put, failed, answered = self.spans()
+        self.assertEqual((put.name, put.attributes["db.system.name"]), ("put", "kvtwist"))
+        self.assertEqual(failed.attributes["error.type"], "kvtwist.errors.NotANumber")
+        statuses = failed.status.status_code, answered.status.status_code
+        self.assertEqual(statuses, (StatusCode.ERROR, StatusCode.UNSET))
+        self.assertNotIn("private", "".join(each.to_json() for each in self.spans()))
+        (metric,) = self.reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+        self.assertEqual((metric.name, metric.unit), ("db.client.operation.duration", "s"))
+        point = metric.data.data_points[0]
+        self.assertEqual((point.count, point.explicit_bounds), (1, BUCKETS_SECONDS))
+        self.assertAlmostEqual(point.sum, (put.end_time - put.start_time) / 1e9, places=6)
+
+    def test_a_hook_that_blocks_delays_no_call(self):
+        go = Event()
+        self.addCleanup(go.set)
+        with blocking.Client(self.node.peers, on_call=lambda _: go.wait()) as kv:
+            self.assertEqual([kv.increment("k").number for _ in range(3)], [1, 2, 3])
+            go.set()
