@@ -87,6 +87,7 @@ class Telemetry:
         """Return the attributes that only spans have."""
         details: dict[str, str | int | None] = {
             "kvtwist.attempts": call.attempts,
+            "kvtwist.failed_node": call.failed_node,
             "kvtwist.node": call.node,
             "kvtwist.outcome": call.outcome,
             "kvtwist.partition": call.partition,

@@ -64,7 +64,8 @@ class CallReport:
     :ivar started_at: the Unix time at which the call began.
     :ivar duration_seconds: how long the caller waited, with connecting, queueing and retries.
     :ivar attempts: the number of attempts of the request that needed the most.
-    :ivar retry_reason: the node and the error of the first attempt that failed, or ``None``.
+    :ivar failed_node: The node that got the first attempt that failed, or ``None``.
+    :ivar retry_reason: The error of that attempt as text, or ``None``.
     :ivar partition: the last partition that the call waited for, or ``None`` if it is unknown.
     :ivar node: the name of the last node that the call waited for, or ``None`` if it is unknown.
     :ivar address: the ``host`` and ``port`` of that node, or ``None``.
@@ -77,6 +78,7 @@ class CallReport:
     started_at: float
     duration_seconds: float
     attempts: int
+    failed_node: str | None
     retry_reason: str | None
     partition: int | None
     node: str | None

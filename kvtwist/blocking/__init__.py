@@ -220,7 +220,9 @@ class Client(LoopClient, _view.HasTypedViews):
         The default is ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client uses the
         cluster of most of the `peers` that answer. See
         docs/guides/production.md#pin-the-cluster-id.
-    :param on_call: a function that gets a `CallReport` of each finished call.
+    :param on_call: a function that gets a `CallReport` of each finished call. It must not be
+        a coroutine function. The blocking client calls it on a separate thread, and the others on
+        the event loop. See docs/guides/slow-calls.md.
     :raises ConfigurationError: if `peers` or `cluster_id` is invalid. The first call raises it if
         the certificate is missing or invalid.
     """

@@ -110,7 +110,9 @@ class Client(Recipes, HasTypedViews):
         The default is ``KVTWIST_CLUSTER_ID``. Without an id, or with ``""``, the client uses the
         cluster of most of the `peers` that answer. See
         docs/guides/production.md#pin-the-cluster-id.
-    :param on_call: a function that gets a `CallReport` of each finished call.
+    :param on_call: a function that gets a `CallReport` of each finished call. It must not be
+        a coroutine function. The blocking client calls it on a separate thread, and the others on
+        the event loop. See docs/guides/slow-calls.md.
     :param random: supplies the jitter of retries, for deterministic tests.
     :raises ConfigurationError: if `peers`, `cert` or `cluster_id` is invalid, or the client needs a
         certificate.
@@ -558,8 +560,8 @@ class Client(Recipes, HasTypedViews):
     ) -> Deferred[int]:
         """Return the number of keys with `prefix`. The nodes read all those keys.
 
-        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
-        :param end: the whole key before which the range ends.
+        :param start: the lowest key to include. It begins with `prefix` too.
+        :param end: the key before which the range ends.
         :param helper_keys: if false, skip the helper keys of locks, semaphores and queues.
         :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
         """
@@ -583,8 +585,8 @@ class Client(Recipes, HasTypedViews):
         A key that exists throughout the scan comes exactly once. Without `snapshot`, a key that is
         written or deleted meanwhile may or may not come. See docs/guides/keys.md#list-keys.
 
-        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
-        :param end: the whole key before which the range ends.
+        :param start: the lowest key to include. It begins with `prefix` too.
+        :param end: the key before which the range ends.
         :param limit: the maximum number of items. Skipped keys do not count.
         :param keys_only: if true, leave the values empty, which is faster.
         :param reverse: if true, go through the same range from its highest key down. Nodes that run

@@ -43,7 +43,7 @@ def shared_client(**overrides: Any) -> Client:
             'the setting KVTWIST is a dictionary, such as {"peers": ":8001"}'
         )
     options = {**defaults, **setting, **overrides}
-    name = repr(sorted(options.items()))
+    name = repr(sorted({**options, "on_call": id(options.get("on_call"))}.items()))
     if name not in _clients:
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(

@@ -54,7 +54,7 @@ class AtomicRead:
         :param checked: more keys. Their values may be missing.
         """
         found, errors = await self._rounds(dict.fromkeys(wanted), checked, seconds, 0.0)
-        self._raise_any(errors)
+        _raise_any(errors)
         return found
 
     async def read_available(
@@ -72,7 +72,7 @@ class AtomicRead:
         deadline = self.runner.seconds() + seconds
         only = Round(self.runner, self.trace, keys, (), None, deadline, {})
         await only.run()
-        self._raise_any(only.final_errors(seconds))
+        _raise_any(only.final_errors(seconds))
         return only.found
 
     async def _rounds(
@@ -108,11 +108,6 @@ class AtomicRead:
                 return found, errors
             before = latest
         raise AssertionError("unreachable: at the deadline all keys fail")
-
-    def _raise_any(self, errors: Mapping[bytes, KvtwistError]) -> None:
-        for error in errors.values():
-            self.trace.kept_error = error
-            raise error
 
     def _options(self, keys: Sequence[bytes]) -> Iterator[Values]:
         """Yield the further arguments of each round."""
@@ -165,3 +160,8 @@ def _check_size(wanted: Sequence[Observation]) -> None:
             "values before, and add a condition with their versions",
             limit=BYTES_MAX,
         )
+
+
+def _raise_any(errors: Mapping[bytes, KvtwistError]) -> None:
+    for error in errors.values():
+        raise error

@@ -195,13 +195,19 @@ class KV(View):
         self, *operations: Operation, when: Iterable[Condition] = (), fence: Condition | None = None
     ) -> Deferred[tuple[Any, ...]]:
         trace = self.trace("batch", b"")
-        return Transaction(self, trace).batch(operations, when, fence).addBoth(trace.finish)
+        return (
+            Transaction(self.detached(), trace).batch(operations, when, fence).addBoth(trace.finish)
+        )
 
     def transaction(
         self, *operations: Operation, when: Iterable[Condition] = (), fence: Condition | None = None
     ) -> Deferred[tuple[Any, ...]]:
         trace = self.trace("transaction", b"")
-        return Transaction(self, trace).transaction(operations, when, fence).addBoth(trace.finish)
+        return (
+            Transaction(self.detached(), trace)
+            .transaction(operations, when, fence)
+            .addBoth(trace.finish)
+        )
 
     def update(
         self,
@@ -214,7 +220,7 @@ class KV(View):
         key = checked_bytes("key", key)
         trace = self.trace("update", self.prefix + key)
         update = UpdateOne(
-            self, trace, ttl_seconds, guard, key, change, needs_version=needs_version
+            self.detached(), trace, ttl_seconds, guard, key, change, needs_version=needs_version
         )
         return self.updates.update(update)
 
@@ -227,7 +233,9 @@ class KV(View):
     ) -> Deferred[dict[KeyOrText, bytes | None]]:
         given = {key: checked_bytes("key", key) for key in _unique_keys("update", keys)}
         trace = self.trace("update_many", self.prefix + next(iter(given.values()), b""))
-        return self.updates.update(UpdateMany(self, trace, ttl_seconds, guard, given, function))
+        return self.updates.update(
+            UpdateMany(self.detached(), trace, ttl_seconds, guard, given, function)
+        )
 
     def get_many(
         self, keys: Iterable[KeyOrText], consistency: int | None = None
@@ -383,7 +391,7 @@ class KV(View):
     ) -> Deferred[Any]:
         """Send one operation as a batch with *fence*, and return its result."""
         trace = self.trace(name, b"")
-        sending = Transaction(self, trace).batch([operation], when, fence)
+        sending = Transaction(self.detached(), trace).batch([operation], when, fence)
         return sending.addBoth(trace.finish).addCallback(lambda results: results[0])
 
     def _bulk(

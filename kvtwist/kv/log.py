@@ -6,7 +6,7 @@ import logging
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from math import inf
 from time import monotonic
@@ -24,6 +24,8 @@ HOOK_ERROR_SECONDS: Final = 10.0
 """A hook that fails at every call is logged only so often."""
 
 Hook: TypeAlias = Callable[[CallReport], object]
+IS_IN_HOOK: Final = ContextVar[bool]("kvtwist_is_in_hook")
+"""The calls of a hook are not reported, or they would cause each other for ever."""
 
 _log = Logger(namespace="kvtwist.client")
 
@@ -54,6 +56,7 @@ class Log:
 
         def call() -> None:
             try:
+                context.run(IS_IN_HOOK.set, True)
                 context.run(hook, report)
             except KeyboardInterrupt:
                 raise

@@ -61,6 +61,15 @@ class View:
         )
         return view
 
+    def detached(self) -> Self:
+        """Return a view that does not keep the client open, for a call whose trace does that.
+
+        The traceback of an error can hold such a view in a reference cycle.
+        """
+        view = self.view(self.prefix, self.timeout_seconds)
+        view.origin = None
+        return view
+
     def with_timeout(self, timeout_seconds: float) -> Self:
         return self.view(self.prefix, max(0.0, timeout_seconds))
 

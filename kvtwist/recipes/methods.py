@@ -47,14 +47,15 @@ class Recipes:
         """Return a context manager that holds the lock `key`, and gives its block a `HeldLock`.
 
         Only one client holds a lock at a time. The client renews it until the block ends. If it
-        cannot, it reports the loss before another client can take the lock. Pass the `HeldLock` as
+        cannot, the lock is lost, which a paused process notices too late. Pass the `HeldLock` as
         ``held=`` to fence a write. See docs/guides/locks.md.
 
         Locks need a cluster on disk. In memory, a restart of a node frees its locks, and the next
         fencing token may be lower.
 
         :param ttl_seconds: how long the lock outlasts a holder that has died.
-        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once. In an
+            outage, the last try can take longer.
         :param value: the value of the key, which others can read. By default it names this host and
             process.
         :param on_lost: called without arguments if the lock is lost. It runs on a new thread in the
@@ -121,7 +122,8 @@ class Recipes:
         docs/guides/locks.md#limit-concurrency.
 
         :param ttl_seconds: how long the permit outlasts a holder that has died.
-        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once.
+        :param wait_seconds: how long to wait. ``None`` means for ever, and 0 tries once. In an
+            outage, the last try can take longer.
         :param on_lost: called without arguments if the permit is lost. It runs on a new thread in
             the blocking client, and on the event loop in the others.
         :raises LockTaken: if no permit is free within `wait_seconds`.

@@ -1,7 +1,9 @@
 """Errors name their call, and ``on_call`` hears of each call once."""
 
+import gc
 import logging
 import pickle
+import weakref
 
 from twisted.internet.defer import CancelledError, DeferredList, ensureDeferred
 from twisted.internet.task import deferLater
@@ -101,6 +103,12 @@ class ReportTests(Case):
         self.assertEqual([self.wait(kv.increment("k")).number for _ in range(3)], [1, 2, 3])
         self.assertEqual(lines.take(), ["on_call has failed"])
 
+    def test_the_calls_of_a_hook_are_not_reported(self):
+        kv = self.cluster.client(on_call=lambda _: kv.increment("calls"))
+        self.wait(kv.get("k"))
+        self.cluster.advance(0.5)
+        self.assertEqual(self.wait(self.kv.get("calls")).value, b"1")
+
     def test_a_hook_must_be_a_plain_function(self):
         for hook in ("print", listed):
             self.assertRaises(TypeError, self.cluster.client, on_call=hook)
@@ -123,6 +131,15 @@ class ErrorTests(Case):
         own = Unavailable("mine")
         self.assertEqual(self.results([self.kv.update("k", change)]), [own])
 
+    def test_a_failure_does_not_keep_a_dropped_client(self):
+        kv = self.cluster.client()
+        self.addCleanup(gc.enable)
+        gc.disable()
+        failing = [kv.transaction(Put("a", ""), when=[Condition("b", 9)])]
+        self.results([*failing, kv.update("k", lambda _: 1 / 0)])
+        reference, kv._kv = weakref.ref(kv._kv), self.kv._kv
+        self.assertIsNone(reference())
+
     def test_a_session_id_is_shortened(self):
         (error,) = self.results([self.kv.compare_and_set("session:" + "0123abcd" * 4, "", 5)])
         self.assertIn("[compare_and_set 'session:0123abcd0123...', ", str(error))
@@ -143,6 +160,21 @@ class OutageTests(Case):
             self.assertRegex(str(error), rf"^[^[]*\[{name} 'k{n % 38}', partition \d+, node-\d]$")
             self.assertNotRegex(str(error), rf"{SECRET}|no answer within \S+ s: no answer")
 
+    def test_a_first_write_names_the_node_that_was_asked_for_a_session(self):
+        clients = [self.cluster.client(timeout_seconds=0.3) for _ in range(2)]
+        for kv in clients:
+            self.wait(kv.with_timeout(5).count())  # connects to all nodes
+        (leader := self.cluster.leader("k")).freeze()
+        for error in self.results([clients[0].put("k", ""), clients[1].put_many({"k": ""})]):
+            self.assertRegex(str(error), f"{leader.name}]$")
+
+    def test_a_report_names_the_same_key_as_its_error(self):
+        self.wait(self.kv.get("k"))
+        self.cluster.cut("client")
+        (error,) = self.results([self.kv.with_timeout(1).get_many([*"abc"])])
+        self.assertIn(f"'a', partition {self.reports[-1].partition},", str(error))
+        self.assertEqual(self.reports[-1].key, b"a")
+
     def test_a_slow_put_names_the_frozen_node(self):
         lines, logger = Lines(self), logging.getLogger("kvtwist")
         self.addCleanup(logger.setLevel, logger.level)
@@ -154,7 +186,7 @@ class OutageTests(Case):
         for report in self.reports[-2:]:
             self.assertEqual(report.outcome, "done")
             self.assertGreater(report.attempts, 1)
-            self.assertRegex(report.retry_reason, f"^{leader.name}: ")
+            self.assertEqual(report.failed_node, leader.name)
         text = "\n".join(lines.take())
         self.assertRegex(text, rf"put 'k', partition \d+, {leader.name} has failed attempt 1")
         self.assertRegex(text, r"the connection to \S+ is open")

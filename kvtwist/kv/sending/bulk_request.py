@@ -104,9 +104,8 @@ class BulkRequest(Scatter, Generic[_Key]):
         found = {name: done[at] for at, name in enumerate(names) if at in done}
         if len(done) == len(names):
             return found
-        failed = (at for at in range(len(names)) if at not in done)
-        errors = {names[at]: self.named(at, self._error(at)) for at in failed}
-        raise many_failed(found, errors)
+        errors = self.named({at: self._error(at) for at in range(len(names)) if at not in done})
+        raise many_failed(found, {names[at]: error for at, error in errors.items()})
 
     def _error(self, index: int) -> KvtwistError:
         if error := self._final_errors.get(index):
@@ -268,5 +267,7 @@ class BulkRequest(Scatter, Generic[_Key]):
 
 def many_failed(found: Mapping[Any, Any], errors: Mapping[Any, KvtwistError]) -> ManyFailed:
     first, error = next(iter(errors.items()))
-    text = f"{len(errors)} of {len(errors) + len(found)} keys failed, the first {first!r}: {error}"
-    return ManyFailed(text, results=found, errors=errors)
+    text = f"{len(errors)} of {len(errors) + len(found)} keys failed, the first {first!r}"
+    failed = ManyFailed(f"{text}: {error.args[0]}", results=found, errors=errors)
+    failed._call = error._call
+    return failed

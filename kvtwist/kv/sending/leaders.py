@@ -25,6 +25,7 @@ from kvtwist.core.ring import partition_of
 from kvtwist.errors import KvtwistError, NoAnswer
 from kvtwist.kv.sending.links import Links, log_if_bug
 from kvtwist.kv.sending.maps import Maps
+from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, lesson_of
 from kvtwist.kv.sending.route import Route
 from kvtwist.wire.connection.call import Call
@@ -55,12 +56,18 @@ class Partition:
 
 
 class LeaderGuesses:
-    """:ivar partitions: by number; empty before the first map."""
+    """The nodes that the client asks for each partition.
+
+    :ivar partitions: by number; empty before the first map.
+    :ivar failed_openings: by partition, when a request for a session has last failed an attempt,
+        and that request. Its attempts count for the writes that have waited for it.
+    """
 
     def __init__(self, links: Links) -> None:
         self.links = links
         self._seconds = links.timeouts.seconds
         self.partitions: list[Partition] = []
+        self.failed_openings: dict[int, tuple[float, Request]] = {}
         self.maps = Maps(links)
         self.maps.listeners.append(self._follow)
         links.check_calls = self._check_calls

@@ -36,18 +36,15 @@ from kvtwist.wire.commands import Get
 from kvtwist.wire.connection.call import Call
 
 
-class FailedOpening(NamedTuple):
-    """The latest failed attempt to open a session. It counts for the writes that have waited."""
+class FailedAttempt(NamedTuple):
+    """The node at which an attempt has failed, and the text of its error."""
 
-    seconds: float
-    failures: int
-    reason: str | None
+    route: Route | None
+    reason: str
 
 
 class Runner(Protocol):
     """Makes the attempts: `kvtwist.kv.sending.runner.RequestRunner`."""
-
-    failed_openings: dict[int, FailedOpening]
 
     def explained(self, request: Request, error: BaseException) -> BaseException:
         """Return the error that the caller of *request* gets."""
@@ -85,7 +82,7 @@ class Request(Call):
     """
 
     is_stale = is_out_of_time = False
-    retry_reason: str | None = None
+    first_failure: FailedAttempt | None = None
     link: Route | None = None
     last_error: KvtwistError | None = None
     preparing: Deferred[Any] | None = None

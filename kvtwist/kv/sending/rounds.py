@@ -67,9 +67,8 @@ class Round(Scatter):
                 )
             if remark and isinstance(error, NoAnswer | NotSent):
                 error = Unavailable(str(error))
-            error = runner.final_error(error, timeout_seconds, note=note)
-            final[self.keys[index]] = self.named(index, error)
-        return final
+            final[index] = runner.final_error(error, timeout_seconds, note=note)
+        return {self.keys[index]: error for index, error in self.named(final).items()}
 
     def fill(self, parts: list[Part], is_probe: bool) -> list[Part]:
         box, parts[:] = parts.copy(), []

@@ -38,7 +38,7 @@ from kvtwist.errors import (
 from kvtwist.kv.sending import retries
 from kvtwist.kv.sending.leaders import LeaderGuesses
 from kvtwist.kv.sending.links import Links, kvtwist_error, log_if_bug
-from kvtwist.kv.sending.request import FailedOpening, Request
+from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
 from kvtwist.kv.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
@@ -75,7 +75,6 @@ class RequestRunner:
         self.windows = Windows(reactor, links.timeouts, timeout_seconds)
         self.windows.on_slow_answer = self._ask_about_disks
         self._next_disk_query_seconds = 0.0
-        self.failed_openings: dict[int, FailedOpening] = {}
         self.leaders.maps.listeners.append(self._on_partition_map)
 
     @property
@@ -222,10 +221,9 @@ class RequestRunner:
         trace = self._trace_of(request)
         trace.follow(None)
         trace.note_failure(request.attempts, trace.partition, request.link, error)
-        request.retry_reason = reason = trace.retry_reason
+        request.first_failure = trace.first_failure
         if request.command is commands.OpenSession and trace.partition is not None:
-            failure = FailedOpening(self.seconds(), request.attempts, reason)
-            self.failed_openings[trace.partition] = failure
+            self.leaders.failed_openings[trace.partition] = self.seconds(), request
 
     def explained(self, request: Request, error: BaseException) -> BaseException:
         """Return the error for the caller of *request*. A plain get or put may have no trace."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from math import ceil
+from math import ceil, inf
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -31,6 +31,7 @@ from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.sending.window import Window
 from kvtwist.wire.amp.codec import Values
+from kvtwist.wire.commands import WRITES
 
 Lane: TypeAlias = Route | Partition
 
@@ -97,14 +98,16 @@ class Scatter:
         """Retries do not queue behind first attempts: a write that is shed would stay unknown."""
         return part.partition.is_doubtful or part.failures > 0
 
-    def named(self, index: int, error: KvtwistError) -> KvtwistError:
-        """Point the trace at a key that has failed, and return its *error* with that key's name."""
-        self.trace.key = key = self.keys[index]
-        if self._leaders.partitions:
-            partition = self._leaders.locate(key)
-            route = self._failed_at.get(partition.number) or partition.route
-            self.trace.note(1, partition.number, route)
-        return self.trace.named(error)
+    def named(self, errors: Mapping[int, KvtwistError]) -> dict[int, KvtwistError]:
+        """Give each final error the name of its own key. The trace then names the first."""
+        named, began = {}, self._began if self.command in WRITES else inf
+        for index in reversed([*errors]):
+            self.trace.key = key = self.keys[index]
+            if self._leaders.partitions:
+                asked = self._failed_at.get(self._leaders.locate(key).number)
+                self.trace.note_key(key, 1, asked, began)
+            named[index] = self.trace.named(errors[index])
+        return dict(reversed(named.items()))
 
     async def run(self) -> None:
         """Returns when each key has a result or a final error, or its time is up."""
@@ -245,6 +248,7 @@ class Scatter:
         self._failed_at[number] = asked
         self.trace.note(failures, number, asked)
         if indexes := self._retried(errors):
+            self.trace.key = self.keys[indexes[0]]
             self.trace.note_failure(failures, number, asked, errors[indexes[0]])
         if indexes and await self.runner.pause(
             failures, self.deadline, errors[indexes[0]], part.refusals

@@ -1,7 +1,7 @@
 """Explains a call: names it in its error, and reports it to the client's ``on_call`` hook.
 
-Each call of `kvtwist.kv.kv.KV` has a `Trace`, in which its requests note their attempts. Without a
-hook, a plain get or put gets its trace only when it fails.
+Each call of `kvtwist.kv.kv.KV` on keys has a `Trace`, in which its requests note their attempts.
+Without a hook, a plain get or put gets its trace only when it fails.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Collection, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
 from copy import copy
+from math import inf
 from typing import Any, Final, Literal, TypeVar, cast
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -20,13 +21,14 @@ from twisted.python.failure import Failure
 from kvtwist.api.records import CallReport
 from kvtwist.core.text import excerpt, printable
 from kvtwist.errors import KvtwistError, ManyFailed, NotDone, OutcomeUnknown
+from kvtwist.kv.log import IS_IN_HOOK
 from kvtwist.kv.sending.leaders import LeaderGuesses
-from kvtwist.kv.sending.request import Request
+from kvtwist.kv.sending.request import FailedAttempt, Request
 from kvtwist.kv.sending.route import Route
 
 KEY_LETTERS_MAX: Final = 120
 _TOKEN: Final = re.compile(rb"([\w-]{12})[\w-]{20,}")
-"""So long a word may be a session id, which must not reach a log."""
+"""So long a word may be a session id, so the name of a call shortens it."""
 
 _Result = TypeVar("_Result")
 _Error = TypeVar("_Error", bound=BaseException)
@@ -38,15 +40,15 @@ class Trace:
     :param key: the whole key or prefix.
     :param owner: stays alive until the call ends (`kvtwist.kv.dropped`).
     :ivar idle_seconds: how long the caller of a scan was busy with its items.
-    :ivar kept_error: is not named: it comes from the program's function, or names its own key.
+    :ivar function_error: what the function of an update has raised. It stays as it is.
     """
 
     attempts = 1
-    retry_reason: str | None = None
+    first_failure: FailedAttempt | None = None
     partition: int | None = None
     route: Route | None = None
     idle_seconds = 0.0
-    kept_error: BaseException | None = None
+    function_error: BaseException | None = None
     _request: Request | None = None
 
     def __init__(
@@ -72,8 +74,7 @@ class Trace:
     ) -> None:
         """Note and log that an attempt has failed, and may be repeated."""
         self.note(attempts, partition, route)
-        where = f"{_name_of(route)}: " if route else ""
-        self.retry_reason = self.retry_reason or f"{where}{error.args[0]}"
+        self.first_failure = self.first_failure or FailedAttempt(route, error.args[0])
         if (log := self._leaders.links.log).wants_debug:
             log.debug(self._description(), f"has failed attempt {attempts}: {error.args[0]}")
 
@@ -81,21 +82,30 @@ class Trace:
         """Make *request* the current one, and note the attempts of the one before it."""
         ended, self._request = self._request, None
         if ended is not None and self._leaders.partitions:
-            partition = self._leaders.locate(ended.key)
-            attempts, reason = ended.attempts + (not ended.is_out_of_time), ended.retry_reason
-            if self._hook is not None and ended.write_attempts is not None:
-                opening = ended.runner.failed_openings.get(partition.number)
-                if opening and opening.seconds > self._began:
-                    attempts, reason = attempts + opening.failures, opening.reason
-            self.note(attempts, partition.number, ended.link or partition.route)
-            self.retry_reason = self.retry_reason or reason
+            began = ended.end_seconds - ended.allowed_seconds if ended.write_attempts else inf
+            attempts = ended.attempts + (not ended.is_out_of_time)
+            self.note_key(ended.key, attempts, ended.link, began)
+            self.first_failure = self.first_failure or ended.first_failure
         self._request = request
+
+    def note_key(self, key: bytes, attempts: int, asked: Route | None, write_began: float) -> None:
+        """Note the end of the request for *key*, which may have reached no node.
+
+        :param write_began: if a session has failed to open since then, the write has waited for it.
+        """
+        partition = self._leaders.locate(key)
+        failed_at, opening = self._leaders.failed_openings.get(partition.number, (0.0, None))
+        if opening is not None and failed_at > write_began:
+            attempts = opening.attempts + (attempts if asked else 0)
+            asked = asked or opening.link
+            self.first_failure = self.first_failure or opening.first_failure
+        self.note(attempts, partition.number, asked or partition.route)
 
     def share(self, sender: Trace) -> None:
         """Take the attempts of *sender*, whose requests have also served this call."""
         request = sender._request
         self.note(sender.attempts, sender.partition, sender.route)
-        self._request, self.retry_reason = request, self.retry_reason or sender.retry_reason
+        self._request, self.first_failure = request, self.first_failure or sender.first_failure
 
     def blame(self, keys: Collection[bytes]) -> None:
         """Name one of the call's own *keys* and a partition, even if the call was never sent."""
@@ -103,12 +113,11 @@ class Trace:
         if self.key not in keys:
             self.key = min(keys, default=b"")
         if self.partition is None and self._leaders.partitions:
-            partition = self._leaders.locate(self.key)
-            self.note(1, partition.number, partition.route)
+            self.note_key(self.key, 1, None, inf)
 
     def named(self, error: _Error) -> _Error:
         """Return a copy of *error* that names this call. Other calls may share the original."""
-        if not isinstance(error, (NotDone, OutcomeUnknown)) or error is self.kept_error:
+        if not isinstance(error, (NotDone, OutcomeUnknown)) or error is self.function_error:
             return error
         self.follow(None)
         own = copy(error).with_traceback(error.__traceback__)
@@ -133,21 +142,23 @@ class Trace:
 
     def _report(self, error: BaseException | None) -> None:
         """Give the finished call to the hook, if there is one, in its caller's context."""
-        if self._hook is None:
+        if self._hook is None or self._context.get(IS_IN_HOOK):
             return
         self.follow(None)
         links, route = self._leaders.links, self.route
+        failed_at, reason = self.first_failure or (None, None)
         report = CallReport(
             operation=self.operation,
             key=self.key,
             started_at=self._started_at,
             duration_seconds=max(0.0, links.timeouts.seconds() - self._began - self.idle_seconds),
             attempts=self.attempts,
-            retry_reason=self.retry_reason,
+            failed_node=_name_of(failed_at) if failed_at else None,
+            retry_reason=reason,
             partition=self.partition,
             node=_name_of(route) if route else None,
             address=route.address if route else None,
-            outcome="not_done" if error and error is self.kept_error else _outcome_of(error),
+            outcome="not_done" if error and error is self.function_error else _outcome_of(error),
             error=error,
         )
         links.log.call_hook(self._hook, report, self._context)

@@ -104,7 +104,7 @@ class _Step(NamedTuple):
 
 def _step_of(call: _Call, answer: Changes | Failure) -> _Step:
     if isinstance(answer, Failure):
-        call.update.trace.kept_error = answer.value
+        call.update.trace.function_error = answer.value
         return _Step(call, [], answer)
     update = call.update
     writes = [Write(*each, update.ttl_seconds, update.needs_version) for each in answer.items()]

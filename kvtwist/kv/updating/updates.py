@@ -215,8 +215,7 @@ class UpdateMany(Update, Generic[_Key]):
         try:
             return await request.outcome()
         except ManyFailed as failed:
-            self.trace.kept_error = error = _error_of_one_key(failed)
-            raise error from None
+            raise _error_of_one_key(failed) from None
 
     async def changes(self, records: Records) -> Changes:
         found = {key: records[each] for key, each in self.given.items()}

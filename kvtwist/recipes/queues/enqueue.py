@@ -222,7 +222,9 @@ class Commit:
         if not found:
             raise error
         if others := [each for each in error.failures if each.key not in found]:
-            raise ConditionsFailed(str(error), failures=others) from None
+            own = ConditionsFailed(error.args[0], failures=others)
+            own._call = error._call
+            raise own from None
 
 
 def commit_jobs(

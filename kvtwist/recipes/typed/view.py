@@ -404,8 +404,8 @@ class TypedView(Generic[F, T]):
 
         The iterator has a `cursor` and can be closed, like a `Scan`.
 
-        :param start: the lowest key to include. It is a whole key, which begins with `prefix`.
-        :param end: the whole key before which the range ends.
+        :param start: the lowest key to include. It begins with `prefix` too.
+        :param end: the key before which the range ends.
         :param limit: the maximum number of items. Skipped keys do not count.
         :param reverse: if true, go through the same range from its highest key down. Nodes that run
             0.2.0 or older answer with `Refused`.
