@@ -8,7 +8,8 @@ from kvtwist.core.state import commands, outcomes, scan, steps
 from kvtwist.errors import TooLarge
 from kvtwist.node.limits import Limits
 from kvtwist.recipes import semaphores
-from kvtwist.recipes.queues import layout, worker
+from kvtwist.recipes.queues.model import layout
+from kvtwist.recipes.queues.working import worker
 from kvtwist.testing import SimulatedCluster
 from tests.manual import DOCS
 

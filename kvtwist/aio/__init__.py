@@ -56,7 +56,7 @@ from kvtwist.client.transaction_types import AsyncioTransaction
 from kvtwist.kv.watching.watch import close_with
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues import typed as _typed_queues
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX
 from kvtwist.recipes.queues.queue import checked_queue
 from kvtwist.recipes.typed import view as _view
 from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem

@@ -27,11 +27,11 @@ from kvtwist.kv.log import StandardLog
 from kvtwist.recipes.acquisition import checked_callback, used_twice
 from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
-from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
-from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
 from kvtwist.recipes.typed.forms import Asyncio
 
 _Held = TypeVar("_Held")

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.aio import django_jobs
-from kvtwist.recipes.queues.handlers import Running, check_result
-from kvtwist.recipes.queues.worker import Worker
+from kvtwist.recipes.queues.working.handlers import Running, check_result
+from kvtwist.recipes.queues.working.worker import Worker
 
 
 def start(call: Callable[[], object], variables: Context) -> Running:

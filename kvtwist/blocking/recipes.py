@@ -25,13 +25,13 @@ from kvtwist.client import Acquisition, Condition, HeldLock, Operation, Transact
 from kvtwist.errors import LockLost, Unavailable
 from kvtwist.kv.loops.thread import LoopThread
 from kvtwist.recipes.acquisition import used_twice
-from kvtwist.recipes.queues.handlers import Running
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
-from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
-from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.handlers import Running
+from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
 from kvtwist.recipes.typed.forms import Blocking
 
 _Held = TypeVar("_Held")

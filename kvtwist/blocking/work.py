@@ -19,8 +19,8 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
 from kvtwist.forks import after_fork, notice_fork
-from kvtwist.recipes.queues.handlers import Running, check_result
-from kvtwist.recipes.queues.worker import Worker
+from kvtwist.recipes.queues.working.handlers import Running, check_result
+from kvtwist.recipes.queues.working.worker import Worker
 
 LOOK_SECONDS: Final = 0.05
 

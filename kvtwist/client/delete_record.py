@@ -14,7 +14,7 @@ from kvtwist.kv.kv import KV
 from kvtwist.kv.ranges import DeleteMany, checked_prefix_to_delete, delete_keys
 from kvtwist.kv.scan import Scan
 from kvtwist.recipes.methods import Recipes
-from kvtwist.recipes.queues.index import unlist_queues
+from kvtwist.recipes.queues.managing.index import unlist_queues
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.commands import NotePrefixDelete
 

@@ -19,11 +19,11 @@ from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
 from kvtwist.recipes.queues.inspection import QueueStats, prefixes
-from kvtwist.recipes.queues.layout import Layout
-from kvtwist.recipes.queues.policy import ATTEMPTS_MAX, Policy
+from kvtwist.recipes.queues.managing.stats import CappedStats, capped_stats
+from kvtwist.recipes.queues.model.layout import Layout
+from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, Policy
 from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import source_of
-from kvtwist.recipes.queues.stats import CappedStats, capped_stats
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
 

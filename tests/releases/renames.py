@@ -4,6 +4,13 @@ import re
 
 MOVED = "sending|loops|updating|snapshots|watching|prefixes|dropped|transactions|results"
 MOVED += "|atomic_reads|successor|cursor|scan|ranges"
+QUEUE_GROUPS = {
+    "model": "layout notes policy lifecycle failures",
+    "finding": "clock finder survey",
+    "claiming": "attempt claims claim_request job_writes isolation",
+    "working": "taking worker handlers",
+    "managing": "stats repair results index",
+}
 
 MODULES = (
     (r"client\.watching import mirror", "client import mirror"),
@@ -12,7 +19,13 @@ MODULES = (
     (rf"from kvtwist\.client import ({MOVED})\b", r"from kvtwist.kv import \1"),
     (rf"^(from kvtwist\.client import .*), ({MOVED})$", r"\1\nfrom kvtwist.kv import \2"),
     (r"kvtwist\.recipes\.log\b", "kvtwist.kv.log"),
-    (r"kvtwist\.client\.queue_index", "kvtwist.recipes.queues.index"),
+    (r"(recipes\.queues)\.(\w+)", lambda found: f"{found[1]}{_group(found[2])}.{found[2]}"),
+    (
+        r"^(from kvtwist\.recipes\.queues) import (\w.*)",
+        lambda found: "\n".join(
+            f"{found[1]}{_group(each.split()[0])} import {each}" for each in found[2].split(", ")
+        ),
+    ),
     (r"\._core\b", "._twisted"),
 )
 ATTRIBUTES = (
@@ -38,6 +51,10 @@ ATTRIBUTES = (
         r"\1._kv.\2",
     ),
 )
+
+
+def _group(module):
+    return next((f".{name}" for name, each in QUEUE_GROUPS.items() if module in each.split()), "")
 
 
 def renamed(source):

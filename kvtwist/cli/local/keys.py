@@ -19,7 +19,7 @@ from kvtwist.core.state.cleanup import HOLDER
 from kvtwist.core.state.scan import after_prefix
 from kvtwist.http.consul.layout import Layout, entry_of
 from kvtwist.http.consul.settings import Settings
-from kvtwist.recipes.queues.layout import MARK, prefix_of
+from kvtwist.recipes.queues.model.layout import MARK, prefix_of
 
 KEYS_MAX: Final = 20
 SHOWN_BYTES_MAX: Final = 1024

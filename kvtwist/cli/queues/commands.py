@@ -29,7 +29,7 @@ LIMIT_MAX: Final = 100_000
 
 def _checked_id(_: click.Context, __: click.Parameter, given: str | None) -> str | None:
     if given is not None:
-        from kvtwist.recipes.queues.layout import stored
+        from kvtwist.recipes.queues.model.layout import stored
 
         try:
             stored(given)

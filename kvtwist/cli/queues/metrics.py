@@ -17,7 +17,7 @@ from kvtwist.core.status.metrics import GAUGE, Labels, Metric, gauge
 from kvtwist.core.text import printable
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.inspection import STATES
-from kvtwist.recipes.queues.stats import CappedStats
+from kvtwist.recipes.queues.managing.stats import CappedStats
 from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply
 

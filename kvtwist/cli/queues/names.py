@@ -13,7 +13,7 @@ from kvtwist.core.state.scan import after_prefix
 from kvtwist.core.text import excerpt
 from kvtwist.errors import ConfigurationError
 from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.layout import MARK, Layout, prefix_of
+from kvtwist.recipes.queues.model.layout import MARK, Layout, prefix_of
 from kvtwist.recipes.queues.queue import Queue
 
 

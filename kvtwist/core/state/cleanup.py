@@ -41,7 +41,7 @@ def is_cleanup(command: Logged) -> bool:
 
 
 def is_job_step(conditions: Sequence[VersionCondition], operations: Sequence[Operation]) -> bool:
-    """Whether a write claims, moves or ends a job that exists (`kvtwist.recipes.queues.layout`).
+    """Whether a write claims, moves or ends a job that exists (`recipes.queues.model.layout`).
 
     A write that is only fenced by a job uses none of the job's keys, and does not count.
     """

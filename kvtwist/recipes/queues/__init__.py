@@ -1,18 +1,13 @@
-"""Durable queues.
+"""Durable queues. Each line builds on those below it.
 
-===================================  =====================================================
-`lifecycle`                          the state machine of a job. Pure
-`layout`, `notes`, `policy`          the keys; what a job remembers; its limits. Pure
-`failures`                           what an exception means for a job. Pure
-`source`, `clock`                    what one client knows of a queue; the cluster's time
-`enqueue`                            puts jobs
-`finder`, `survey`                   find a free job
-`taking`, `claim_request`            claim it
-`attempt`                            runs the state machine for a claimed job
-`claims`, `job_writes`, `isolation`  renew its claim; end it; tell which job crashes
-`worker`, `handlers`                 the loop of ``work``; one call of its handler
-`inspection`, `stats`, `results`     look at jobs, count them, and wait for them
-`repair`                             retries and cancels them
-`queue`, `jobs`                      what programs call
-===================================  =====================================================
+===========================  ==========================================================
+`queue`, `typed`             what programs call
+`working`                    gives jobs to the program: ``take`` and ``work``
+`scheduling`                 adds a job for each time of a schedule: ``repeat``
+`managing`, `inspection`     looks at jobs, and counts, awaits, retries and cancels them
+`jobs`, `claiming`           a claimed job, from its claim to the end of that attempt
+`enqueue`                    puts jobs
+`source`, `finding`          what one client knows of a queue; the search for a free job
+`model`                      the keys, and the state machine of a job. It is pure
+===========================  ==========================================================
 """

@@ -34,7 +34,7 @@ from kvtwist.api.operations import (
 from kvtwist.errors import ConditionsFailed, JobExists, KvtwistError, TooLarge
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.held import HeldLock, check_held, fenced
-from kvtwist.recipes.queues.layout import (
+from kvtwist.recipes.queues.model.layout import (
     JOB,
     TIMED,
     Layout,
@@ -43,7 +43,7 @@ from kvtwist.recipes.queues.layout import (
     place_of,
     shown,
 )
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.queues.source import Source, known_queue
 
 Kind = Literal["batch", "transaction"]

@@ -12,8 +12,9 @@ from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.ring import tag
 from kvtwist.errors import Unavailable
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.clock import is_delayed
-from kvtwist.recipes.queues.layout import (
+from kvtwist.recipes.queues.finding.clock import is_delayed
+from kvtwist.recipes.queues.finding.survey import LOCK_SECONDS, PAGE_KEYS
+from kvtwist.recipes.queues.model.layout import (
     JOB,
     Entry,
     Layout,
@@ -23,9 +24,8 @@ from kvtwist.recipes.queues.layout import (
     prefix_of,
     shown,
 )
-from kvtwist.recipes.queues.lifecycle import after_crash
+from kvtwist.recipes.queues.model.lifecycle import after_crash
 from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.survey import LOCK_SECONDS, PAGE_KEYS
 
 JobState: TypeAlias = Literal["waiting", "delayed", "running", "dead"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)

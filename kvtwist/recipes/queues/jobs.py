@@ -1,4 +1,4 @@
-"""A claimed job, as its program has it. The state is in `kvtwist.recipes.queues.attempt`."""
+"""A claimed job, as its program has it. The state is in `claiming.attempt`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from kvtwist.api.operations import (
 )
 from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
-from kvtwist.recipes.queues.attempt import Attempt, wait_at_most
-from kvtwist.recipes.queues.claims import Claim
+from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
+from kvtwist.recipes.queues.claiming.claims import Claim
+from kvtwist.recipes.queues.claiming.job_writes import Removal
 from kvtwist.recipes.queues.enqueue import checked_commit
-from kvtwist.recipes.queues.job_writes import Removal
-from kvtwist.recipes.queues.layout import id_of
-from kvtwist.recipes.queues.lifecycle import Event
-from kvtwist.recipes.queues.policy import checked_delay
+from kvtwist.recipes.queues.model.layout import id_of
+from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.recipes.queues.model.policy import checked_delay
 
 RESULT_TTL_SECONDS: Final = 86_400.0
 

@@ -24,18 +24,24 @@ from kvtwist.errors import JobExists
 from kvtwist.recipes.acquisition import Acquisition, checked_callback
 from kvtwist.recipes.arguments import checked_count, checked_lease, checked_wait, helper_prefix
 from kvtwist.recipes.held import HeldLock, check_held
-from kvtwist.recipes.queues import inspection, repair, stats
+from kvtwist.recipes.queues import inspection
 from kvtwist.recipes.queues.enqueue import Commit, checked_commit, commit_jobs
-from kvtwist.recipes.queues.handlers import twisted_start
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats, checked_state
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.layout import Layout, stored
-from kvtwist.recipes.queues.policy import Policy, checked_delay, checked_due_time, checked_policy
-from kvtwist.recipes.queues.results import read_result, wait_for_result
+from kvtwist.recipes.queues.managing import repair, stats
+from kvtwist.recipes.queues.managing.results import read_result, wait_for_result
+from kvtwist.recipes.queues.model.layout import Layout, stored
+from kvtwist.recipes.queues.model.policy import (
+    Policy,
+    checked_delay,
+    checked_due_time,
+    checked_policy,
+)
 from kvtwist.recipes.queues.source import Source, known_queue
-from kvtwist.recipes.queues.taking import CLAIM_TTL_SECONDS, Taking
 from kvtwist.recipes.queues.typed import HasTypedJobs
-from kvtwist.recipes.queues.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.handlers import twisted_start
+from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS, Taking
+from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
 from kvtwist.recipes.typed.forms import Twisted
 
 

@@ -13,10 +13,10 @@ from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.core.text import quoted
 from kvtwist.errors import KvtwistError, Refused
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
-from kvtwist.recipes.queues.finder import Finder
-from kvtwist.recipes.queues.layout import Layout, id_of, place_of, shown
-from kvtwist.recipes.queues.policy import Policy
+from kvtwist.recipes.queues.finding.clock import AGE_SECONDS, DELAY_AGE_SECONDS, ClusterClock
+from kvtwist.recipes.queues.finding.finder import Finder
+from kvtwist.recipes.queues.model.layout import Layout, id_of, place_of, shown
+from kvtwist.recipes.queues.model.policy import Policy
 
 QUEUES_MAX: Final = 1024
 """A client remembers so many queues."""

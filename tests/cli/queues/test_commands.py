@@ -9,8 +9,8 @@ from kvtwist.cli import confirmation
 from kvtwist.cli.shell import completions
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import Unavailable
-from kvtwist.recipes.queues import repair
-from kvtwist.recipes.queues.layout import stored
+from kvtwist.recipes.queues.managing import repair
+from kvtwist.recipes.queues.model.layout import stored
 from tests.certificates import Certificates
 from tests.cli.queues.case import QueueCommandCase
 from tests.durable import DurableCluster

@@ -5,8 +5,8 @@ from contextlib import suppress
 from twisted.internet.defer import gatherResults
 
 from kvtwist.errors import QueueEmpty
-from kvtwist.recipes.queues.notes import read_note
-from kvtwist.recipes.queues.survey import Survey
+from kvtwist.recipes.queues.finding.survey import Survey
+from kvtwist.recipes.queues.model.notes import read_note
 from tests.recipes.case import RecipeCase
 
 

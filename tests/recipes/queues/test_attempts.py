@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvtwist.client import Increment
 from kvtwist.errors import DiskFull, LockLost, OutcomeUnknown, Unavailable
-from kvtwist.recipes.queues.notes import LOST
+from kvtwist.recipes.queues.model.notes import LOST
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
 

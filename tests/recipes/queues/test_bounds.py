@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from kvtwist.client import Client, Get, Increment, Put
 from kvtwist.errors import ManyFailed, OutcomeUnknown, Refused, Unavailable
-from kvtwist.recipes.queues.failures import TRACEBACK_BYTES_MAX
+from kvtwist.recipes.queues.model.failures import TRACEBACK_BYTES_MAX
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
 

@@ -5,8 +5,8 @@ from itertools import combinations
 from twisted.internet.defer import gatherResults
 
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues import finder
-from kvtwist.recipes.queues.layout import TIMED, Layout, place_of
+from kvtwist.recipes.queues.finding import finder
+from kvtwist.recipes.queues.model.layout import TIMED, Layout, place_of
 from kvtwist.service import parts
 from kvtwist.wire import commands
 from tests.recipes.case import simulated, start, together

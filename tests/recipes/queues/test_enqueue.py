@@ -4,7 +4,7 @@ from twisted.internet.defer import gatherResults
 
 from kvtwist.client import Condition, Get, Increment, Put
 from kvtwist.errors import ConditionsFailed, DifferentTags
-from kvtwist.recipes.queues.layout import shown, stored
+from kvtwist.recipes.queues.model.layout import shown, stored
 from tests.recipes.case import simulated
 from tests.recipes.queues.case import QueueCase
 

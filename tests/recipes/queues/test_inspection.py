@@ -7,7 +7,8 @@ from twisted.internet.defer import gatherResults
 from kvtwist.client import Increment
 from kvtwist.core.rights import INDEX_PREFIX
 from kvtwist.errors import LockLost
-from kvtwist.recipes.queues import inspection, survey
+from kvtwist.recipes.queues import inspection
+from kvtwist.recipes.queues.finding import survey
 from tests.recipes.case import simulated
 from tests.recipes.queues.case import QueueCase
 

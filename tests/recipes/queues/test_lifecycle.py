@@ -5,7 +5,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.recipes.queues.lifecycle import (
+from kvtwist.recipes.queues.model.lifecycle import (
     ENDED,
     Action,
     Event,
@@ -14,8 +14,8 @@ from kvtwist.recipes.queues.lifecycle import (
     next_move,
     step,
 )
-from kvtwist.recipes.queues.notes import Note
-from kvtwist.recipes.queues.policy import Policy
+from kvtwist.recipes.queues.model.notes import Note
+from kvtwist.recipes.queues.model.policy import Policy
 from tests.seeds import FIRST_SEED
 
 USUAL, STRICT = Policy(3, (7.0,)), Policy(3, (7.0,), True)

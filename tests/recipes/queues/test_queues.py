@@ -7,8 +7,8 @@ from twisted.internet.defer import gatherResults
 from kvtwist.client import Condition, Increment, Put
 from kvtwist.errors import ConditionsFailed, LockLost, QueueEmpty, Unavailable
 from kvtwist.node.transactions.attempt import Attempt
-from kvtwist.recipes.queues import taking
-from kvtwist.recipes.queues.finder import Finder
+from kvtwist.recipes.queues.finding.finder import Finder
+from kvtwist.recipes.queues.working import taking
 from tests.client.test_peek import leave_in_doubt
 from tests.recipes.case import simulated, start, together
 from tests.recipes.queues.case import QueueCase

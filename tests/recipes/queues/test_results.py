@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 from kvtwist.client import Put
 from kvtwist.errors import JobExists, JobFailed
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.layout import Layout
+from kvtwist.recipes.queues.model.layout import Layout
 from tests.recipes.case import simulated, start
 from tests.recipes.queues.case import QueueCase
 from tests.recipes.queues.test_bounds import fail_with

@@ -6,7 +6,7 @@ from twisted.logger import capturedLogs, formatEvent
 from kvtwist.client import Condition, Increment
 from kvtwist.errors import ConditionsFailed, Unavailable
 from kvtwist.recipes.queues import queue
-from kvtwist.recipes.queues.handlers import Running
+from kvtwist.recipes.queues.working.handlers import Running
 from tests.recipes.case import simulated
 from tests.recipes.queues.case import QueueCase
 

@@ -16,11 +16,11 @@ from typing import Any
 
 from kvtwist.errors import ConditionsFailed
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues import taking
-from kvtwist.recipes.queues.attempt import Attempt
-from kvtwist.recipes.queues.layout import id_of, shown
-from kvtwist.recipes.queues.lifecycle import Event, Move
-from kvtwist.recipes.queues.policy import SUSPECT_LOST
+from kvtwist.recipes.queues.claiming.attempt import Attempt
+from kvtwist.recipes.queues.model.layout import id_of, shown
+from kvtwist.recipes.queues.model.lifecycle import Event, Move
+from kvtwist.recipes.queues.model.policy import SUSPECT_LOST
+from kvtwist.recipes.queues.working import taking
 from tests.simulation.planting import Patch
 
 

@@ -11,15 +11,18 @@ from twisted.internet.defer import Deferred, succeed
 from kvtwist.api.operations import Condition, Enqueue, Fence
 from kvtwist.recipes import renewal, semaphores
 from kvtwist.recipes.leases import Lease
-from kvtwist.recipes.queues import attempt, enqueue, finder, taking, worker
-from kvtwist.recipes.queues.claims import Claim
-from kvtwist.recipes.queues.finder import Finder
+from kvtwist.recipes.queues import enqueue
+from kvtwist.recipes.queues.claiming import attempt
+from kvtwist.recipes.queues.claiming.claims import Claim
+from kvtwist.recipes.queues.finding import finder
+from kvtwist.recipes.queues.finding.finder import Finder
+from kvtwist.recipes.queues.finding.survey import Survey
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.layout import Entry
-from kvtwist.recipes.queues.lifecycle import Event
-from kvtwist.recipes.queues.policy import Policy
+from kvtwist.recipes.queues.model.layout import Entry
+from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.recipes.queues.model.policy import Policy
 from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.survey import Survey
+from kvtwist.recipes.queues.working import taking, worker
 from kvtwist.recipes.registrations import Registering
 from kvtwist.recipes.renewal import Renewal
 from tests.simulation.planting import Mutants, Patch, instead

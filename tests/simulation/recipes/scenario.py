@@ -16,7 +16,7 @@ from typing import Any
 
 from kvtwist.client import Put
 from kvtwist.errors import Refused
-from kvtwist.recipes.queues.layout import due_seconds, id_of, is_timed
+from kvtwist.recipes.queues.model.layout import due_seconds, id_of, is_timed
 from kvtwist.recipes.queues.queue import checked_queue
 from tests.simulation.recipes.invariants import registration_seconds
 from tests.simulation.recipes.job_invariants import LOST_SPARE

@@ -19,7 +19,9 @@ from kvtwist.core.address import Address
 from kvtwist.kv.kv import KV
 from kvtwist.kv.log import Log
 from kvtwist.recipes import locks, semaphores
-from kvtwist.recipes.queues import enqueue, policy, taking
+from kvtwist.recipes.queues import enqueue
+from kvtwist.recipes.queues.model import policy
+from kvtwist.recipes.queues.working import taking
 from kvtwist.service import NodeConfig
 from kvtwist.testing.connections import REPEAT_SECONDS
 from kvtwist.testing.disk import DiskQuality

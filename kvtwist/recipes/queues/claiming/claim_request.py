@@ -11,10 +11,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvtwist.api.operations import Condition, Delete, Get, Put
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import KvtwistError, OutcomeUnknown, TooLarge, Unavailable
-from kvtwist.recipes.queues.attempt import IS_DONE, STOP_SECONDS, Attempt, wait_at_most
-from kvtwist.recipes.queues.claims import Claim
-from kvtwist.recipes.queues.layout import CLAIM, JOB, id_of
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.claiming.attempt import IS_DONE, STOP_SECONDS, Attempt, wait_at_most
+from kvtwist.recipes.queues.claiming.claims import Claim
+from kvtwist.recipes.queues.model.layout import CLAIM, JOB, id_of
+from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.renewal import is_in_time
 
 

@@ -23,8 +23,8 @@ from twisted.internet.defer import TimeoutError as TimedOut
 from kvtwist.concurrency.waiting import Waiters
 from kvtwist.core.backoff import backoff
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.notes import Note
-from kvtwist.recipes.queues.policy import SUSPECT_LOST
+from kvtwist.recipes.queues.model.notes import Note
+from kvtwist.recipes.queues.model.policy import SUSPECT_LOST
 
 PATIENCE_SECONDS: Final = 30.0
 PATIENCE_SECONDS_MAX: Final = 600.0
@@ -32,7 +32,7 @@ PATIENCE_SECONDS_MAX: Final = 600.0
 
 
 class RunningJob(Protocol):
-    """`kvtwist.recipes.queues.attempt.Attempt`."""
+    """`kvtwist.recipes.queues.claiming.attempt.Attempt`."""
 
     note: Note
 

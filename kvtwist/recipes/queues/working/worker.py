@@ -21,14 +21,14 @@ from kvtwist.recipes.outages import (
     RETRY_SECONDS_MAX,
     pause_up_to,
 )
-from kvtwist.recipes.queues.attempt import STOP_SECONDS, Attempt, wait_at_most
-from kvtwist.recipes.queues.finder import PATIENT_SECONDS, Where
-from kvtwist.recipes.queues.handlers import WORKER_STOPS, Ending, Running, Start, supervise
-from kvtwist.recipes.queues.isolation import running_jobs
+from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS, Attempt, wait_at_most
+from kvtwist.recipes.queues.claiming.isolation import running_jobs
+from kvtwist.recipes.queues.finding.finder import PATIENT_SECONDS, Where
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.lifecycle import Event, State
+from kvtwist.recipes.queues.model.lifecycle import Event, State
 from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.taking import next_job, next_job_after
+from kvtwist.recipes.queues.working.handlers import WORKER_STOPS, Ending, Running, Start, supervise
+from kvtwist.recipes.queues.working.taking import next_job, next_job_after
 
 CONCURRENCY_MAX: Final = 10_000
 GRACE_SECONDS: Final = 8.0

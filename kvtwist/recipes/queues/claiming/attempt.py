@@ -1,4 +1,4 @@
-"""The shell of `kvtwist.recipes.queues.lifecycle`: it feeds in events, and carries out actions."""
+"""The shell of `model.lifecycle`: it feeds in events, and carries out actions."""
 
 from __future__ import annotations
 
@@ -15,13 +15,21 @@ from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import KvtwistError, LockLost
 from kvtwist.kv.kv import KV
 from kvtwist.recipes.acquisition import unheard
-from kvtwist.recipes.queues.claims import Claim
-from kvtwist.recipes.queues.failures import error_text, event_of, traceback_text
-from kvtwist.recipes.queues.isolation import running_jobs
-from kvtwist.recipes.queues.job_writes import JobWrites, Removal
-from kvtwist.recipes.queues.layout import NOTE, id_of, shown
-from kvtwist.recipes.queues.lifecycle import ENDED, Action, Event, Move, State, next_move, step
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.claiming.claims import Claim
+from kvtwist.recipes.queues.claiming.isolation import running_jobs
+from kvtwist.recipes.queues.claiming.job_writes import JobWrites, Removal
+from kvtwist.recipes.queues.model.failures import error_text, event_of, traceback_text
+from kvtwist.recipes.queues.model.layout import NOTE, id_of, shown
+from kvtwist.recipes.queues.model.lifecycle import (
+    ENDED,
+    Action,
+    Event,
+    Move,
+    State,
+    next_move,
+    step,
+)
+from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.renewal import GIVEN_BACK
 

@@ -15,7 +15,7 @@ from typing import Final
 from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import Unavailable
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
+from kvtwist.recipes.queues.model.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
 
 AGE_SECONDS: Final = 60.0
 DELAY_AGE_SECONDS: Final = 1.0

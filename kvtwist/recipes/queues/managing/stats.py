@@ -8,7 +8,7 @@ from math import inf
 from typing import NamedTuple
 
 from kvtwist.recipes.queues.inspection import STATES, Found, JobState, QueueStats, entries, state_of
-from kvtwist.recipes.queues.layout import due_seconds
+from kvtwist.recipes.queues.model.layout import due_seconds
 from kvtwist.recipes.queues.source import Source
 
 

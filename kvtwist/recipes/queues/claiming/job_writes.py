@@ -24,12 +24,12 @@ from kvtwist.recipes.outages import (
     RETRY_SECONDS_MAX,
     pause_up_to,
 )
-from kvtwist.recipes.queues.claims import Claim
+from kvtwist.recipes.queues.claiming.claims import Claim
 from kvtwist.recipes.queues.enqueue import Commit
-from kvtwist.recipes.queues.failures import STORE_TROUBLE
-from kvtwist.recipes.queues.layout import JOB, NOTE, Layout, id_of
-from kvtwist.recipes.queues.lifecycle import Move
-from kvtwist.recipes.queues.notes import LOST, read_note
+from kvtwist.recipes.queues.model.failures import STORE_TROUBLE
+from kvtwist.recipes.queues.model.layout import JOB, NOTE, Layout, id_of
+from kvtwist.recipes.queues.model.lifecycle import Move
+from kvtwist.recipes.queues.model.notes import LOST, read_note
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.renewal import GIVEN_BACK
 

@@ -13,7 +13,7 @@ from kvtwist.recipes.outages import (
     persist,
 )
 from kvtwist.recipes.queues.inspection import located, version_of_value
-from kvtwist.recipes.queues.layout import Layout, shown
+from kvtwist.recipes.queues.model.layout import Layout, shown
 from kvtwist.recipes.queues.source import Source
 
 SEARCH_SECONDS: Final = 1.0

@@ -24,7 +24,7 @@ from kvtwist.kv.kv import KV
 from kvtwist.recipes.outages import (
     persist,
 )
-from kvtwist.recipes.queues.lifecycle import ENDED, Event, State
+from kvtwist.recipes.queues.model.lifecycle import ENDED, Event, State
 from kvtwist.recipes.renewal import GIVEN_BACK, RENEWAL_PART, Renewal
 
 LATE_PART: Final = 0.01
@@ -34,7 +34,7 @@ _Result = TypeVar("_Result")
 
 
 class Holder(Protocol):
-    """`kvtwist.recipes.queues.attempt.Attempt`."""
+    """`kvtwist.recipes.queues.claiming.attempt.Attempt`."""
 
     state: State
 

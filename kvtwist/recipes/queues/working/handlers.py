@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from kvtwist.api.operations import Operation
-from kvtwist.recipes.queues.attempt import Attempt
-from kvtwist.recipes.queues.failures import is_exit
+from kvtwist.recipes.queues.claiming.attempt import Attempt
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.lifecycle import Event
+from kvtwist.recipes.queues.model.failures import is_exit
+from kvtwist.recipes.queues.model.lifecycle import Event
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
 """A time limit that has not ended its handler is raised again so often."""

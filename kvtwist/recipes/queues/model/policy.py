@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvtwist.api.operations import TTL_SECONDS_MAX, Duration, checked_seconds
 from kvtwist.recipes.arguments import checked_count
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.model.notes import Note
 
 ATTEMPTS_MAX: Final = 5
 TAKE_PAUSES_SECONDS: Final = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)

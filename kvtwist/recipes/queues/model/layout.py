@@ -4,7 +4,7 @@
 ``data:ID``                the value. It is apart, so that scans and watches do not carry it
 ``open:DUE-ID:job``        the number of attempts. Each claim writes it, so its version fences
 ``open:DUE-ID:claim``      has a TTL, and names the worker. An empty one is a delay
-``open:DUE-ID:note``       `kvtwist.recipes.queues.notes`
+``open:DUE-ID:note``       `kvtwist.recipes.queues.model.notes`
 ``dead:DUE-ID:...``        the same for a dead letter
 ``due:ID``                 the job's place, unless that follows from its id
 ``result:ID``              the result of a job that is done, with a TTL
@@ -31,7 +31,7 @@ from typing import Final, NamedTuple
 from kvtwist.api.operations import TTL_SECONDS_MAX, Delete, Put
 from kvtwist.api.records import Item
 from kvtwist.core.state.operations import number_of
-from kvtwist.recipes.queues.notes import Note, read_note
+from kvtwist.recipes.queues.model.notes import Note, read_note
 
 JOB: Final = b"job"
 CLAIM: Final = b"claim"

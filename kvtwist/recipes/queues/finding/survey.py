@@ -14,8 +14,8 @@ from kvtwist.api.records import Item
 from kvtwist.errors import KvtwistError, Unavailable
 from kvtwist.kv.kv import KV
 from kvtwist.kv.watching.peek import Peeked
-from kvtwist.recipes.queues.clock import ClusterClock, is_delayed
-from kvtwist.recipes.queues.layout import JOB, NOTE, Entry, Layout, due_seconds, is_timed
+from kvtwist.recipes.queues.finding.clock import ClusterClock, is_delayed
+from kvtwist.recipes.queues.model.layout import JOB, NOTE, Entry, Layout, due_seconds, is_timed
 
 PAGE_KEYS: Final = 1000
 SKEW_SECONDS: Final = 1.0

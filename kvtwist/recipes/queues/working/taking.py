@@ -21,15 +21,15 @@ from kvtwist.recipes.acquisition import Acquisition, unheard, unique_name
 from kvtwist.recipes.outages import (
     persist,
 )
-from kvtwist.recipes.queues.attempt import STOP_SECONDS, Attempt, wait_at_most
-from kvtwist.recipes.queues.claim_request import ClaimRequest
-from kvtwist.recipes.queues.failures import is_exit
-from kvtwist.recipes.queues.finder import PATIENT_SECONDS, Where
-from kvtwist.recipes.queues.isolation import running_jobs
+from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS, Attempt, wait_at_most
+from kvtwist.recipes.queues.claiming.claim_request import ClaimRequest
+from kvtwist.recipes.queues.claiming.isolation import running_jobs
+from kvtwist.recipes.queues.finding.finder import PATIENT_SECONDS, Where
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.layout import CLAIM, Entry
-from kvtwist.recipes.queues.lifecycle import Event, State, after_crash
-from kvtwist.recipes.queues.notes import Note
+from kvtwist.recipes.queues.model.failures import is_exit
+from kvtwist.recipes.queues.model.layout import CLAIM, Entry
+from kvtwist.recipes.queues.model.lifecycle import Event, State, after_crash
+from kvtwist.recipes.queues.model.notes import Note
 from kvtwist.recipes.queues.source import INDEX_SECONDS, Source
 
 CLAIM_TTL_SECONDS: Final = 30.0

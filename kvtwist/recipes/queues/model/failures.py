@@ -14,7 +14,7 @@ from kvtwist.errors import DiskFull, LockLost, ManyFailed
 from kvtwist.recipes.outages import (
     OUTAGES,
 )
-from kvtwist.recipes.queues.lifecycle import Event
+from kvtwist.recipes.queues.model.lifecycle import Event
 
 STORE_TROUBLE: Final = (*OUTAGES, DiskFull)
 _LIBRARIES: Final = ("kvtwist", "twisted", "asyncio")

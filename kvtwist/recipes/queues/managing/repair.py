@@ -20,8 +20,8 @@ from kvtwist.recipes.queues.inspection import (
     stored_ids,
     version_of_value,
 )
-from kvtwist.recipes.queues.layout import Layout, id_of
-from kvtwist.recipes.queues.lifecycle import after_crash
+from kvtwist.recipes.queues.model.layout import Layout, id_of
+from kvtwist.recipes.queues.model.lifecycle import after_crash
 from kvtwist.recipes.queues.source import Source
 
 AT_ONCE: Final = OPERATIONS_MAX // 6

@@ -32,9 +32,15 @@ from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.backoff import backoff
 from kvtwist.errors import Compacted
 from kvtwist.kv.kv import KV
-from kvtwist.recipes.queues.clock import ClusterClock
-from kvtwist.recipes.queues.layout import CLAIM, JOB, Entry, Layout, due_seconds, is_timed
-from kvtwist.recipes.queues.survey import NEVER, PAGE_KEYS, RECHECK_SECONDS, Reminder, Survey
+from kvtwist.recipes.queues.finding.clock import ClusterClock
+from kvtwist.recipes.queues.finding.survey import (
+    NEVER,
+    PAGE_KEYS,
+    RECHECK_SECONDS,
+    Reminder,
+    Survey,
+)
+from kvtwist.recipes.queues.model.layout import CLAIM, JOB, Entry, Layout, due_seconds, is_timed
 
 LANE_JOBS: Final = 24
 LANES_MAX: Final = 32

@@ -1,7 +1,7 @@
 """The state machine of a job, from a worker's claim to the end of that attempt. It is pure.
 
 `step` says what an event does in each state, and `next_move` what an action stores. `after_crash`
-judges an attempt whose worker has stored nothing. `kvtwist.recipes.queues.attempt` is the shell.
+judges an attempt whose worker has stored nothing. `claiming.attempt` is the shell.
 
 ::
 
@@ -26,8 +26,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
-from kvtwist.recipes.queues.notes import LOST, Note
-from kvtwist.recipes.queues.policy import OUTAGE_PAUSE_SECONDS, Policy
+from kvtwist.recipes.queues.model.notes import LOST, Note
+from kvtwist.recipes.queues.model.policy import OUTAGE_PAUSE_SECONDS, Policy
 
 
 class State(Enum):

@@ -1,0 +1,1 @@
+"""Claims a job, keeps the claim, and ends the attempt."""

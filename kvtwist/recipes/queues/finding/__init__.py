@@ -1,0 +1,1 @@
+"""Finds a job that is free and due."""

@@ -1,0 +1,1 @@
+"""Counts, awaits, retries and cancels jobs that the caller has not claimed."""

@@ -1,0 +1,1 @@
+"""Gives jobs to the program: ``take`` and ``work``."""
