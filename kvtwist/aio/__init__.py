@@ -44,6 +44,8 @@ from kvtwist.client import (
     QueueStats,
     Record,
     Registration,
+    Schedule,
+    ScheduleInfo,
     Touch,
     TransactionResult,
 )
@@ -92,6 +94,8 @@ __all__ = [
     "Record",
     "Registration",
     "Scan",
+    "Schedule",
+    "ScheduleInfo",
     "Touch",
     "TransactionResult",
     "TypedChange",

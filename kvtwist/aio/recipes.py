@@ -29,6 +29,8 @@ from kvtwist.recipes.arguments import TTL_SECONDS
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
@@ -143,7 +145,7 @@ class Job(ClaimedJob):
     """
 
     def __init__(self, job: twisted_client.Job) -> None:
-        super().__init__(job, job.id, job.value, job.attempt)
+        super().__init__(job._attempt)
         self._twisted = lambda: job
         self._called = job._called
 
@@ -310,6 +312,8 @@ class Queue(NamedQueue, HasTypedJobs):
     retry = awaited(twisted_client.Queue.retry)
     retry_all = awaited(twisted_client.Queue.retry_all)
     cancel = awaited(twisted_client.Queue.cancel)
+    schedules = awaited(twisted_client.Queue.schedules)
+    unschedule = awaited(twisted_client.Queue.unschedule)
 
     def take(
         self,
@@ -372,8 +376,42 @@ class Queue(NamedQueue, HasTypedJobs):
         options = checked_options(
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
         )
-        if not isinstance(stop, asyncio.Event | None):
-            raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")
+        _check_stop(stop)
         source, variables = self._twisted()._source, copy_context()
         worker = Worker(source, options, lambda job: start(lambda: handle(Job(job)), variables))
         await work_until_stopped(worker, stop)
+
+    def repeat(
+        self,
+        name: str,
+        schedule: Schedule,
+        value: bytes | str = b"",
+        *,
+        stop: asyncio.Event | None = None,
+    ) -> Coroutine[Any, Any, None]:
+        """Add a job with `value` for each time of a schedule, until this call is stopped.
+
+        Any number of processes can run it, and each time gets exactly one job. Times that pass
+        while none runs share one job. It waits through outages, and you stop it as you stop `work`.
+        See docs/guides/schedules.md.
+
+        :param name: calls with the same name, on the same queue, share their jobs.
+        :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
+            interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param stop: an event that ends the call when you set it.
+        :raises ValueError: at once, if the expression or the interval is invalid.
+        :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
+            or if the client is closed.
+        """
+        series = checked_series(name, schedule, value)
+        _check_stop(stop)
+
+        async def run() -> None:  # apart, so that `create_task` cannot hide a bad schedule
+            await work_until_stopped(Scheduler(self._twisted()._source, series), stop)
+
+        return run()
+
+
+def _check_stop(stop: object) -> None:
+    if not isinstance(stop, asyncio.Event | None):
+        raise TypeError(f"stop is an asyncio.Event, not {type(stop).__name__}")

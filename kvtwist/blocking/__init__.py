@@ -47,6 +47,8 @@ from kvtwist.client import (
     QueueStats,
     Record,
     Registration,
+    Schedule,
+    ScheduleInfo,
     Touch,
     TransactionResult,
 )
@@ -95,6 +97,8 @@ __all__ = [
     "Record",
     "Registration",
     "Scan",
+    "Schedule",
+    "ScheduleInfo",
     "Touch",
     "TransactionResult",
     "TypedChange",

@@ -28,6 +28,8 @@ from kvtwist.recipes.acquisition import used_twice
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS, ClaimedJob
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.queue import NamedQueue
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.handlers import Running
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
@@ -129,7 +131,7 @@ class Job(_Lock, ClaimedJob):
     """
 
     def __init__(self, job: twisted_client.Job) -> None:
-        ClaimedJob.__init__(self, job, job.id, job.value, job.attempt)
+        ClaimedJob.__init__(self, job._attempt)
         self._twisted = partial(self._own, job)
         self._job = job
 
@@ -235,6 +237,8 @@ class Queue(NamedQueue, HasTypedJobs):
     retry = blocked(twisted_client.Queue.retry)
     retry_all = blocked(twisted_client.Queue.retry_all)
     cancel = blocked(twisted_client.Queue.cancel)
+    schedules = blocked(twisted_client.Queue.schedules)
+    unschedule = blocked(twisted_client.Queue.unschedule)
 
     def work(
         self,
@@ -267,8 +271,7 @@ class Queue(NamedQueue, HasTypedJobs):
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
         )
         checked_function("handle", handle)
-        if stop is not None and not callable(getattr(stop, "is_set", None)):
-            raise TypeError(f"stop is a threading.Event, not {type(stop).__name__}")
+        _check_stop(stop)
 
         def make(threads: Threads) -> Worker:
             def start(job: twisted_client.Job) -> Running:
@@ -277,3 +280,38 @@ class Queue(NamedQueue, HasTypedJobs):
             return Worker(self._twisted()._source, options, start)
 
         work_until_stopped(make, stop)
+
+    def repeat(
+        self,
+        name: str,
+        schedule: Schedule,
+        value: bytes | str = b"",
+        *,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """Add a job with `value` for each time of a schedule, until this call is stopped.
+
+        Any number of processes can run it, and each time gets exactly one job. Times that pass
+        while none runs share one job. It waits through outages, and you stop it as you stop `work`.
+        See docs/guides/schedules.md.
+
+        :param name: calls with the same name, on the same queue, share their jobs.
+        :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
+            interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param stop: an event that ends the call when you set it.
+        :raises ValueError: at once, if the expression or the interval is invalid.
+        :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
+            or if the client is closed.
+        """
+        series = checked_series(name, schedule, value)
+        _check_stop(stop)
+
+        def make(threads: Threads) -> Scheduler:
+            return Scheduler(self._twisted()._source, series, lambda f: threads.start(f).result)
+
+        work_until_stopped(make, stop)
+
+
+def _check_stop(stop: object) -> None:
+    if stop is not None and not callable(getattr(stop, "is_set", None)):
+        raise TypeError(f"stop is a threading.Event, not {type(stop).__name__}")

@@ -19,6 +19,7 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
 from kvtwist.forks import after_fork, notice_fork
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.working.handlers import Running, check_result
 from kvtwist.recipes.queues.working.worker import Worker
 
@@ -76,11 +77,11 @@ class _Working:
         self.has_ended = threading.Event()
         self.failure: Failure | None = None
         self.signals = 0
-        self.worker: Worker | None = None
+        self.worker: Worker | Scheduler | None = None
         self._loop = calls.worker.loop
         self._stops = 0
 
-    def begin(self, worker: Worker) -> Deferred[None]:
+    def begin(self, worker: Worker | Scheduler) -> Deferred[None]:
         self.worker = worker
         worker.run().addBoth(self._ended)
         return succeed(None)
@@ -104,7 +105,9 @@ class _Working:
         self.has_ended.set()
 
 
-def work_until_stopped(make: Callable[[Threads], Worker], stop: threading.Event | None) -> None:
+def work_until_stopped(
+    make: Callable[[Threads], Worker | Scheduler], stop: threading.Event | None
+) -> None:
     """A first signal is a stop, and a second one ends the grace time."""
     notice_fork()
     own, threads, working, stopping = calls.worker, Threads(), _Working(), stop or threading.Event()

@@ -35,6 +35,8 @@ from kvtwist.recipes.queues import typed as _typed_queues
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.queue import Queue
+from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo
+from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.registrations import Registration
 from kvtwist.recipes.typed import view as _view
 from kvtwist.recipes.typed.codecs import T, TypedChange, TypedItem
@@ -82,6 +84,8 @@ __all__ = [
     "Record",
     "Registration",
     "Scan",
+    "Schedule",
+    "ScheduleInfo",
     "Touch",
     "TransactionResult",
     "TypedChange",

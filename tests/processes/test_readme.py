@@ -62,6 +62,9 @@ class DocumentTests(SynchronousTestCase):
     def test_guides_queues(self):
         self.assert_runs("docs/guides/queues.md")
 
+    def test_guides_schedules(self):
+        self.assert_runs("docs/guides/schedules.md")
+
     def test_guides_typed(self):
         self.assert_runs("docs/guides/typed.md")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from typing import Final
 
 from twisted.internet.defer import Deferred
@@ -18,12 +19,13 @@ from kvtwist.api.operations import (
 from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
-from kvtwist.recipes.queues.claiming.claims import Claim
 from kvtwist.recipes.queues.claiming.job_writes import Removal
 from kvtwist.recipes.queues.enqueue import checked_commit
-from kvtwist.recipes.queues.model.layout import id_of
+from kvtwist.recipes.queues.inspection import YEAR_10000_SECONDS
+from kvtwist.recipes.queues.model.layout import due_seconds, id_of
 from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.model.policy import checked_delay
+from kvtwist.recipes.queues.scheduling.times import time_of_job
 
 RESULT_TTL_SECONDS: Final = 86_400.0
 
@@ -36,11 +38,22 @@ class ClaimedJob(HeldLock):
     :ivar attempt: 1 the first time.
     """
 
-    def __init__(self, claim: Claim | HeldLock, job_id: str, value: bytes, attempt: int) -> None:
-        super().__init__(claim)
-        self.id = job_id
-        self.value = value
-        self.attempt = attempt
+    def __init__(self, attempt: Attempt) -> None:
+        super().__init__(attempt.claim)
+        self.id = attempt.id
+        self.value = attempt.value
+        self.attempt = attempt.note.attempt
+        self._attempt = attempt
+
+    @property
+    def due_at(self) -> datetime:
+        """When the job was due, in UTC.
+
+        For a job of a schedule, this is its scheduled time, in every attempt. For any other job, it
+        is the time from which this attempt could begin, as in `JobInfo`.
+        """
+        seconds = min(due_seconds(self._attempt.place), YEAR_10000_SECONDS - 1)
+        return time_of_job(self.id) or datetime.fromtimestamp(round(seconds, 3), UTC)
 
     def __repr__(self) -> str:
         return f"<Job {self.id!r}, attempt {self.attempt}, {len(self.value):,} bytes>"
@@ -51,10 +64,6 @@ class Job(ClaimedJob):
 
     No other worker has the job for now. It is a `HeldLock`, so it can fence writes as ``held=``.
     """
-
-    def __init__(self, attempt: Attempt) -> None:
-        super().__init__(attempt.claim, attempt.id, attempt.value, attempt.note.attempt)
-        self._attempt = attempt
 
     def done(
         self,

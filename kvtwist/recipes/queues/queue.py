@@ -37,6 +37,9 @@ from kvtwist.recipes.queues.model.policy import (
     checked_due_time,
     checked_policy,
 )
+from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo, list_schedules
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
+from kvtwist.recipes.queues.scheduling.times import Schedule, checked_name
 from kvtwist.recipes.queues.source import Source, known_queue
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.handlers import twisted_start
@@ -220,6 +223,38 @@ class Queue(NamedQueue, HasTypedJobs):
             handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
         )
         return Worker(self._source, options, partial(twisted_start, handle)).run()
+
+    def repeat(self, name: str, schedule: Schedule, value: bytes | str = b"") -> Deferred[None]:
+        """Add a job with `value` for each time of a schedule, until this call is stopped.
+
+        Any number of processes can run it, and each time gets exactly one job. Times that pass
+        while none runs share one job. It waits through outages, and you stop it as you stop `work`.
+        See docs/guides/schedules.md.
+
+        :param name: calls with the same name, on the same queue, share their jobs.
+        :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
+            interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :raises ValueError: at once, if the expression or the interval is invalid.
+        :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
+            or if the client is closed.
+        """
+        return Scheduler(self._source, checked_series(name, schedule, value)).run()
+
+    def schedules(self) -> Deferred[Sequence[ScheduleInfo]]:
+        """Return a `ScheduleInfo` for each schedule that `repeat` has run on this queue.
+
+        :raises KvtwistError: `Unavailable` or `Refused`, as any request can.
+        """
+        return Deferred.fromCoroutine(list_schedules(self._source))
+
+    def unschedule(self, name: str) -> Deferred[bool]:
+        """Remove the schedule with this `name`, and return whether it existed. Its jobs stay.
+
+        A process that still runs the schedule starts it again, without its missed times.
+
+        :raises KvtwistError: `Unavailable`, `Refused` or `OutcomeUnknown`, as any write can.
+        """
+        return self._source.kv.delete(self._source.layout.schedule(checked_name(name)))
 
     def wait(self, id: str, *, timeout_seconds: Duration | None = None) -> Deferred[bytes | None]:
         """Wait until the job with this `id` is done, and return its result.

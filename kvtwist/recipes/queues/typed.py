@@ -13,6 +13,7 @@ from kvtwist.api.records import TransactionResult
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.queues.inspection import JobInfo, JobState, QueueStats
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
+from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.typed.codecs import Codec, T, ValueType
 from kvtwist.recipes.typed.forms import (
     Blocking,
@@ -218,6 +219,27 @@ class TypedQueue(Generic[F, T, R]):
 
         return self._queue.work(decode_and_handle, **options)
 
+    @returns_result
+    def repeat(
+        self, name: str, schedule: Schedule, value: T, *, stop: StopEvent | None = None
+    ) -> Awaitable[None]:
+        """Add a job with `value` for each time of a schedule, until this call is stopped.
+
+        Any number of processes can run it, and each time gets exactly one job. Times that pass
+        while none runs share one job. It waits through outages, and you stop it as you stop `work`.
+        See docs/guides/schedules.md.
+
+        :param name: calls with the same name, on the same queue, share their jobs.
+        :param schedule: a cron expression with a time zone, such as ``"0 3 * * * UTC"``; an
+            interval in seconds or as a `timedelta`; or a function from one time to the next.
+        :param stop: an event that ends the call when you set it. The Twisted client lacks this.
+        :raises ValueError: at once, if the expression or the interval is invalid.
+        :raises KvtwistError: if the cluster refuses its requests or was replaced by a restored one,
+            or if the client is closed.
+        """
+        options = {} if stop is None else {"stop": stop}
+        return self._queue.repeat(name, schedule, self._values.encode("", value), **options)
+
     @returns_context_manager
     def take(self, **options: Unpack[TakeOptions]) -> AbstractContextManager[TypedJob[F, T, R]]:
         """Return a context manager that waits for a `TypedJob`, and claims it for its block.
@@ -332,6 +354,11 @@ class TypedJob(HeldLock, Generic[F, T, R]):
 
     def __repr__(self) -> str:
         return repr(self._untyped)
+
+    @property
+    def due_at(self) -> datetime:
+        """When the job was due, in UTC. For a job of a schedule, this is its scheduled time."""
+        return self._untyped.due_at
 
     @cached_property
     def value(self) -> T:

@@ -8,6 +8,7 @@
 ``dead:DUE-ID:...``        the same for a dead letter
 ``due:ID``                 the job's place, unless that follows from its id
 ``result:ID``              the result of a job that is done, with a TTL
+``schedule:NAME``          `kvtwist.recipes.queues.scheduling.plan`
 =========================  ================================================================
 
 ``DUE-ID`` is the job's *place*, and no place is used twice. ``DUE`` is in microseconds. If it ends
@@ -120,6 +121,9 @@ class Layout(NamedTuple):
 
     def result(self, stored_id: bytes) -> bytes:
         return b"%sresult:%s" % (self.prefix, stored_id)
+
+    def schedule(self, name: str) -> bytes:
+        return b"%sschedule:%s" % (self.prefix, name.encode())
 
     def parse(self, key: bytes) -> tuple[bytes, bytes]:
         """The place and the kind; both empty if the key is not the queue's."""

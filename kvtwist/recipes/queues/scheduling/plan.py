@@ -1,0 +1,78 @@
+"""Decides what a scheduler writes. It is pure. Any number may run, and none of them leads.
+
+Rule 1: one key holds the last time that has got its job. A job commits together with a later time
+    in that key, on condition of the key's version. So no time gets two jobs.
+Rule 2: each process follows its own schedule, and only describes it in the key. So an old process
+    cannot bring an old schedule back.
+Rule 3: the key also holds the next time that any process expects. Times from then on are *missed*
+    if nobody fires them, and share one job. Earlier times before a process has started are not:
+    its schedule is new, and a deploy must not fire it for the past.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+from kvtwist.recipes.queues.scheduling.times import Times
+
+
+class Progress(NamedTuple):
+    """The value of a schedule's key.
+
+    :ivar last: the time of the last job, or before the first job the start of the schedule.
+    """
+
+    last: datetime
+    next: datetime
+    has_fired: bool
+    text: str
+
+    def encoded(self) -> bytes:
+        return json.dumps(self._asdict(), default=datetime.isoformat).encode()
+
+
+class Plan(NamedTuple):
+    """One step of a scheduler.
+
+    :ivar progress: what the key must hold afterwards.
+    :ivar due: the time of the job to add with it, if any.
+    :ivar wake: the next time of this scheduler.
+    """
+
+    progress: Progress
+    due: datetime | None
+    wake: datetime
+
+
+def read_progress(value: bytes) -> Progress | None:
+    """Return what a schedule's key holds; ``None`` if the value is damaged."""
+    try:
+        fields = json.loads(value)
+        last, following = (datetime.fromisoformat(fields[each]) for each in ("last", "next"))
+        text = fields["text"].encode(errors="replace").decode()
+        return Progress(last.astimezone(UTC), following.astimezone(UTC), fields["has_fired"], text)
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        return None
+
+
+def plan(
+    times: Times, stored: Progress | None, started: datetime, now: datetime, is_first: bool
+) -> Plan:
+    """Return the next step of a scheduler.
+
+    :param started: when it has started, or has found its key removed.
+    :param now: the earliest time that it can be, so that no job is early.
+    :param is_first: whether it has yet to describe its schedule in the key.
+    """
+    if stored is None:
+        wake = times.after(started)
+        return Plan(Progress(started, wake, False, times.text), None, wake)
+    settled = max(stored.last, min(started, stored.next - timedelta.resolution))  # rule 3
+    latest, wake = times.around(stored.last, max(now, settled))
+    if latest is not None and latest > settled:
+        return Plan(Progress(latest, wake, True, times.text), latest, wake)
+    if is_first or not now < stored.next <= wake:
+        return Plan(stored._replace(next=wake, text=times.text), None, wake)
+    return Plan(stored, None, wake)

@@ -1,0 +1,191 @@
+"""``repeat``: each time gets exactly one job."""
+
+from datetime import UTC, datetime, timedelta
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist.errors import InvalidValue, Unavailable
+from kvtwist.recipes.queues.scheduling.plan import plan
+from kvtwist.recipes.queues.scheduling.times import checked_schedule, time_of_job
+from kvtwist.recipes.queues.source import Source
+from tests.recipes.case import simulated
+from tests.recipes.queues.test_due_times import LAYOUT, ClockCase
+
+
+def utc(text):
+    return datetime.fromisoformat(f"2027-{text}Z")
+
+
+class TimeTests(SynchronousTestCase):
+    def assert_times(self, schedule, start, *expected):
+        time, after = utc(start), checked_schedule(schedule).after
+        self.assertEqual([time := after(time) for _ in expected], [*map(utc, expected)])
+
+    def test_a_skipped_time_is_due_after_the_change(self):
+        times = "03-27T01:30", "03-28T01:00", "03-29T00:30"
+        self.assert_times("30 2 * * * Europe/Berlin", "03-27T00:00", *times)
+
+    def test_a_repeated_time_is_due_once(self):
+        self.assert_times("30 2 * * * Europe/Berlin", "10-30T12:00", "10-31T00:30", "11-01T01:30")
+        self.assert_times("30 2 * * * Europe/Berlin", "10-31T01:10", "11-01T01:30")
+
+    def test_an_hourly_job_runs_every_hour(self):
+        for day in ("03-28", "10-31"):
+            times = (f"{day}T0{hour}:30" for hour in range(4))
+            self.assert_times("30 * * * * Europe/Berlin", f"{day}T00:00", *times)
+
+    def test_an_interval_is_aligned(self):
+        self.assert_times(timedelta(minutes=15), "01-01T00:07", "01-01T00:15", "01-01T00:30")
+
+    def test_bad_schedules(self):
+        texts = "", "@daily UTC", "0 3 * * *", "0 0 3 * * *", "61 * * * * UTC", "0 0 30 2 * UTC"
+        zones = (f"0 3 * * * {each}" for each in ("Mars/Base", "Europe", "../x", "\0"))
+        for each in (*texts, *zones, "*/0 * * * * UTC", "² * * * * UTC", 0, -1, float("inf")):
+            self.assertRaises(ValueError, checked_schedule, each)
+        for each in (None, True, b"* * * * * UTC"):
+            self.assertRaises(TypeError, checked_schedule, each)
+
+    def test_a_long_gap_costs_few_steps(self):
+        times, calls, now = checked_schedule("* * * * * UTC"), [], utc("12-01T00:00:30")
+        counting = times._replace(after=lambda time: calls.append(time) or times.after(time))
+        self.assertEqual(counting.around(utc("01-01T00:00"), now)[0], utc("12-01T00:00"))
+        self.assertLess(len(calls), 12)
+
+    def test_a_function_begins_anew_after_a_long_gap(self):
+        times, now = checked_schedule(lambda t: t + timedelta(seconds=7)), utc("12-01T00:00")
+        self.assertEqual(times.around(utc("01-01T00:00"), now), (now, utc("12-01T00:00:07")))
+
+
+class DeployTests(SynchronousTestCase):
+    progress = None
+
+    def start(self, cron, now):
+        """Returns the time of the job that a process adds at its start."""
+        times = checked_schedule(f"{cron} UTC")
+        self.progress, due, _ = plan(times, self.progress, utc(now), utc(now), True)
+        return due
+
+    def test_a_changed_schedule_does_not_fire_for_the_past(self):
+        self.assertIsNone(self.start("0 3 * * *", "01-01T00:00"))
+        self.assertEqual(self.start("0 3 * * *", "01-01T03:01"), utc("01-01T03:00"))
+        self.assertIsNone(self.start("0 4 * * *", "01-01T12:00"))
+        self.assertIsNone(self.start("0 4 * * *", "01-02T03:30"))
+
+    def test_the_first_time_of_a_changed_schedule_can_be_missed(self):
+        self.start("0 0 1 1 *", "01-02T00:00")
+        self.assertIsNone(self.start("0 3 * * *", "06-01T12:00"))
+        self.assertEqual(self.start("0 3 * * *", "06-02T03:05"), utc("06-02T03:00"))
+
+
+class RepeatTests(ClockCase):
+    def setUp(self):
+        super().setUp()
+        self.result(self.sleep(11 - self.now % 10))
+        self.zero = round(self.now) - 1
+
+    def offset(self, time):
+        return round(time.timestamp() - self.zero, 3)
+
+    async def offsets(self):
+        return [self.offset(time_of_job(each.id)) for each in await self.jobs.list()]
+
+    async def assert_once_and_in_time(self, errors):
+        def handle(job):
+            runs.append((self.offset(job.due_at), 0 <= self.now - job.due_at.timestamp() < 0.5))
+
+        runs = []
+        running = [self.queue_at(each).repeat("s", 5) for each in errors]
+        running.append(self.jobs.work(handle))
+        await self.sleep(10)
+        for each in running:
+            each.cancel()
+            self.assertIsNone(await each)
+        self.assertEqual(runs, [(5, True), (10, True)])
+
+    @simulated
+    async def test_wrong_clocks(self):
+        await self.assert_once_and_in_time((0, -2, -0.2, 0.2, 2, 3600, -9, 86400))
+
+    @simulated
+    async def test_256_processes(self):
+        await self.assert_once_and_in_time([0] * 256)
+
+    @simulated
+    async def test_missed_times_share_one_job(self):
+        repeating = self.jobs.repeat("s", 2)
+        await self.sleep(2)
+        with self.frozen(self.kv):
+            await self.sleep(6)
+        await self.sleep(2)
+        repeating.cancel()
+        self.assertEqual(await self.offsets(), [2, 8, 10])
+
+    @simulated
+    async def test_failures_keep_the_time_and_the_series(self):
+        def handle(job):
+            seen.append(self.offset(job.due_at))
+            raise KeyError
+
+        seen, jobs = [], self.kv.with_prefix("app:").queue("q", attempts_max=2, backoff=0.5)
+        running = jobs.repeat("s", 2), jobs.work(handle)
+        await self.sleep(4)
+        for each in running:
+            each.cancel()
+        self.assertEqual((seen, len(self.flushLoggedErrors(KeyError))), ([2, 2, 4, 4], 4))
+
+    @simulated
+    async def test_rolling_deploy(self):
+        old = self.other.queue("q").repeat("s", 2)
+        await self.sleep(2)
+        new = self.jobs.repeat("s", 5)
+        await self.sleep(4)
+        old.cancel()
+        await self.sleep(9)
+        new.cancel()
+        self.assertEqual(await self.offsets(), [2, 4, 5, 6, 10, 15])
+        info = "s", "every 5 s", self.zero + 15, self.zero + 20
+        self.assertEqual(await self.jobs.schedules(), [info])
+        self.assertEqual([await self.jobs.unschedule("s") for _ in range(2)], [True, False])
+
+    @simulated
+    async def test_a_function_and_a_typed_queue(self):
+        typed = self.jobs.typed(list[int])
+        repeating = typed.repeat("s", lambda time: time + timedelta(seconds=3), [7])
+        await self.sleep(7)
+        repeating.cancel()
+        first, second = await self.offsets()
+        self.assertAlmostEqual(second - first, 3, places=2)
+        async with typed.take() as job:
+            self.assertEqual((job.value, self.offset(job.due_at)), ([7], first))
+
+    @simulated
+    async def test_a_stop_while_the_index_is_written(self):
+        self.patch(Source, "register", lambda _: Deferred().addErrback(lambda _: None))
+        repeating = self.jobs.repeat("s", 2)
+        await self.sleep(2)
+        repeating.cancel()
+        self.assertIsNone(await repeating)
+        await self.sleep(4)
+        self.assertEqual(await self.offsets(), [2])
+
+    @simulated
+    async def test_errors_that_end_it(self):
+        with self.assertRaises(ValueError):
+            await self.jobs.repeat("s", lambda time: time)
+        with self.assertRaises(TypeError):
+            await self.jobs.repeat("s", lambda _: datetime(2040, 1, 1))
+        await self.kv.put(LAYOUT.schedule("s"), "[]")
+        with self.assertRaises(InvalidValue):
+            await self.jobs.repeat("s", 1)
+        repeating = self.jobs.repeat("other", 100)
+        await self.sleep(1)
+        await self.kv.close()
+        with self.assertRaises(Unavailable):
+            await repeating
+
+    @simulated
+    async def test_the_due_time_of_a_plain_job(self):
+        await self.jobs.put("", due_at=datetime.fromtimestamp(self.zero + 3, UTC))
+        async with self.jobs.take() as job:
+            self.assertAlmostEqual(self.offset(job.due_at), 3, delta=0.005)
