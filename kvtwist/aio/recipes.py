@@ -355,6 +355,7 @@ class Queue(NamedQueue, HasTypedJobs):
         timeout_seconds: Duration | None = None,
         grace_seconds: Duration = GRACE_SECONDS,
         until_empty: bool = False,
+        hang_seconds: Duration | None = None,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -362,7 +363,7 @@ class Queue(NamedQueue, HasTypedJobs):
         A job is done when `handle` returns, and has failed if it raises an exception. Failures and
         outages are logged. The blocking client runs `handle` on other threads. With asyncio or
         Twisted, it can be a coroutine function, and cancelling this call stops the worker. See
-        docs/guides/queues.md#run-workers-in-production.
+        docs/guides/workers.md#run-a-worker-in-your-own-program.
 
         :param concurrency: the number of jobs that run at the same time.
         :param ttl_seconds: the time after which other workers get the jobs of a crashed worker.
@@ -370,11 +371,19 @@ class Queue(NamedQueue, HasTypedJobs):
             runs on a thread.
         :param grace_seconds: how long running jobs get after a stop, before they are released.
         :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param hang_seconds: raise `TimeoutError` if handlers that hang have blocked all slots for
+            this long. With ``None``, the worker logs an error, and waits for them.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
         options = checked_options(
-            handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty
+            handle,
+            concurrency,
+            ttl_seconds,
+            timeout_seconds,
+            grace_seconds,
+            until_empty,
+            hang_seconds,
         )
         _check_stop(stop)
         source, variables = self._twisted()._source, copy_context()

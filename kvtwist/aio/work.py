@@ -11,9 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.aio import django_jobs
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.working.handlers import Running, check_result
-from kvtwist.recipes.queues.working.worker import Worker
+from kvtwist.recipes.queues.working.worker import Stoppable
 
 
 def start(call: Callable[[], object], variables: Context) -> Running:
@@ -39,7 +38,7 @@ def start(call: Callable[[], object], variables: Context) -> Running:
     return Running(result, task.cancel)
 
 
-async def work_until_stopped(worker: Worker | Scheduler, stop: asyncio.Event | None) -> None:
+async def work_until_stopped(worker: Stoppable, stop: asyncio.Event | None) -> None:
     """A first cancellation is a stop, and a second one ends the grace time."""
     working = worker.run().asFuture(asyncio.get_running_loop())
     stopping = asyncio.ensure_future((stop or asyncio.Event()).wait())

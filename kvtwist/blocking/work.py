@@ -19,9 +19,8 @@ from kvtwist.blocking.log import thread_log
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
 from kvtwist.forks import after_fork, notice_fork
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.working.handlers import Running, check_result
-from kvtwist.recipes.queues.working.worker import Worker
+from kvtwist.recipes.queues.working.worker import Stoppable
 
 LOOK_SECONDS: Final = 0.05
 
@@ -77,11 +76,11 @@ class _Working:
         self.has_ended = threading.Event()
         self.failure: Failure | None = None
         self.signals = 0
-        self.worker: Worker | Scheduler | None = None
+        self.worker: Stoppable | None = None
         self._loop = calls.worker.loop
         self._stops = 0
 
-    def begin(self, worker: Worker | Scheduler) -> Deferred[None]:
+    def begin(self, worker: Stoppable) -> Deferred[None]:
         self.worker = worker
         worker.run().addBoth(self._ended)
         return succeed(None)
@@ -105,13 +104,11 @@ class _Working:
         self.has_ended.set()
 
 
-def work_until_stopped(
-    make: Callable[[Threads], Worker | Scheduler], stop: threading.Event | None
-) -> None:
+def work_until_stopped(make: Callable[[Threads], Stoppable], stop: threading.Event | None) -> None:
     """A first signal is a stop, and a second one ends the grace time."""
     notice_fork()
     own, threads, working, stopping = calls.worker, Threads(), _Working(), stop or threading.Event()
-    with _handled(working.signalled):
+    with handling_signals(working.signalled):
         try:
             own.call(lambda: working.begin(make(threads)))
             has_ended = False
@@ -140,7 +137,8 @@ _replaced: dict[int, Any] = {}
 
 
 @contextmanager
-def _handled(handle: Callable[..., None]) -> Generator[None]:
+def handling_signals(handle: Callable[..., None]) -> Generator[None]:
+    """On the main thread, call *handle* at SIGTERM and Ctrl-C, but not in forked children."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

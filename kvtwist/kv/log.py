@@ -51,6 +51,14 @@ class Log:
         """Write to ``logging``, also for Twisted, whose own log shows all levels by default."""
         self._run_soon(partial(write_record, _line(subject, news), None, logging.DEBUG))
 
+    def info(self, subject: str, news: str) -> None:
+        """Write to ``logging``. Only the worker commands use this level."""
+        self._run_soon(partial(write_record, _line(subject, news), None, logging.INFO))
+
+    def error(self, subject: str, news: str) -> None:
+        """Log an error that has no traceback."""
+        _log.error("{text}", text=_line(subject, news))
+
     def call_hook(self, hook: Hook, report: CallReport, context: Context) -> None:
         """Call the program's ``on_call`` in *context*. Its exceptions are only logged."""
 
@@ -94,6 +102,9 @@ class StandardLog(Log):
     """
 
     wants_changes = True
+
+    def error(self, subject: str, news: str) -> None:
+        self._run_soon(partial(write_record, _line(subject, news), None, logging.ERROR))
 
     def _write(self, text: str, error: BaseException | None, is_critical: bool) -> None:
         write_record(text, error)

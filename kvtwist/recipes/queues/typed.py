@@ -39,6 +39,7 @@ class WorkOptions(TypedDict, total=False):
     timeout_seconds: Duration | None
     grace_seconds: Duration
     until_empty: bool
+    hang_seconds: Duration | None
     stop: StopEvent | None
 
 
@@ -207,17 +208,21 @@ class TypedQueue(Generic[F, T, R]):
             runs on a thread.
         :param grace_seconds: how long running jobs get after a stop, before they are released.
         :param until_empty: if true, return once no job is waiting and no handler of this call runs.
+        :param hang_seconds: raise `TimeoutError` if handlers that hang have blocked all slots for
+            this long. With ``None``, the worker logs an error, and waits for them.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):
             checked_function("handle", handle)
+        return self._queue.work(self._decoding(handle), **options)
 
+    def _decoding(self, handle: Callable[[TypedJob[F, T, R]], object]) -> Callable[[Any], object]:
         def decode_and_handle(untyped: object) -> object:
             job = TypedJob(self, untyped)
             _ = job.value
             return handle(job)
 
-        return self._queue.work(decode_and_handle, **options)
+        return decode_and_handle
 
     @returns_result
     def repeat(

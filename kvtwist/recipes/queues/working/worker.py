@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
@@ -46,6 +46,9 @@ class Options:
     timeout_seconds: float
     grace_seconds: float
     until_empty: bool
+    hang_seconds: float | None = None
+    logs_jobs: bool = False
+    """Whether the jobs that do not fail are logged too."""
 
 
 def checked_options(
@@ -55,19 +58,31 @@ def checked_options(
     timeout_seconds: Duration | None,
     grace_seconds: Duration,
     until_empty: bool,
+    hang_seconds: Duration | None = None,
 ) -> Options:
     if not callable(handle):
         raise TypeError(f"handle must be callable, not {type(handle).__name__}")
     limit = inf if timeout_seconds is None else checked_seconds("timeout_seconds", timeout_seconds)
     if limit <= 0:
         raise ValueError(f"timeout_seconds is more than 0, not {limit:g}; None means no limit")
+    hang = None if hang_seconds is None else checked_seconds("hang_seconds", hang_seconds)
+    if hang is not None and hang <= 0:
+        raise ValueError(f"hang_seconds is more than 0, not {hang:g}; None means no limit")
     return Options(
         checked_count("concurrency", concurrency, CONCURRENCY_MAX),
         checked_lease(ttl_seconds, "claim"),
         limit,
         max(0.0, checked_seconds("grace_seconds", grace_seconds)),
         until_empty,
+        hang,
     )
+
+
+class Stoppable(Protocol):
+    """What runs until it is stopped: a `Worker`, a scheduler, or a group of both."""
+
+    def run(self) -> Deferred[None]: ...
+    def stop(self) -> None: ...
 
 
 class Worker:
@@ -88,6 +103,9 @@ class Worker:
         self._busy: dict[Deferred[Any], None] = {}
         self._sleeping: Waiters[None] = Waiters()
         self._seeking = self._handling = self._started = self._left_running = 0
+        self._blocked: dict[Deferred[None], None] = {}
+        """The slots that wait for a hanging handler."""
+        self._hang_timer: Any = None
         self._is_cut_off = False
         self._grace: Any = None
 
@@ -207,8 +225,12 @@ class Worker:
         self._started += 1
         self._sleeping.wake(None)
         try:
+            began_seconds = self._kv.seconds()
             ending, returned = await self._run(attempt)
             if ending.event is Event.RETURN:
+                if self._options.logs_jobs:
+                    seconds = self._kv.seconds() - began_seconds
+                    self._kv.links.log.info(_subject(attempt), f"has ended after {seconds:.3f} s")
                 return await self._finish(attempt)
             self._log(attempt, ending)
             if ending.event in (Event.STOP, Event.LOSS):
@@ -282,20 +304,44 @@ class Worker:
         left as there are slots."""
 
         def has_returned(_: object) -> None:
-            self._left_running -= 1
+            if waiting in self._blocked:
+                waiting.callback(None)
+            elif self._blocked and self._options.hang_seconds is not None:
+                next(iter(self._blocked)).callback(None)  # its call is left running instead
+            else:
+                self._left_running -= 1
 
         if returned.called or self._stops:
             return
         running_jobs(self._kv).is_shared = True
+        waiting = Deferred[None]()
+        returned.addCallback(has_returned)
         if self._left_running < self._options.concurrency:
             self._left_running += 1
-            returned.addCallback(has_returned)
             return
         self._report(
             f"handlers of {self._source.what}",
             "hang: it runs one job fewer until this one ends",
         )
-        await _within(self._idle, returned)
+        if len(self._blocked) + 1 == self._options.concurrency:
+            self._all_hang(waiting)
+        try:
+            await _within(self._idle, Deferred.fromCoroutine(_within(self._blocked, waiting)))
+        finally:
+            if self._hang_timer is not None and self._hang_timer.active():
+                self._hang_timer.cancel()
+
+    def _all_hang(self, last_slot: Deferred[None]) -> None:
+        subject, seconds = f"all handlers of {self._source.what}", self._options.hang_seconds
+        if seconds is None:
+            self._kv.links.log.error(
+                subject,
+                "hang, so this worker runs no jobs. Pass hang_seconds to work: it then raises "
+                "TimeoutError, so that a supervisor can restart the process",
+            )
+        elif seconds < inf:
+            error = TimeoutError(f"{subject} hang, and none has returned within {seconds:g} s")
+            self._hang_timer = self._kv.reactor.callLater(seconds, last_slot.errback, error)
 
 
 def _subject(attempt: Attempt) -> str:

@@ -1,0 +1,60 @@
+"""Runs the workers and schedules of one process together, on one event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.python.failure import Failure
+
+from kvtwist.kv.log import Log
+from kvtwist.recipes.queues.working.worker import Stoppable
+
+
+class WorkerFailed(Exception):
+    """A queue or a schedule has failed, which has stopped all others. ``__cause__`` says why."""
+
+
+class Group:
+    """Runs and stops like one `Worker`. Each member comes with its description for errors."""
+
+    def __init__(
+        self,
+        workers: Sequence[tuple[str, Stoppable]],
+        schedules: Sequence[tuple[str, Stoppable]],
+        log: Log,
+    ) -> None:
+        self._workers = workers
+        self._schedules = schedules
+        self._log = log
+        self._is_stopping = False
+        self._error: WorkerFailed | None = None
+
+    def run(self) -> Deferred[None]:
+        """Ends when all workers have ended. Fails with `WorkerFailed`."""
+        return Deferred.fromCoroutine(self._run())
+
+    def stop(self) -> None:
+        """Take and add no more jobs. A second call ends the grace time."""
+        is_first, self._is_stopping = not self._is_stopping, True
+        self._log.info("stopping:", "running jobs may finish" if is_first else "giving jobs back")
+        for _, member in (*self._schedules, *self._workers):
+            member.stop()
+
+    async def _run(self) -> None:
+        # All run before a failure can stop any.
+        runs = [(what, member.run()) for what, member in (*self._workers, *self._schedules)]
+        ends = [running.addErrback(self._failed, what) for what, running in runs]
+        await DeferredList(ends[: len(self._workers)])
+        for _, schedule in self._schedules:
+            schedule.stop()
+        await DeferredList(ends[len(self._workers) :])
+        if self._error is not None:
+            raise self._error
+
+    def _failed(self, failure: Failure, what: str) -> None:
+        if self._error is None:
+            self._error = WorkerFailed(f"{what} has stopped the worker: {failure.value}")
+            self._error.__cause__ = failure.value
+        if not self._is_stopping:
+            self.stop()

@@ -1,0 +1,99 @@
+"""What a worker process runs. Everything is checked here, before any job is claimed."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from kvtwist import aio, blocking
+from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
+from kvtwist.recipes.queues.typed import TypedQueue
+from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
+from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
+
+HANG_SECONDS: Final = 30.0
+_ENTRY_ITEMS: Final = 4
+
+Queue: TypeAlias = aio.Queue | blocking.Queue
+AnyQueue: TypeAlias = Queue | TypedQueue[Any, Any, Any]
+Handler: TypeAlias = Callable[[Any], object]
+
+
+class Consumer(NamedTuple):
+    """A queue with its handler. *policy* overrides fields of the queue's `Policy`."""
+
+    queue: Queue
+    handle: Handler
+    options: Options
+    policy: Mapping[str, Any]
+
+
+class Schedule(NamedTuple):
+    """A queue with the arguments of its ``repeat``."""
+
+    queue: Queue
+    name: str
+    series: Series
+
+
+def checked_consumer(
+    queue: AnyQueue,
+    handle: Handler,
+    *,
+    concurrency: int = 1,
+    ttl_seconds: float = CLAIM_TTL_SECONDS,
+    timeout_seconds: float | None = None,
+    grace_seconds: float = GRACE_SECONDS,
+    until_empty: bool = False,
+    policy: Mapping[str, Any] | None = None,
+) -> Consumer:
+    """Takes the arguments of ``work``, and raises `TypeError` or `ValueError` as that does."""
+    options = checked_options(
+        handle, concurrency, ttl_seconds, timeout_seconds, grace_seconds, until_empty, HANG_SECONDS
+    )
+    if is_async(handle) != isinstance(untyped(queue), aio.Queue):
+        kind, client = ("an async", "aio") if is_async(handle) else ("a plain", "blocking")
+        raise TypeError(f"{untyped(queue)} has {kind} handler, so it must be from kvtwist.{client}")
+    if isinstance(queue, TypedQueue):
+        handle = queue._decoding(handle)
+    return Consumer(untyped(queue), handle, replace(options, logs_jobs=True), policy or {})
+
+
+def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[Schedule]:
+    """Check a list of ``(queue, name, schedule, value)``. *queue_of* resolves each first item.
+
+    :raises ValueError: names the first invalid entry.
+    """
+    shape = "(queue, name, schedule, value)"
+    if not isinstance(given, list | tuple):
+        raise ValueError(f"the schedules are a list of {shape}, not {type(given).__name__}")
+    found: dict[object, Schedule] = {}
+    for number, entry in enumerate(given, 1):
+        if not isinstance(entry, list | tuple) or len(entry) != _ENTRY_ITEMS:
+            raise ValueError(f"schedule {number} is not a tuple {shape}")
+        try:
+            each = _checked_schedule(queue_of(entry[0]), *entry[1:])
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"schedule {number}: {error}") from error
+        if found.setdefault((each.queue._whole, each.name), each) is not each:
+            raise ValueError(f"{each.queue} has two schedules called {each.name!r}")
+    return [*found.values()]
+
+
+def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> Schedule:
+    if isinstance(queue, TypedQueue):
+        value = queue._values.encode("", value)
+    return Schedule(untyped(queue), name, checked_series(name, times, value))
+
+
+def untyped(queue: AnyQueue) -> Queue:
+    inner = queue._queue if isinstance(queue, TypedQueue) else queue
+    if not isinstance(inner, Queue):
+        raise TypeError(f"{inner!r} is not a queue of kvtwist.blocking or kvtwist.aio")
+    return inner
+
+
+def is_async(handle: Handler) -> bool:
+    return any(map(inspect.iscoroutinefunction, (handle, type(handle).__call__)))
