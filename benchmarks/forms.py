@@ -21,7 +21,7 @@ from harness.nodes import Nodes
 from harness.script import progress, script, seconds
 from kvtwist import aio, blocking
 from kvtwist.client import Client
-from kvtwist.testing.processes import Processes, free_ports
+from peers.redis_server import start_redis
 
 IN_FLIGHT = 64
 VALUE = b"x" * 100
@@ -100,14 +100,6 @@ def measure(form: str, port: int, length_seconds: float, in_flight: int) -> None
         print(asyncio.run(function(port, length_seconds, in_flight)))
 
 
-def start_redis(processes: Processes) -> int:
-    """Start a server without persistence, and return its port."""
-    (port,) = free_ports(1)
-    command = ("redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "")
-    processes.run(command, "redis").wait_for("Ready to accept connections")
-    return port
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description="The forms of the client")
     parser.add_argument("--seconds", type=seconds, default=2.0, help="for each measurement (2)")
@@ -129,7 +121,8 @@ def main() -> None:
             "blocking, one at a time": ("blocking", port, 1),
         }
         if shutil.which("redis-server") and find_spec("redis"):
-            cases["redis.asyncio, 64 in flight"] = ("redis", start_redis(nodes), IN_FLIGHT)
+            _, redis_port = start_redis(nodes, is_durable=False)
+            cases["redis.asyncio, 64 in flight"] = ("redis", redis_port, IN_FLIGHT)
         else:
             print("without Redis: install redis-server, and pip install redis")
         results: dict[str, list[float]] = {title: [] for title in cases}

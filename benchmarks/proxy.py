@@ -15,7 +15,8 @@ from harness.generator import KEY_FORMAT, KEYS, Generator
 from harness.machine import cpu_seconds, facts, take_peak_rss_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds, span
-from kvtwist.testing.processes import Program, free_ports
+from kvtwist.testing.processes import Program
+from peers.redis_server import start_redis
 
 VALUE_BYTES = 100
 WARM_UP_REQUESTS = 500
@@ -76,11 +77,7 @@ class Target:
 def start(nodes: Nodes) -> tuple[Target, Target]:
     """Start the proxy, and a Redis that syncs each write."""
     proxy, ours = nodes.proxy()
-    (theirs,) = free_ports(1)
-    durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
-    address = ("--bind", "127.0.0.1", "--port", str(theirs))
-    redis = nodes.run(("redis-server", *address, *durable), "redis")
-    redis.wait_for("Ready to accept")
+    redis, theirs = start_redis(nodes, is_durable=True)
     return Target(proxy, ours), Target(redis, theirs)
 
 
