@@ -341,6 +341,43 @@ tests:
               description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
               runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
+  - name: A job fails for ever, and two of three schedules are stuck.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_queue_job_failures_max{job="queues", queue="mail"}'
+        values: "0+1x15"
+      - series: 'kvtwist_queue_job_failures_max{job="queues", queue="pay"}'
+        values: "2x15"
+      - series: 'kvtwist_queue_schedule_next_timestamp_seconds{job="queues", queue="mail", schedule="well"}'
+        values: "0+60x15"
+      - series: 'kvtwist_queue_schedule_next_timestamp_seconds{job="queues", queue="mail", schedule="late"}'
+        values: "60x15"
+      - series: 'kvtwist_queue_schedule_fired_timestamp_seconds{job="queues", queue="mail", schedule="ahead"}'
+        values: "86400x15"
+    alert_rule_test:
+      - {eval_time: 7m, alertname: JobKeepsFailing}
+      - eval_time: 9m
+        alertname: JobKeepsFailing
+        exp_alerts:
+          - exp_labels: {job: queues, queue: mail, severity: warning}
+            exp_annotations:
+              summary: "A job of the queue mail has failed three times or more."
+              description: "`kvcli queue show NAME` has its attempts and its last error."
+              runbook: "docs/operations/runbooks.md#a-job-keeps-failing"
+      - eval_time: 14m
+        alertname: ScheduleIsStuck
+        exp_alerts:
+          - exp_labels: {job: queues, queue: mail, schedule: ahead, severity: warning}
+            exp_annotations:
+              summary: "The schedule ahead of the queue mail adds no jobs."
+              description: "`kvcli queue schedules` has its last and its next time."
+              runbook: "docs/operations/runbooks.md#a-schedule-is-stuck"
+          - exp_labels: {job: queues, queue: mail, schedule: late, severity: warning}
+            exp_annotations:
+              summary: "The schedule late of the queue mail adds no jobs."
+              description: "`kvcli queue schedules` has its last and its next time."
+              runbook: "docs/operations/runbooks.md#a-schedule-is-stuck"
+
   - name: One clock is behind. A slow scrape and a wrong clock of Prometheus are no skew.
     interval: 10s
     input_series:
@@ -382,15 +419,15 @@ tests:
           - exp_labels: {job: kvtwist-queues, severity: warning}
             exp_annotations:
               summary: "The job kvtwist-queues has no current queue metrics."
-              description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              description: "The alerts for queues cannot fire. Look at the log of `kvcli queue metrics`."
               runbook: "docs/operations/monitoring.md#monitor-queues"
           - exp_labels: {job: ended, severity: warning}
             exp_annotations:
               summary: "The job ended has no current queue metrics."
-              description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              description: "The alerts for queues cannot fire. Look at the log of `kvcli queue metrics`."
               runbook: "docs/operations/monitoring.md#monitor-queues"
           - exp_labels: {job: old, severity: warning}
             exp_annotations:
               summary: "The job old has no current queue metrics."
-              description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+              description: "The alerts for queues cannot fire. Look at the log of `kvcli queue metrics`."
               runbook: "docs/operations/monitoring.md#monitor-queues"

@@ -179,7 +179,7 @@ groups:
           description: "Delayed jobs can be late. Check NTP. `kvcli status` shows the difference."
           runbook: "docs/operations/runbooks.md#a-clock-is-wrong"
 
-      # These two need `kvcli queue metrics`, as a job of another name. The maximum, because several may serve one cluster.
+      # These four need `kvcli queue metrics`, as a job of another name. The maximum, because several may serve one cluster.
       - alert: DeadLetters
         expr: max by (job, queue, prefix) (kvtwist_queue_jobs{state="dead"}) > 0
         for: 5m
@@ -200,7 +200,28 @@ groups:
           description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
           runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
-      # Without its series, the two alerts above resolve. The second part covers other job names and dropped targets.
+      - alert: JobKeepsFailing
+        expr: max by (job, queue, prefix) (kvtwist_queue_job_failures_max) >= 3
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A job of the queue {{ $labels.queue }} has failed three times or more."
+          description: "`kvcli queue show NAME` has its attempts and its last error."
+          runbook: "docs/operations/runbooks.md#a-job-keeps-failing"
+
+      # The second part finds a schedule that wrong clocks have moved into the future.
+      - alert: ScheduleIsStuck
+        expr: max by (job, queue, prefix, schedule) (kvtwist_queue_schedule_next_timestamp_seconds) < time() - 300 or max by (job, queue, prefix, schedule) (kvtwist_queue_schedule_fired_timestamp_seconds) > time() + 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The schedule {{ $labels.schedule }} of the queue {{ $labels.queue }} adds no jobs."
+          description: "`kvcli queue schedules` has its last and its next time."
+          runbook: "docs/operations/runbooks.md#a-schedule-is-stuck"
+
+      # Without its series, the four alerts above resolve. The second part covers other job names and dropped targets.
       - alert: QueueMetricsDown
         expr: max by (job) (up{job="kvtwist-queues"}) == 0 or (count by (job) (last_over_time(kvtwist_queue_metrics_age_seconds[1d])) unless on (job) kvtwist_queue_metrics_age_seconds < 600)
         for: 5m
@@ -208,5 +229,5 @@ groups:
           severity: warning
         annotations:
           summary: "The job {{ $labels.job }} has no current queue metrics."
-          description: "DeadLetters and QueueIsBehind cannot fire. Look at the log of `kvcli queue metrics`."
+          description: "The alerts for queues cannot fire. Look at the log of `kvcli queue metrics`."
           runbook: "docs/operations/monitoring.md#monitor-queues"

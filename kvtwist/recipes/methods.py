@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import Final
 
 from twisted.internet.defer import Deferred
 
@@ -18,7 +17,7 @@ from kvtwist.recipes.elections import Election
 from kvtwist.recipes.held import HeldLock
 from kvtwist.recipes.leases import Lease, Leasing
 from kvtwist.recipes.locks import Lock
-from kvtwist.recipes.queues.inspection import QueueStats, prefixes
+from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, QueueStats, prefixes
 from kvtwist.recipes.queues.managing.stats import CappedStats, capped_stats
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.model.policy import ATTEMPTS_MAX, Policy
@@ -26,8 +25,6 @@ from kvtwist.recipes.queues.queue import Queue, checked_queue
 from kvtwist.recipes.queues.source import source_of
 from kvtwist.recipes.registrations import Registering, Registration
 from kvtwist.recipes.semaphores import Permit
-
-QUEUES_AT_ONCE: Final = 16
 
 
 class Recipes:

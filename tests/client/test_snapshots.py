@@ -425,13 +425,13 @@ class OldNodeTests(SnapshotCase):
             await self.writer.transaction(*operations)
             await deferLater(self.reactor, 0.01)
 
-        async def between_pages(pages, seconds, arguments, bounds):
+        async def between_pages(pages, trace, seconds, arguments, bounds):
             if bounds.get(number) == old and late:
                 holding.restore()
                 while late:
                     submit(*late.pop())
                 await commit(Put(second, ""), Delete(old))
-            return await read(pages, seconds, arguments, bounds)
+            return await read(pages, trace, seconds, arguments, bounds)
 
         holding = self.patch(Partition, "submit_write", held_back)
         self.patch(ScanPages, "read", lambda *arguments: start(between_pages(*arguments)))

@@ -568,7 +568,9 @@ class LocalClusterTests(BrowserTests):
             async with jobs.take():
                 raise ValueError(HOSTILE)
         await jobs.put(b"\xff" * 2000, delay_seconds=10**12)
+        await (await client.with_prefix("app:").queue("mail").take().take()).retry()
         await self.click("#queues-refresh")
+        await self.sees("#queues tr:last-child [data-title=retrying]", "1, after up to 1 failure")
         await self.sees("#jobs-note", f"2 jobs of {HOSTILE[:44]}")
         await self.sees("#queues", "app:mail prefix app:21000")
         await self.sees("#jobs", f"{HOSTILE}dead1")

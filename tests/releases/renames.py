@@ -29,6 +29,7 @@ MODULES = (
     (r"\._core\b", "._twisted"),
 )
 ATTRIBUTES = (
+    (r"\(pages, seconds, arguments", "(pages, trace, seconds, arguments"),
     (r"patch\(client, \"add\"", 'patch(client._kv, "add"'),
     (r"client\.add\b(?!\()", "client._kv.add"),
     (r"\(Client, name\b", "(type(self.client._kv), name"),

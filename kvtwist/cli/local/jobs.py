@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any, Final
 
 from kvtwist.cli.local.keys import shown
 from kvtwist.cli.queues.names import queue_of
-from kvtwist.client import Client, JobInfo, QueueStats
+from kvtwist.client import Client, JobInfo
 from kvtwist.recipes.queues.inspection import STATES
+from kvtwist.recipes.queues.managing.stats import CappedStats
 
 JOBS_MAX: Final = 20
 
 
 async def all_queues(client: Client) -> dict[str, Any]:
-    return {"queues": [*map(_queue_row, await client.queues())]}
+    return {"queues": [*map(_queue_row, await client._queue_stats(b"", False, inf))]}
 
 
 async def first_jobs(client: Client, address: str, state: str) -> dict[str, Any]:
@@ -29,8 +31,11 @@ async def first_jobs(client: Client, address: str, state: str) -> dict[str, Any]
     return {"jobs": [*map(_job_row, jobs[:JOBS_MAX])], "has_more": len(jobs) > JOBS_MAX}
 
 
-def _queue_row(queue: QueueStats) -> dict[str, Any]:
+def _queue_row(figures: CappedStats) -> dict[str, Any]:
+    queue = figures.stats
     return queue._asdict() | {
+        "retrying": figures.retrying,
+        "failures_max": figures.failures_max,
         "address": f"{queue.name.hex()}-{queue.prefix.hex()}",
         "name": shown(queue.name),
         "prefix": shown(queue.prefix),

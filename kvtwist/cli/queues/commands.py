@@ -12,7 +12,13 @@ from kvtwist.cli.data.command import data_command
 from kvtwist.cli.exit_codes import EXIT_NOT_FOUND, EXIT_OK
 from kvtwist.cli.group import Invocation, bytes_argument, cli, json_too
 from kvtwist.cli.quantities import DELAY
-from kvtwist.cli.queues.output import print_job, print_jobs, print_queues, queue_fields
+from kvtwist.cli.queues.output import (
+    print_job,
+    print_jobs,
+    print_queues,
+    print_schedules,
+    queue_fields,
+)
 from kvtwist.cli.show import Printer, counted, field_of
 from kvtwist.core.address import parse_address
 from kvtwist.core.text import excerpt
@@ -279,6 +285,50 @@ async def cancel(
     if printer.as_json:
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
     return EXIT_OK if is_cancelled else _no_job(printer, name, job_id)
+
+
+@data_command(group=queue_group)
+@bytes_argument("prefix", default="")
+@json_too
+async def schedules(client: Client, printer: Printer, prefix: bytes) -> int:
+    """List the schedules of the queues whose names begin with PREFIX.
+
+    Times are in UTC. If NEXT has passed, no process runs that schedule.
+    """
+    from kvtwist.recipes.queues.scheduling.listing import all_schedules
+
+    found = await all_schedules(client._kv, prefix)
+    print_schedules(printer, found)
+    if not found and not printer.as_json:
+        printer.error("no schedules")
+    return EXIT_OK
+
+
+@data_command(is_write=True, group=queue_group)
+@bytes_argument("name")
+@click.argument("schedule")
+@_prefix_option
+@json_too
+async def unschedule(
+    client: Client, printer: Printer, name: bytes, schedule: str, prefix: bytes | None
+) -> int:
+    """Remove the schedule that is called SCHEDULE from a queue.
+
+    Its jobs stay. A process that still runs the schedule starts it again, so first remove it from
+    your program.
+    """
+    if (named := await _existing(client, printer, name, prefix)) is None:
+        return EXIT_NOT_FOUND
+    try:
+        is_removed = await named.queue.unschedule(schedule)
+    except ValueError as error:
+        raise ConfigurationError(f"SCHEDULE is invalid: {error}") from None
+    if printer.as_json:
+        fields = queue_fields(name, named.prefix)
+        printer.object({**fields, "name": schedule, "removed": is_removed})
+    if not is_removed:
+        printer.error(f"the queue {excerpt(name)} has no schedule {excerpt(schedule)}")
+    return EXIT_OK if is_removed else EXIT_NOT_FOUND
 
 
 @data_command(in_shell=False, group=queue_group)

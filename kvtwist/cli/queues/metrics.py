@@ -18,6 +18,8 @@ from kvtwist.core.text import printable
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.inspection import STATES
 from kvtwist.recipes.queues.managing.stats import CappedStats
+from kvtwist.recipes.queues.model.layout import Layout
+from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo, all_schedules
 from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply
 
@@ -25,7 +27,11 @@ WAIT_SECONDS: Final = 5.0
 """How long a scrape waits for new figures: half of Prometheus' default timeout."""
 
 
-def queue_metrics(queues: Sequence[CappedStats], age_seconds: float = 0.0) -> list[Metric]:
+def queue_metrics(
+    queues: Sequence[CappedStats],
+    age_seconds: float = 0.0,
+    schedules: Sequence[tuple[Layout, ScheduleInfo]] = (),
+) -> list[Metric]:
     """Labels must be UTF-8, and differ for different queues. So they have escapes."""
     named = {(field_of(each.stats.name), field_of(each.stats.prefix)): each for each in queues}
     jobs: dict[Labels, float] = {
@@ -38,6 +44,10 @@ def queue_metrics(queues: Sequence[CappedStats], age_seconds: float = 0.0) -> li
     }
     capped: dict[Labels, float] = {
         (*labels, state): 1 for labels, each in named.items() for state in sorted(each.capped)
+    }
+    series: dict[Labels, ScheduleInfo] = {
+        tuple(map(field_of, (queue.name, queue.client_prefix, each.name.encode()))): each
+        for queue, each in schedules
     }
     return [
         Metric(
@@ -60,6 +70,34 @@ def queue_metrics(queues: Sequence[CappedStats], age_seconds: float = 0.0) -> li
             "1 if the count is only a lower bound, because of --count-max; otherwise absent.",
             capped,
             ("queue", "prefix", "state"),
+        ),
+        Metric(
+            "kvtwist_queue_retrying_jobs",
+            GAUGE,
+            "How many jobs have failed or crashed, and are no dead letters.",
+            {labels: each.retrying for labels, each in named.items()},
+            ("queue", "prefix"),
+        ),
+        Metric(
+            "kvtwist_queue_job_failures_max",
+            GAUGE,
+            "The most failed attempts of any retrying job; 0 without one.",
+            {labels: each.failures_max for labels, each in named.items()},
+            ("queue", "prefix"),
+        ),
+        Metric(
+            "kvtwist_queue_schedule_fired_timestamp_seconds",
+            GAUGE,
+            "The scheduled time of the schedule's last job; absent before the first.",
+            {labels: each.fired_at for labels, each in series.items() if each.fired_at is not None},
+            ("queue", "prefix", "schedule"),
+        ),
+        Metric(
+            "kvtwist_queue_schedule_next_timestamp_seconds",
+            GAUGE,
+            "The schedule's next time. If it has passed, no process runs the schedule.",
+            {labels: each.next_at for labels, each in series.items()},
+            ("queue", "prefix", "schedule"),
         ),
         gauge(
             "kvtwist_queue_metrics_age_seconds",
@@ -87,6 +125,7 @@ class Exporter:
         self._count_max = count_max
         self._collecting: SingleFlight[Reply] = SingleFlight()
         self._queues: list[CappedStats] | None = None
+        self._schedules: list[tuple[Layout, ScheduleInfo]] = []
         self._began_seconds = 0.0
         self._has_failed = False
 
@@ -105,6 +144,7 @@ class Exporter:
     async def _collect(self) -> Reply:
         began_seconds = self._kv.seconds()
         try:
+            self._schedules = await all_schedules(self._kv, self._prefix)
             self._queues = await self._client._queue_stats(self._prefix, False, self._count_max)
         except KvtwistError as error:
             why = f"the queues cannot be read: {error}"
@@ -118,4 +158,5 @@ class Exporter:
         return self._reply(self._queues)
 
     def _reply(self, queues: Sequence[CappedStats]) -> Reply:
-        return metrics_reply(queue_metrics(queues, self._kv.seconds() - self._began_seconds))
+        age_seconds = self._kv.seconds() - self._began_seconds
+        return metrics_reply(queue_metrics(queues, age_seconds, self._schedules))

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 from kvtwist.cli.show import Printer, field_of, json_of, table
 
 if TYPE_CHECKING:
-    from kvtwist.client import JobInfo, QueueStats
+    from kvtwist.client import JobInfo, QueueStats, ScheduleInfo
+    from kvtwist.recipes.queues.model.layout import Layout
 
 NAME_LETTERS_MAX: Final = 100
 """Of names and ids in a table. They are typed again, so only absurd ones are cut."""
@@ -38,6 +39,27 @@ def print_queues(printer: Printer, queues: Sequence[QueueStats]) -> None:
         for each in queues
     ]
     end = None if any(each.prefix for each in queues) else -1
+    _print_table(printer, head[:end], [row[:end] for row in rows])
+
+
+def print_schedules(printer: Printer, schedules: Sequence[tuple[Layout, ScheduleInfo]]) -> None:
+    if printer.as_json:
+        for queue, each in schedules:
+            printer.object({**queue_fields(queue.name, queue.client_prefix), **each._asdict()})
+        return
+    head = ("QUEUE", "NAME", "LAST FIRED", "NEXT", "SCHEDULE", "PREFIX")
+    rows = [
+        (
+            _cut(queue.name, NAME_LETTERS_MAX),
+            _cut(each.name.encode(), NAME_LETTERS_MAX),
+            _time(each.fired_at),
+            _time(each.next_at),
+            _cut(each.schedule.encode(), NAME_LETTERS_MAX),
+            _cut(queue.client_prefix, NAME_LETTERS_MAX),
+        )
+        for queue, each in schedules
+    ]
+    end = None if any(row[-1] for row in rows) else -1
     _print_table(printer, head[:end], [row[:end] for row in rows])
 
 

@@ -29,6 +29,7 @@ from kvtwist.recipes.queues.source import Source
 
 JobState: TypeAlias = Literal["waiting", "delayed", "running", "dead"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
+QUEUES_AT_ONCE: Final = 16
 PASSES: Final = 3
 """A search can miss a job that moves meanwhile. So it is repeated."""
 YEAR_10000_SECONDS: Final = 253_402_300_800.0

@@ -34,7 +34,7 @@ class QueueBrowser {
     draw(byId("queues-trouble"), trouble);
     draw(byId("queues-note"), listing.answer &&
       `${counted(queues.length, "queue")}, as of ${new Date().toLocaleTimeString("en-GB")}`);
-    drawTable("queues", ["Queue", ...JOB_STATES.map(capitalized), "Oldest"], queues.map(each => this.lineOfQueue(each, wanted)));
+    drawTable("queues", ["Queue", ...JOB_STATES.map(capitalized), "Oldest", "Retrying"], queues.map(each => this.lineOfQueue(each, wanted)));
     draw(byId("jobs-note"), answer && [
       `${answer.has_more ? "The first " : ""}${counted(answer.jobs.length, `${wanted.state} job`.trim())} of `,
       element("code", shortened(queue.name.text, LINE_LETTERS_MAX)),
@@ -43,7 +43,7 @@ class QueueBrowser {
   }
 
   lineOfQueue(queue, wanted) {
-    const { address, name, prefix, waiting, oldest_seconds } = queue;
+    const { address, name, prefix, waiting, oldest_seconds, retrying, failures_max } = queue;
     const button = (state, text) => element("button", {
       "aria-pressed": String(address === wanted.address && state === wanted.state),
       title: `Show ${state ? `the ${state}` : "all"} jobs`,
@@ -54,7 +54,8 @@ class QueueBrowser {
         button("", element("code", shortened(name.text, LINE_LETTERS_MAX))),
         prefix.bytes > 0 && element("small", " prefix ", element("code", shortened(prefix.text, LINE_LETTERS_MAX)))),
       JOB_STATES.map(state => element("td", { "data-title": state }, button(state, withCommas(queue[state])))),
-      element("td", { "data-title": "oldest" }, waiting > 0 && period(oldest_seconds)));
+      element("td", { "data-title": "oldest" }, waiting > 0 && period(oldest_seconds)),
+      element("td", { "data-title": "retrying" }, retrying > 0 && `${withCommas(retrying)}, after up to ${counted(failures_max, "failure")}`));
   }
 }
 

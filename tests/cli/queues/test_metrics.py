@@ -33,17 +33,35 @@ class MetricsTests(QueueCommandCase):
         values, labels = read_metrics(self.scrape().body), 'queue="q",prefix=""'
         self.assertEqual(round(values.pop(f"kvtwist_queue_oldest_seconds{{{labels}}}")), 3)
         self.assertLess(values.pop(AGE), 1)
+        for name in ("retrying_jobs", "job_failures_max"):
+            self.assertEqual(values.pop(f"kvtwist_queue_{name}{{{labels}}}"), 0)
         counts = {"waiting": 1, "delayed": 1, "running": 1, "dead": 2}
         self.assertEqual(
             values, {f'kvtwist_queue_jobs{{{labels},state="{k}"}}': v for k, v in counts.items()}
         )
+
+    def test_a_scheduled_job_that_fails_for_ever(self):
+        jobs = self.client.queue("q", attempts_max=None)
+        repeating = jobs.repeat("nightly", 2)
+        for _ in range(12):
+            job = self.result(jobs.take().take())
+            repeating.cancel()
+            self.result(job.retry())
+        values, due = read_metrics(self.scrape().body), job.due_at.timestamp()
+        for name, more, value in (
+            ("retrying_jobs", "", 1),
+            ("job_failures_max", "", 12),
+            ("schedule_fired_timestamp_seconds", ',schedule="nightly"', due),
+            ("schedule_next_timestamp_seconds", ',schedule="nightly"', due + 2),
+        ):
+            self.assertEqual(values[f'kvtwist_queue_{name}{{queue="q",prefix=""{more}}}'], value)
 
     def test_any_name_is_a_label_of_its_own(self):
         for name in (b"\xff", b"\xfe", b"\\xff", b'"\n\r\\', b"app:mail"):
             self.result(self.client.queue(name).put(""))
         self.result(self.client.with_prefix("app:").queue("mail").put(""))
         text = self.scrape().body
-        self.assertEqual(len(read_metrics(text)), 6 * 5 + 1)
+        self.assertEqual(len(read_metrics(text)), 6 * 7 + 1)
         if shutil.which("promtool") is None:
             raise SkipTest("needs promtool, which comes with Prometheus")
         command = ["promtool", "check", "metrics"]

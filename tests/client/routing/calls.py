@@ -15,6 +15,7 @@ COVERED = set()
 LOCAL = {
     "Client": "is_inherited typed with_prefix with_timeout",
     "HeldLock": "check guard seconds_left token when_lost",
+    "Job": "due_at",
     "Lease": "check",
     "Mirror": "close copy error is_in_sync items keys values",
     "Queue": "dead_letters enqueue typed",
@@ -324,6 +325,19 @@ on_a_queue("Queue.show", lambda jobs: jobs.show("dead"), lambda job: job.value =
 on_a_queue("Queue.retry", lambda jobs: jobs.retry("delayed"), bool)
 on_a_queue("Queue.retry_all", lambda jobs: jobs.retry_all(), lambda count: count == 1)
 on_a_queue("Queue.cancel", lambda jobs: jobs.cancel("dead"), bool)
+on_a_queue("Queue.schedules", lambda jobs: jobs.schedules(), lambda found: found == [])
+on_a_queue("Queue.unschedule", lambda jobs: jobs.unschedule("s"), lambda existed: existed is False)
+
+
+@row("Queue.repeat")
+async def schedule(t):
+    await t.fault()
+    jobs = t.kv.queue(t.free)
+    repeating = jobs.repeat("s", 0.5, "a")
+    async with jobs.take() as job:
+        repeating.cancel()
+        assert job.value == b"a"
+    await repeating
 
 
 @row("Queue.wait", "Queue.result")

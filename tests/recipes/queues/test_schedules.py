@@ -188,4 +188,4 @@ class RepeatTests(ClockCase):
     async def test_the_due_time_of_a_plain_job(self):
         await self.jobs.put("", due_at=datetime.fromtimestamp(self.zero + 3, UTC))
         async with self.jobs.take() as job:
-            self.assertAlmostEqual(self.offset(job.due_at), 3, delta=0.005)
+            self.assertAlmostEqual(self.offset(job.due_at), 3, places=2)

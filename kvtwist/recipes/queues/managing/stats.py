@@ -13,10 +13,16 @@ from kvtwist.recipes.queues.source import Source
 
 
 class CappedStats(NamedTuple):
-    """The figures of a queue, of which the counts of the states in *capped* are lower bounds."""
+    """The figures of a queue, of which the counts of the states in *capped* are lower bounds.
+
+    :ivar retrying: the jobs with a failed attempt that are no dead letters.
+    :ivar failures_max: the most failed attempts of any of those.
+    """
 
     stats: QueueStats
     capped: frozenset[JobState]
+    retrying: int = 0
+    failures_max: int = 0
 
 
 async def stats(source: Source) -> QueueStats:
@@ -30,6 +36,7 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
     """
     layout, oldest_seconds = source.layout, 0.0
     counts, capped = Counter[JobState](), set[JobState]()
+    failures = Counter[int]()
     await source.read_clock(True)
     for part in dict.fromkeys((layout, layout.dead)):
         async with aclosing(entries(source.kv, part)) as jobs:
@@ -45,6 +52,9 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
                         capped.update(("waiting", "delayed", "running"))
                         break
                 counts[state] += 1
+                if state != "dead" and entry.attempts > entry.is_claimed:
+                    failures[entry.attempts - entry.is_claimed] += 1
     waiting, delayed, running, dead = (counts[each] for each in STATES)
     figures = waiting, delayed, running, dead, round(oldest_seconds, 3)
-    return CappedStats(QueueStats(layout.name, *figures, layout.client_prefix), frozenset(capped))
+    whole = QueueStats(layout.name, *figures, layout.client_prefix)
+    return CappedStats(whole, frozenset(capped), failures.total(), max(failures, default=0))

@@ -1,11 +1,15 @@
-"""Lists the schedules of a queue."""
+"""Lists schedules."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from kvtwist.concurrency.gather import all_of
+from kvtwist.concurrency.semaphore import Semaphore
+from kvtwist.kv.kv import KV
+from kvtwist.recipes.queues.inspection import QUEUES_AT_ONCE, prefixes
+from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.scheduling.plan import read_progress
-from kvtwist.recipes.queues.source import Source
 
 
 class ScheduleInfo(NamedTuple):
@@ -23,10 +27,10 @@ class ScheduleInfo(NamedTuple):
     next_at: float
 
 
-async def list_schedules(source: Source) -> list[ScheduleInfo]:
-    """Return the schedules in the order of their names. One whose key is damaged counts as overdue."""
-    prefix, found = source.layout.schedule(""), []
-    async for item in source.kv.scan(prefix):
+async def list_schedules(kv: KV, layout: Layout) -> list[ScheduleInfo]:
+    """Return a queue's schedules by name. One whose key is damaged counts as overdue."""
+    prefix, found = layout.schedule(""), []
+    async for item in kv.scan(prefix):
         name = item.key.removeprefix(prefix).decode(errors="backslashreplace")
         if (progress := read_progress(item.value)) is None:
             found.append(ScheduleInfo(name, "damaged", None, 0.0))
@@ -34,3 +38,10 @@ async def list_schedules(source: Source) -> list[ScheduleInfo]:
         fired_at = progress.last.timestamp() if progress.has_fired else None
         found.append(ScheduleInfo(name, progress.text, fired_at, progress.next.timestamp()))
     return found
+
+
+async def all_schedules(kv: KV, prefix: bytes) -> list[tuple[Layout, ScheduleInfo]]:
+    """Return the schedules of the queues in the index whose names begin with *prefix*."""
+    layouts, turns = [*map(Layout, await prefixes(kv, prefix, False))], Semaphore(QUEUES_AT_ONCE)
+    found = await all_of(turns.run(list_schedules, kv, each) for each in layouts)
+    return [(layout, each) for layout, own in zip(layouts, found, strict=True) for each in own]
