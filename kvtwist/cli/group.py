@@ -215,14 +215,17 @@ class Invocation:
         """
         from kvtwist.client import Client
 
-        return Client(
-            reactor,
-            self.peers,
-            timeout_seconds=self.timeout_seconds,
-            cert=self._cert,
-            insecure=self._insecure,
-            cluster_id=self._cluster_id,
-        )
+        return Client(reactor, **self.client_options())
+
+    def client_options(self) -> dict[str, Any]:
+        """Return these options as the keywords of any client."""
+        return {
+            "peers": self.peers,
+            "timeout_seconds": self.timeout_seconds,
+            "cert": self._cert,
+            "insecure": self._insecure,
+            "cluster_id": self._cluster_id,
+        }
 
     def run(
         self,

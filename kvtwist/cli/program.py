@@ -20,6 +20,7 @@ from kvtwist.cli.exit_codes import EXIT_CODES, EXIT_NOT_FOUND, EXIT_USAGE
 from kvtwist.cli.files import commands as file_commands
 from kvtwist.cli.group import Invocation, cli
 from kvtwist.cli.queues import commands as queue_commands
+from kvtwist.cli.queues import work
 from kvtwist.cli.usage import report_usage
 
 __all__ = ["EXIT_CODES", "Invocation", "cli", "run_command"]
@@ -33,6 +34,7 @@ COMMANDS = (
     lock,
     register,
     queue_commands,
+    work,
     cluster_commands,
     member_commands,
     file_commands,

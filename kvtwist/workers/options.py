@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 
 from kvtwist.core.text import excerpt
 from kvtwist.core.units import parse_duration
@@ -36,6 +37,16 @@ def parse_backoff(text: str) -> tuple[float, ...]:
 def parse_attempts(text: str) -> int | None:
     """Return ``attempts_max``, which is ``None`` for ``unlimited``."""
     return None if text == "unlimited" else _count(text, 10**9, "--attempts is N or unlimited")
+
+
+def parse_policy(attempts: str | None, backoff: str | None, is_strict: bool) -> dict[str, object]:
+    """Return the fields of a queue's `Policy` that these options override."""
+    policy: dict[str, object] = {"strict_attempts": True} if is_strict else {}
+    if attempts is not None:
+        policy["attempts_max"] = parse_attempts(attempts) or inf
+    if backoff is not None:
+        policy["pauses_seconds"] = parse_backoff(backoff)
+    return policy
 
 
 def _count(text: str, most: int, usage: str) -> int:

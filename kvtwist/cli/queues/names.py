@@ -45,15 +45,20 @@ def queue_of(client: Client, name: bytes, prefix: bytes) -> Queue:
 
     :raises ConfigurationError: when no queue can have them.
     """
+    try:
+        return client.with_prefix(prefix).queue(own_name(name, prefix))
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from error
+
+
+def own_name(name: bytes, prefix: bytes) -> bytes:
+    """Return the name that a client with *prefix* uses, or raise `ConfigurationError`."""
     if not name.startswith(prefix):
         raise ConfigurationError(
             f"{excerpt(name)} does not begin with the prefix {excerpt(prefix)}: write the whole "
             "name, as kvcli queue list does"
         )
-    try:
-        return client.with_prefix(prefix).queue(name.removeprefix(prefix))
-    except ValueError as error:
-        raise ConfigurationError(str(error)) from error
+    return name.removeprefix(prefix)
 
 
 async def _client_prefixes(client: Client, beginning: bytes) -> list[bytes]:

@@ -1,0 +1,138 @@
+"""Imports the handlers and finds the queues that ``kvcli queue work`` names."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+import traceback
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any, Final
+
+import click
+
+from kvtwist import aio, blocking
+from kvtwist.cli.group import Invocation
+from kvtwist.cli.queues.names import find, own_name
+from kvtwist.client import Client
+from kvtwist.client.client import CERT_VARIABLE, CLUSTER_ID_VARIABLE, PEERS_VARIABLE
+from kvtwist.core.text import excerpt
+from kvtwist.errors import ConfigurationError, HelloRefused, NotDone
+from kvtwist.workers.plan import AnyQueue, Handler, is_async, untyped
+
+LOOKUP_SECONDS: Final = 1.0
+
+
+class Application:
+    """Imports *target*. Invalid arguments raise `TypeError` or `ValueError`.
+
+    :ivar handlers: of the queues to serve, by the names that ``kvcli queue list`` shows.
+    """
+
+    def __init__(
+        self, invocation: Invocation, target: str, names: Sequence[str], prefix: str | None
+    ) -> None:
+        self._invocation = invocation
+        self._prefix = prefix
+        self._objects: dict[str, AnyQueue] = {}
+        self._named: set[str] = set()
+        options = invocation.client_options()
+        client = blocking.Client(**options)  # reports bad options before the application does
+        _export(options)
+        found = load(target)
+        known = self._by_name(found) if isinstance(found, Mapping) else dict.fromkeys(names, found)
+        if not known:
+            raise ValueError("Missing argument QUEUE.")
+        if unknown := {*names} - {*known}:
+            raise ValueError(
+                f"{target} has no queue {excerpt(min(unknown))}, only {', '.join(known)}"
+            )
+        self.handlers = {name: _checked_handler(name, known[name]) for name in names or known}
+        kinds = {*map(is_async, self.handlers.values())}
+        if len(kinds) > 1:
+            raise ValueError(f"{target} has plain and async handlers: run a worker for each kind")
+        self._client = aio.Client(**options) if any(kinds) else client
+
+    def queue(self, given: str | AnyQueue) -> AnyQueue:
+        """Return the application's own object for a name, or else a queue with the defaults."""
+        if not isinstance(given, str):
+            return given
+        if given in self._objects:
+            return self._objects[given]
+        self._named.add(given)
+        prefix = os.fsencode(self._prefix or "")
+        return self._client.with_prefix(prefix).queue(own_name(os.fsencode(given), prefix))
+
+    def check_prefixes(self) -> None:
+        """Raise `ConfigurationError` if a queue needs ``--prefix``.
+
+        The other commands use the prefix that they find. A worker must not depend on that, because
+        it can start before its cluster, or before its queue exists.
+        """
+
+        async def check(client: Client) -> None:
+            for name in sorted(self._named):
+                found = await find(client.with_timeout(LOOKUP_SECONDS), os.fsencode(name), None)
+                if found.prefix:
+                    raise ConfigurationError(
+                        f"the queue {excerpt(name)} has a prefix: "
+                        f"add --prefix={excerpt(found.prefix)}"
+                    )
+
+        if self._prefix is None and self._named:
+            with suppress(NotDone, HelloRefused):
+                self._invocation.query(check)
+
+    def _by_name(self, handlers: Mapping[Any, object]) -> dict[str, object]:
+        named = {}
+        for key, handle in handlers.items():
+            name = key if isinstance(key, str) else os.fsdecode(untyped(key)._whole.name)
+            if name in named:
+                raise ValueError(f"the queue {excerpt(name)} has two handlers")
+            if not isinstance(key, str):
+                self._objects[name] = key
+            named[name] = handle
+        return named
+
+
+def load(target: str) -> object:
+    """Import ``MODULE:NAME``. If the module's own code fails, print its traceback."""
+    module, _, name = target.partition(":")
+    if not name or not all(module.split(".")) or module.endswith(".py") or "/" in module:
+        raise ValueError(f"{excerpt(target)} is not MODULE:NAME, such as shop.tasks:send")
+    if (directory := os.path.realpath(".")) not in sys.path[:1]:
+        sys.path.insert(0, directory)
+    try:
+        __import__(module)  # unlike `import_module`, it keeps importlib out of the traceback
+    except (Exception, SystemExit) as error:
+        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+            raise ValueError(f"there is no module {excerpt(module)} in {directory}") from None
+        traceback.print_exc()
+        raise click.ClickException(f"the import of {excerpt(module)} has failed") from error
+    try:
+        return attrgetter(name)(sys.modules[module])
+    except AttributeError:
+        raise ValueError(f"the module {excerpt(module)} has no {excerpt(name)}") from None
+
+
+def _export(options: Mapping[str, Any]) -> None:
+    """Make the options the defaults of the application's own clients."""
+    variables = {"peers": PEERS_VARIABLE, "cert": CERT_VARIABLE, "cluster_id": CLUSTER_ID_VARIABLE}
+    for option, variable in variables.items():
+        if options[option] is not None:
+            os.environ[variable] = options[option]
+
+
+def _checked_handler(queue: str, handle: Any) -> Handler:
+    """A handler that cannot be called would turn every job into a dead letter."""
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            inspect.signature(handle, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise TypeError(
+            f"the handler of {excerpt(queue)} must be a function that takes one argument, the job"
+        ) from None
+    checked: Handler = handle
+    return checked

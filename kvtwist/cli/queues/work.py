@@ -1,0 +1,133 @@
+"""``kvcli queue work``: its options, and its exit codes."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from typing import Any, Final
+
+import click
+
+from kvtwist.cli.exit_codes import EXIT_OK
+from kvtwist.cli.group import Invocation
+from kvtwist.cli.quantities import DELAY, DURATION
+from kvtwist.cli.queues.commands import queue_group
+from kvtwist.errors import KvtwistError
+from kvtwist.startup import end_imports
+
+EXIT_FAILED: Final = 1
+
+
+@queue_group.command()
+@click.argument("handler", metavar="MODULE:FUNCTION")
+@click.argument("names", metavar="[QUEUE]...", nargs=-1)
+@click.option(
+    "--concurrency",
+    multiple=True,
+    metavar="[QUEUE=]N",
+    help="Run N jobs of each queue at once, or of this QUEUE. Can be repeated.  [default: 1]",
+)
+@click.option("--job-timeout", "timeout_seconds", type=DURATION, help="Fail a job after this time.")
+@click.option(
+    "--attempts",
+    metavar="N",
+    help='Make a job a dead letter after N attempts, or never with "unlimited".  [default: 5]',
+)
+@click.option(
+    "--backoff",
+    metavar="TIME,...",
+    help="The pauses between attempts. The last one repeats.  [default: 5s,1m,10m,1h]",
+)
+@click.option(
+    "--strict-attempts",
+    is_flag=True,
+    help="Also count the attempts that a shutdown, an outage or a crash interrupts.",
+)
+@click.option(
+    "--claim-ttl",
+    "ttl_seconds",
+    type=DURATION,
+    help="Other workers get the jobs of a crashed worker after this time.  [default: 30s]",
+)
+@click.option(
+    "--grace",
+    "grace_seconds",
+    type=DELAY,
+    help="How long running jobs get to finish after SIGTERM or Ctrl-C.  [default: 8s]",
+)
+@click.option("--until-empty", is_flag=True, help="Leave each queue once it has no waiting job.")
+@click.option(
+    "--schedules",
+    metavar="MODULE:NAME",
+    help="Also run this list of (queue, name, schedule, value) tuples.",
+)
+@click.option("--prefix", help='The PREFIX that "kvcli queue list" shows. QUEUE begins with it.')
+@click.pass_obj
+def work(
+    invocation: Invocation,
+    *,
+    handler: str,
+    names: tuple[str, ...],
+    concurrency: tuple[str, ...],
+    attempts: str | None,
+    backoff: str | None,
+    strict_attempts: bool,
+    schedules: str | None,
+    prefix: str | None,
+    **work_options: Any,
+) -> None:
+    """Call a Python function for each job of the queues.
+
+    MODULE is imported from the current directory. A plain FUNCTION runs on threads, and an async
+    one on an asyncio loop.
+
+    FUNCTION can also be a dict from queues to functions, and then QUEUE defaults to all of them.
+    A key is a name, or a queue object, which brings its own types, prefix and retry settings.
+
+    SIGTERM or Ctrl-C stops the worker, which exits with 0. A second signal ends the grace time. It
+    exits with 1 if all handlers of a queue hang for 30 seconds, or a schedule's function fails.
+    """
+    from kvtwist.cli.queues.application import Application, load
+    from kvtwist.cli.run import report
+    from kvtwist.workers import options, plan, process
+    from kvtwist.workers.group import WorkerFailed
+
+    end_imports()
+    given = {name: value for name, value in work_options.items() if value is not None}
+    code = EXIT_OK
+    try:
+        try:
+            given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
+            application = Application(invocation, handler, names, prefix)
+            slots = options.parse_concurrency(concurrency, application.handlers)
+            consumers = [
+                plan.checked_consumer(
+                    application.queue(name), handle, concurrency=slots[name], **given
+                )
+                for name, handle in application.handlers.items()
+            ]
+            entries = [] if schedules is None else load(schedules)
+            repeated = plan.checked_schedules(entries, application.queue)
+        except (TypeError, ValueError) as error:
+            raise click.UsageError(str(error)) from error
+        application.check_prefixes()
+        process.configure_logging()
+        process.serve(consumers, repeated)
+    except KvtwistError as error:
+        code = report(error, invocation.printer)
+    except WorkerFailed as error:
+        invocation.printer.error(str(error))
+        code = _exit_code(error.__cause__)
+    process.limit_exit(code)
+    sys.exit(code)
+
+
+def _exit_code(cause: BaseException | None) -> int:
+    """Also prints the traceback of an error in the application's code."""
+    from kvtwist.cli.run import exit_code_of
+
+    if isinstance(cause, KvtwistError):
+        return exit_code_of(cause)
+    if not isinstance(cause, TimeoutError):
+        traceback.print_exception(cause)
+    return EXIT_FAILED
