@@ -65,6 +65,9 @@ class DocumentTests(SynchronousTestCase):
     def test_guides_schedules(self):
         self.assert_runs("docs/guides/schedules.md")
 
+    def test_guides_workers(self):
+        self.assert_runs("docs/guides/workers.md")
+
     def test_guides_typed(self):
         self.assert_runs("docs/guides/typed.md")
 
