@@ -77,6 +77,8 @@ class DocumentTests(SynchronousTestCase):
     def test_guides_django(self):
         self.assert_runs("docs/guides/django.md")
 
+    # `make test-django` runs "docs/guides/django-tasks.md", which needs Django 6.
+
     def test_guides_flask(self):
         self.assert_runs("docs/guides/flask.md")
 

@@ -38,6 +38,7 @@ NAMES = {
     "kvtwist.core.address": "Address parse_address",
     "kvtwist.django.cache": "KvtwistCache",
     "kvtwist.django.sessions": "SessionStore",
+    "kvtwist.django.tasks": "KvtwistBackend",
     "kvtwist.http.tap": "makeService",
     "kvtwist.node.limits": "Limits",
     "kvtwist.redis.tap": "makeService",

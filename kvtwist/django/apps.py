@@ -1,0 +1,10 @@
+"""The app ``kvtwist.django``, which provides ``manage.py kvworker``."""
+
+from django.apps import AppConfig
+
+
+class KvtwistConfig(AppConfig):  # type: ignore[misc]
+    """Without this class, the app's label would be ``django``."""
+
+    name = "kvtwist.django"
+    label = verbose_name = "kvtwist"

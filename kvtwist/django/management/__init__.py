@@ -1,0 +1,1 @@
+"""What the app ``kvtwist.django`` adds to ``manage.py``."""

@@ -1,0 +1,65 @@
+"""The class that the setting ``TASKS`` names."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+
+from kvtwist.django.tasks.framework import (
+    BaseTaskBackend,
+    find_task,
+    normalize_json,
+    require_tasks,
+    tasks,
+)
+from kvtwist.django.tasks.options import checked_options, scheduled_tasks
+from kvtwist.django.tasks.queues import TaskQueue, split_result_id
+from kvtwist.django.tasks.records import Call, History, encoded
+
+
+class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
+    """Stores Django's tasks in durable queues, from which ``manage.py kvworker`` runs them."""
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = False
+
+    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        require_tasks()
+        self._options = checked_options(alias, params)
+        super().__init__(alias, params)
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        self.validate_task(task)
+        find_task(task.module_path)  # fail here if no worker could find it
+        # Without USE_TZ the time may be naive, and Django has made TIME_ZONE the local zone.
+        due_at = task.run_after and task.run_after.astimezone()
+        call = Call(task.module_path, normalize_json(args), normalize_json(kwargs), time.time())
+        call.run_after = due_at and due_at.timestamp()
+        queue = TaskQueue(self, task.queue_name, self._options)
+        job_id = queue.jobs.put(encoded(call), due_at=due_at)
+        result = queue.task_result(job_id, call, History(), "READY")
+        tasks.signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        try:
+            name, job_id = split_result_id(str(result_id))
+            queue = TaskQueue(self, name, self._options)
+        except ValueError:
+            raise tasks.exceptions.TaskResultDoesNotExist(result_id) from None
+        if (result := queue.read(job_id)) is None:
+            raise tasks.exceptions.TaskResultDoesNotExist(result_id)
+        return result
+
+    def check(self, **kwargs: Any) -> list[Any]:
+        try:
+            scheduled_tasks(self.alias, self._options)
+        except ImproperlyConfigured as error:
+            return [checks.Error(str(error), id="kvtwist.E001")]
+        return []

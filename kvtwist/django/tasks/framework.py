@@ -1,0 +1,50 @@
+"""The parts of Django that exist only from version 6 on."""
+
+from __future__ import annotations
+
+import copyreg
+from types import MethodType
+from typing import Any
+
+import django
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+from twisted.persisted.styles import pickleMethod
+
+__all__ = ["BaseTaskBackend", "find_task", "normalize_json", "require_tasks", "tasks"]
+
+if django.VERSION >= (6,):
+    from django import tasks
+    from django.tasks.backends.base import BaseTaskBackend
+    from django.utils.json import normalize_json
+else:
+    BaseTaskBackend = object
+    tasks = normalize_json = None
+
+# Importing Twisted replaces Python's pickling of methods with one that cannot load class methods.
+# A pickled Task or TaskResult has one.
+if copyreg.dispatch_table.get(MethodType) is pickleMethod:
+    del copyreg.dispatch_table[MethodType]
+
+
+def require_tasks() -> None:
+    if tasks is None:
+        raise ImproperlyConfigured(
+            f"tasks need Django 6 or later, but this is Django {django.get_version()}: upgrade, "
+            "or run your own handler with `kvcli queue work MODULE:FUNCTION QUEUE`"
+        )
+
+
+def find_task(path: str) -> Any:
+    """Import a ``Task``. The path may come from a job, which must not run any other function.
+
+    :raises InvalidTask: if there is no task at *path*.
+    """
+    try:
+        # To import the ``__main__`` of a package would run its program.
+        found = None if ".__main__." in path else import_string(path)
+    except (ImportError, TypeError, ValueError) as error:
+        raise tasks.exceptions.InvalidTask(f"cannot import the task {path!r}: {error}") from error
+    if not isinstance(found, tasks.Task):
+        raise tasks.exceptions.InvalidTask(f"{path!r} is not a task: decorate it with @task")
+    return found

@@ -1,0 +1,101 @@
+"""Checks a backend's entry in the setting ``TASKS``."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Mapping
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from django.core.exceptions import ImproperlyConfigured
+
+from kvtwist.api.operations import Duration
+from kvtwist.django.tasks.framework import find_task, normalize_json, tasks
+from kvtwist.django.tasks.records import Call, encoded
+from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
+from kvtwist.recipes.queues.model.policy import checked_delay
+from kvtwist.recipes.queues.queue import checked_queue
+from kvtwist.recipes.queues.scheduling.times import checked_name, checked_schedule
+
+
+class Options(NamedTuple):
+    """The keys of ``OPTIONS``, with their defaults."""
+
+    attempts_max: int | None = 1
+    backoff: Duration | tuple[Duration, ...] | None = None
+    strict_attempts: bool | None = None
+    result_ttl_seconds: Duration = RESULT_TTL_SECONDS
+    prefix: str = "django:"
+    schedules: Mapping[str, Any] = {}
+
+
+class ScheduledTask(NamedTuple):
+    """The name of a task queue, and the arguments of its ``repeat``."""
+
+    queue_name: str
+    name: str
+    schedule: Any
+    value: bytes
+
+
+def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
+    with _setting(alias, "QUEUES"):
+        names = params.get("QUEUES", ())
+        if isinstance(names, str) or not all(isinstance(each, str) for each in names):
+            raise TypeError(f"expected a list of names, not {names!r}")
+    with _setting(alias, "OPTIONS"):
+        options = Options(**_checked_keys(params.get("OPTIONS", {}), Options._fields))
+        _check_type("prefix", options.prefix, str, "a string")
+        _check_type("schedules", options.schedules, Mapping, "a dictionary")
+        _, policy = checked_queue(
+            f"{options.prefix}default",
+            options.attempts_max,
+            options.backoff,
+            options.strict_attempts,
+        )
+        if not checked_delay(options.result_ttl_seconds, "result_ttl_seconds"):
+            raise ValueError(f"result_ttl_seconds is more than 0, not {options.result_ttl_seconds}")
+    return options._replace(backoff=policy.pauses_seconds or None)
+
+
+def scheduled_tasks(alias: str, options: Options) -> list[ScheduledTask]:
+    """This imports the tasks, whose decorators need the backend. So its constructor cannot."""
+    return [_scheduled_task(alias, *each) for each in options.schedules.items()]
+
+
+def _scheduled_task(alias: str, name: str, given: object) -> ScheduledTask:
+    with _setting(alias, "OPTIONS", "schedules", name):
+        checked_name(name)
+        entry = _checked_keys(given, ("task", "schedule", "args", "kwargs", "queue_name"))
+        if missing := {"task", "schedule"} - entry.keys():
+            raise ValueError(f"the key {min(missing)!r} is missing")
+        path, args, kwargs = entry["task"], entry.get("args", []), entry.get("kwargs", {})
+        _check_type("task", path, str, "a dotted path")
+        _check_type("args", args, (list, tuple), "a list")
+        _check_type("kwargs", kwargs, Mapping, "a dictionary")
+        checked_schedule(entry["schedule"])
+        task = find_task(path).using(backend=alias, queue_name=entry.get("queue_name"))
+        value = encoded(Call(path, normalize_json(args), normalize_json(kwargs)))
+        return ScheduledTask(task.queue_name, name, entry["schedule"], value)
+
+
+def _check_type(name: str, value: object, kind: type | tuple[type, ...], what: str) -> None:
+    if not isinstance(value, kind):
+        raise TypeError(f"{name} is {what}, not {type(value).__name__}")
+
+
+def _checked_keys(given: object, known: Collection[str]) -> Mapping[str, Any]:
+    if not isinstance(given, Mapping):
+        raise TypeError(f"expected a dictionary, not {type(given).__name__}")
+    for key in given:
+        if key not in known:
+            raise ValueError(f"there is no key {key!r}, only {', '.join(known)}")
+    return given
+
+
+@contextmanager
+def _setting(*keys: str) -> Generator[None]:
+    try:
+        yield
+    except (TypeError, ValueError, tasks.exceptions.InvalidTask) as error:
+        place = "".join(f"[{key!r}]" for key in keys)
+        raise ImproperlyConfigured(f"TASKS{place}: {error}") from error

@@ -1,0 +1,182 @@
+"""Runs the tasks of one queue, and reads their results.
+
+Until a task has succeeded, its `History` is in a key with the queue's hash tag. Only the worker
+that holds the job can write that key. The commit that removes the job moves it into the result.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, Final
+from urllib.parse import quote, unquote
+
+from django.conf import settings
+
+from kvtwist.api.operations import Delete
+from kvtwist.blocking import Job
+from kvtwist.django.clients import shared_client
+from kvtwist.django.tasks.framework import find_task, normalize_json, tasks
+from kvtwist.django.tasks.options import Options
+from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
+from kvtwist.errors import KvtwistError, LockLost
+from kvtwist.recipes.arguments import helper_prefix
+from kvtwist.recipes.queues.model.failures import is_exit, traceback_text
+from kvtwist.recipes.queues.model.layout import stored
+from kvtwist.recipes.queues.model.lifecycle import Event
+from kvtwist.recipes.queues.scheduling.times import time_of_job
+
+HISTORY_TTL_SECONDS: Final = 30 * 86_400.0
+"""``kvcli queue cancel`` does not know the history's key, so the key must expire."""
+QUEUE_NAME_BYTES_MAX: Final = 200
+STATUSES: Final = {"waiting": "READY", "delayed": "READY", "running": "RUNNING", "dead": "FAILED"}
+
+
+def split_result_id(result_id: str) -> tuple[str, str]:
+    """Return the queue's name and the job's id, or raise `ValueError`."""
+    name, _, job_id = result_id.partition(":")
+    stored(job_id)
+    return unquote(name), job_id
+
+
+class TaskQueue:
+    """One of a backend's ``QUEUES``.
+
+    :raises ValueError: if the backend has no such queue.
+    """
+
+    def __init__(self, backend: Any, name: str, options: Options) -> None:
+        if backend.queues and name not in backend.queues:
+            known = ", ".join(sorted(backend.queues))
+            raise ValueError(f"TASKS[{backend.alias!r}]['QUEUES'] has no {name!r}, only {known}")
+        if len(name.encode()) > QUEUE_NAME_BYTES_MAX:
+            raise ValueError(f"the name of a task queue has at most {QUEUE_NAME_BYTES_MAX} bytes")
+        self._backend = backend
+        self._name = name
+        self._options = options
+        self._kv = shared_client()
+        self._histories = helper_prefix("tasks", options.prefix + name)
+        self.jobs = self._kv.queue(
+            options.prefix + name,
+            attempts_max=options.attempts_max,
+            backoff=options.backoff,
+            strict_attempts=options.strict_attempts,
+        )
+
+    def read(self, job_id: str) -> Any:
+        """Return the ``TaskResult`` of a job, or ``None``."""
+        # In this order, so that the history is not older than the job's state, and a job that
+        # succeeds meanwhile is found by its result.
+        job = self.jobs.show(job_id)
+        history = self._history(job_id) if job else History()
+        if not history.runs and (done := self.jobs.result(job_id)) is not None:
+            return self.task_result(job_id, read_call(done), read_history(done), "SUCCESSFUL")
+        if job is None:
+            return None
+        if job.state != "running":
+            history.settle(job)
+        elif not history.runs:  # its worker is about to store this
+            history.add(Run(job.worker or "", job.started_at))
+        if job.state == "dead":
+            history.finished_at = job.failed_at
+        return self.task_result(job_id, read_call(job.value), history, STATUSES[job.state])
+
+    def run(self, job: Job) -> None:
+        """The worker's handler."""
+        call, history = read_call(job.value), self._begin(job)
+        result = None
+        try:
+            result = self.task_result(job.id, call, history, "RUNNING")
+            self._send(tasks.signals.task_started, result)
+            context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
+            value = normalize_json(result.task.call(*context, *result.args, **result.kwargs))
+            self._succeed(job, call, history, value)
+        except BaseException as error:
+            if self._fail(job, history, error) and result is not None:
+                history.finished_at = time.time()
+                failed = self.task_result(job.id, call, history, "FAILED")
+                self._send(tasks.signals.task_finished, failed)  # receivers read sys.exc_info()
+            raise
+
+    def task_result(self, job_id: str, call: Call, history: History, status: str) -> Any:
+        scheduled = time_of_job(job_id)
+        due_seconds = scheduled.timestamp() if scheduled else call.run_after
+        alias, runs = self._backend.alias, history.runs
+        result = tasks.TaskResult(
+            task=find_task(call.task).using(
+                backend=alias, queue_name=self._name, run_after=_time(due_seconds)
+            ),
+            id=f"{quote(self._name, safe='')}:{job_id}",
+            backend=alias,
+            status=tasks.TaskResultStatus(status),
+            args=call.args,
+            kwargs=call.kwargs,
+            enqueued_at=_time(call.enqueued_at or due_seconds),
+            started_at=_time(history.started_at),
+            last_attempted_at=_time(runs[-1].started_at if runs else None),
+            finished_at=_time(history.finished_at),
+            # Django counts the attempts by this list.
+            worker_ids=[""] * history.forgotten + [run.worker for run in runs],
+            errors=[
+                tasks.base.TaskError(exception_class_path=run.error_class, traceback=run.traceback)
+                for run in runs
+                if run.error_class
+            ],
+        )
+        object.__setattr__(result, "_return_value", history.return_value)  # Django has no setter
+        return result
+
+    def _begin(self, job: Job) -> History:
+        history = self._history(job.id)
+        run = Run(f"{socket.gethostname()}:{os.getpid()}", time.time())
+        if (history.runs or job.attempt > 1) and (info := self.jobs.show(job.id)):
+            history.settle(info)
+            run.earlier_failure_at = info.failed_at
+        history.add(run)
+        self._store(job, history)
+        return history
+
+    def _succeed(self, job: Job, call: Call, history: History, value: object) -> None:
+        history = replace(history, return_value=value, finished_at=time.time())
+        job.done(
+            Delete(self._key(job.id)),
+            result=encoded(call, history),
+            result_ttl_seconds=self._options.result_ttl_seconds,
+        )
+        result = self.task_result(job.id, call, history, "SUCCESSFUL")
+        self._send(tasks.signals.task_finished, result)
+
+    def _fail(self, job: Job, history: History, error: BaseException) -> bool:
+        """Record *error*, and return whether it makes the job a dead letter."""
+        history.runs[-1].fail(type(error), traceback_text(error))
+        try:
+            self._store(job, history)
+        except LockLost:  # the attempt has timed out, or another worker has the job
+            return False
+        except KvtwistError:
+            pass  # the worker must get the task's own error, whose text it stores
+        attempt = job._job._attempt
+        move = attempt.foreseen_move(Event.FAILURE if is_exit(error) else attempt.event_of(error))
+        return move is not None and move.is_dead
+
+    def _send(self, signal: Any, result: Any) -> None:
+        """Django logs the error of a receiver, which does not change the task's outcome."""
+        signal.send_robust(type(self._backend), task_result=result)
+
+    def _history(self, job_id: str) -> History:
+        record = self._kv.get(self._key(job_id))
+        return History() if record is None else read_history(record.value)
+
+    def _store(self, job: Job, history: History) -> None:
+        self._kv.put(self._key(job.id), encoded(history), ttl_seconds=HISTORY_TTL_SECONDS, held=job)
+
+    def _key(self, job_id: str) -> bytes:
+        return self._histories + job_id.encode()
+
+
+def _time(seconds: float | None) -> datetime | None:
+    zone = UTC if settings.USE_TZ else None
+    return None if seconds is None else datetime.fromtimestamp(seconds, zone)

@@ -1,0 +1,301 @@
+"""The contract of ``django.tasks``, on Django 6 with real nodes and workers.
+
+``make test-django`` runs this with kvtwist's pytest plugin, which redirects all clients.
+"""
+
+import asyncio
+import os
+import pickle
+import signal
+import sys
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from importlib import import_module
+from unittest import SkipTest
+
+import django
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.tasks import default_task_backend, signals, task_backends
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
+from django.test import override_settings
+
+from kvtwist.django.tasks import KvtwistBackend
+from kvtwist.django.tasks.records import Call, encoded
+from kvtwist.errors import JobFailed, LockLost
+from kvtwist.testing.processes import Processes
+from tests.django_tasks.settings import BACKEND, TICK
+from tests.processes import test_readme
+
+SETTINGS = "tests.django_tasks.settings"
+with pytest.MonkeyPatch.context() as patch:
+    patch.setenv("DJANGO_SETTINGS_MODULE", SETTINGS)
+    django.setup()
+shop = import_module("tests.django_tasks.shop")
+
+
+def drain(*arguments):
+    call_command("kvworker", "--until-empty", *arguments)
+
+
+def outcome(result):
+    result.refresh()
+    return result.status, result.attempts, [each.exception_class for each in result.errors]
+
+
+def job_id(result):
+    return result.id.partition(":")[2]
+
+
+def with_backend(**params):
+    return override_settings(TASKS={"default": {"BACKEND": BACKEND, **params}})
+
+
+@pytest.fixture
+def jobs(kvtwist_client):
+    return kvtwist_client.queue("django:default")
+
+
+@pytest.fixture
+def start_worker(kvtwist_cluster):
+    redirect = [f"{name}={value}" for name, value in os.environ.items() if "KVTWIST" in name]
+    command = ("env", *redirect, sys.executable, "-m", "django", "kvworker", "--settings", SETTINGS)
+    names = iter("abc")
+    with closing(Processes(nodes=0)) as processes:
+        yield lambda *arguments: processes.run((*command, *arguments), next(names))
+
+
+@pytest.fixture
+def sent():
+    def receive(sender, signal, task_result, **_):
+        assert sender is KvtwistBackend
+        seen.append((names[signal], task_result.status, sys.exc_info()[0]))
+        if signal is not signals.task_enqueued:
+            raise RuntimeError("a broken receiver")
+
+    seen = []
+    names = {getattr(signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")}
+    for each in names:
+        each.connect(receive)
+    yield seen
+    for each in names:
+        each.disconnect(receive)
+
+
+@pytest.mark.parametrize("task", [shop.echo, shop.async_echo, shop.echo.using(queue_name="a:b")])
+def test_a_result(task, kvtwist_client):
+    result = task.enqueue((1, 2), name=b"x")
+    assert (result.task, result.args, result.kwargs) == (task, [[1, 2]], {"name": "x"})
+    assert task.get_result(result.id) == result
+    assert (*outcome(result), result.started_at) == ("READY", 0, [], None)
+    drain()
+    assert outcome(result) == ("SUCCESSFUL", 1, [])
+    assert result.return_value == [[[1, 2]], {"name": "x"}]
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert pickle.loads(pickle.dumps(result)) == result
+    assert [b":result:" in each.key for each in kvtwist_client.scan("django:")] == [True]
+
+
+def test_the_async_methods():
+    result = asyncio.run(shop.act.aenqueue("return"))
+    call_command("kvworker", until_empty=True, concurrency=2)
+    assert asyncio.run(shop.act.aget_result(result.id)).return_value == result.id
+
+
+@pytest.mark.parametrize("kind", [shop.SoldOut, SystemExit, KeyboardInterrupt])
+def test_an_error_keeps_its_class(kind, sent):
+    result = shop.fail.enqueue(f"{kind.__module__}.{kind.__name__}")
+    drain()
+    assert outcome(result) == ("FAILED", 1, [kind])
+    assert result.errors[0].traceback.endswith("a misleading text\n")
+    assert result.started_at <= result.finished_at
+    assert sent[2:] == [("finished", "FAILED", kind)]
+
+
+def test_retries_keep_all_errors_and_finish_once(sent):
+    result = shop.act.using(backend="retrying").enqueue("raise", "return a set", "return")
+    drain("--backend=retrying")
+    assert outcome(result) == ("SUCCESSFUL", 3, [shop.SoldOut, TypeError])
+    assert result.started_at < result.last_attempted_at
+    started = [("started", "RUNNING", None)] * 3
+    assert sent == [("enqueued", "READY", None), *started, ("finished", "SUCCESSFUL", None)]
+
+
+def test_the_history_is_bounded():
+    with with_backend(OPTIONS={"attempts_max": 22, "backoff": 0}):
+        result = shop.fail.enqueue("builtins.KeyError")
+        drain()
+        assert outcome(result) == ("FAILED", 22, [KeyError] * 20)
+
+
+def test_an_operator_retries_a_task_that_timed_out(jobs):
+    result = shop.act.enqueue("hang", "return")
+    drain("--job-timeout=3s")
+    assert outcome(result) == ("FAILED", 1, [TimeoutError])
+    assert jobs.retry(job_id(result))
+    assert (*outcome(result), result.finished_at) == ("READY", 1, [TimeoutError], None)
+    drain()
+    assert outcome(result) == ("SUCCESSFUL", 2, [TimeoutError])
+
+
+def test_a_dead_letter_outlives_its_history(kvtwist_client):
+    result = shop.act.enqueue("raise")
+    drain()
+    kvtwist_client.delete_prefix("django:default:kvtwist-tasks")
+    assert outcome(result) == ("FAILED", 1, [JobFailed])
+    assert "SoldOut" in result.errors[0].traceback
+
+
+def test_a_crash_is_retried(start_worker, kvtwist_client):
+    result = shop.act.using(backend="retrying").enqueue("raise", "crash", "return")
+    assert start_worker("--backend=retrying", "--claim-ttl=3").wait() == -signal.SIGKILL
+    second = start_worker("--backend=retrying")
+    kvtwist_client.queue("r:default").wait(job_id(result), timeout_seconds=60)
+    assert outcome(result) == ("SUCCESSFUL", 3, [shop.SoldOut, LockLost])
+    assert result.worker_ids[2].endswith(f":{second.pid}")
+
+
+def test_a_crash_in_the_last_attempt(start_worker, jobs):
+    result = shop.act.enqueue("crash")
+    assert start_worker("default", "--claim-ttl=3").wait() == -signal.SIGKILL
+    start_worker()
+    with pytest.raises(JobFailed):
+        jobs.wait(job_id(result), timeout_seconds=60)
+    assert outcome(result) == ("FAILED", 1, [LockLost])
+    assert result.started_at < result.finished_at
+
+
+def test_sigterm_gives_a_task_back(start_worker):
+    result = shop.act.enqueue("hang")
+    worker = start_worker("--grace=0")
+    worker.wait_for("the task hangs")
+    assert outcome(result) == ("RUNNING", 1, [])
+    worker.signal(signal.SIGTERM)
+    assert worker.wait() == 0
+    assert "working on" in worker.output
+    assert (*outcome(result), result.started_at) == ("READY", 0, [], None)
+
+
+def test_two_workers_share_a_schedule(start_worker, kvtwist_client):
+    for worker in [start_worker("--backend=ticking") for _ in range(2)]:
+        worker.wait_for("running the schedule")
+    times = set()
+    for _ in range(3):
+        with kvtwist_client.queue("ticks").take(wait_seconds=60) as job:
+            result = task_backends["ticking"].get_result(job.value.decode())
+        kvtwist_client.queue("t:default").wait(job_id(result), timeout_seconds=60)
+        result.refresh()
+        times.add(due_at := result.task.run_after)
+        assert result.id == f"default:schedule:a@b@{due_at:%FT%T}Z"
+        assert result.return_value == f"tick:{due_at.isoformat()}"
+    assert len(times) == 3
+
+
+@pytest.mark.parametrize("zone", [UTC, None])
+def test_run_after(zone, jobs):
+    with override_settings(USE_TZ=zone is not None):
+        times = [datetime.now(zone) + timedelta(hours=hours) for hours in (-1, 1)]
+        past, future = (shop.echo.using(run_after=each).enqueue() for each in times)
+        drain()
+        assert (outcome(past)[0], outcome(future)[0]) == ("SUCCESSFUL", "READY")
+        assert shop.echo.get_result(future.id).task.run_after == times[1]
+        assert jobs.show(job_id(future)).due_at == pytest.approx(times[1].timestamp(), abs=0.1)
+
+
+def test_what_cannot_be_enqueued(jobs):
+    for change in ({"priority": 1}, {"queue_name": "other"}, {"run_after": datetime.now()}):
+        with pytest.raises(InvalidTask):
+            shop.echo.using(**change)
+    with pytest.raises(InvalidTask, match="is not a task"):
+        django.tasks.task(shop.plain).enqueue()
+    with pytest.raises(TypeError):
+        shop.echo.enqueue({1})
+    assert jobs.count() == 0
+
+
+def test_unknown_results():
+    ids = (7, "", "default:", "default:x", "}:x", "default:\ud800", "q" * 99_999 + ":x")
+    for queues in ([], ["default"]):
+        for each in ids:
+            with with_backend(QUEUES=queues), pytest.raises(TaskResultDoesNotExist):
+                default_task_backend.get_result(each)
+    with pytest.raises(TaskResultMismatch):
+        shop.act.get_result(shop.echo.enqueue().id)
+
+
+def test_a_job_calls_only_tasks(jobs):
+    errors = {
+        encoded(Call(f"{shop.__name__}.plain", [], {})): "is not a task",
+        encoded(Call("tests.django_tasks.__main__.run", [], {})): "is not a task",
+        encoded(Call(f"{shop.__name__}.gone", [], {})): "cannot import the task",
+        b"[1]": "not a Django task",
+    }
+    ids = [*map(jobs.put, errors)]
+    drain()
+    assert shop.calls == []
+    for each, error in zip(ids, errors.values(), strict=True):
+        assert error in jobs.show(each).error
+
+
+def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
+    with closing(Processes()) as unused, override_settings(KVTWIST={"peers": unused.peers}):
+        result = shop.echo.enqueue()
+        drain()
+    assert jobs.result(job_id(result))
+
+
+@pytest.mark.parametrize(
+    ("params", "message"),
+    [
+        ({"QUEUES": "mail"}, "list of names"),
+        ({"OPTIONS": []}, "expected a dictionary"),
+        ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
+        ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),
+        ({"OPTIONS": {"result_ttl_seconds": 0}}, "more than 0"),
+        ({"OPTIONS": {"schedules": [TICK]}}, "schedules is a dictionary"),
+    ],
+)
+def test_bad_settings(params, message):
+    with pytest.raises(ImproperlyConfigured, match=rf"TASKS\['x'\].*{message}"):
+        KvtwistBackend("x", params)
+
+
+@pytest.mark.parametrize(
+    ("entry", "message"),
+    [
+        ({"schedule": 1}, "'task' is missing"),
+        (TICK | {"schedule": "0 3 * * *"}, "time zone"),
+        (TICK | {"task": f"{shop.__name__}.plain"}, "is not a task"),
+        (TICK | {"queue_name": "other"}, "'other'"),
+        (TICK | {"args": "x"}, "args is a list"),
+    ],
+)
+def test_bad_schedules(entry, message):
+    with with_backend(OPTIONS={"schedules": {"night": entry}}):
+        for run in (drain, lambda: call_command("check")):
+            with pytest.raises(CommandError, match=rf"\['night'\]: .*{message}"):
+                run()
+
+
+@pytest.mark.parametrize(
+    ("argument", "message"),
+    [
+        ("other", "has no 'other', only a:b, default"),
+        ("--backend=other", "needs the BACKEND"),
+        ("--concurrency=other=2", "not among the queues"),
+        ("--job-timeout=soon", "invalid duration"),
+    ],
+)
+def test_bad_arguments(argument, message):
+    with pytest.raises(CommandError, match=message):
+        drain(argument)
+
+
+def test_the_guide(request):
+    case = test_readme.DocumentTests()
+    case.addCleanup = request.addfinalizer
+    try:
+        case.assert_runs("docs/guides/django-tasks.md")
+    except SkipTest as reason:
+        pytest.fail(str(reason))
