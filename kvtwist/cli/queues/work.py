@@ -65,6 +65,7 @@ EXIT_FAILED: Final = 1
 @click.pass_obj
 def work(
     invocation: Invocation,
+    /,
     *,
     handler: str,
     names: tuple[str, ...],

@@ -1,0 +1,116 @@
+"""What ``kvcli queue work`` makes of its arguments. ``tests/processes`` runs the command."""
+
+import os
+import re
+import sys
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+from click.testing import CliRunner
+from twisted.trial.unittest import SynchronousTestCase
+
+from kvtwist import aio, blocking
+from kvtwist.cli.program import cli
+from kvtwist.cli.queues.application import Application
+from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
+from kvtwist.workers import process
+from tests.manual import block
+
+
+async def handle_async(job):
+    pass
+
+
+class ArgumentTests(SynchronousTestCase):
+    def setUp(self):
+        self.served = []
+        self.app = SimpleNamespace(plain=lambda job: None, bare=lambda: None, task=handle_async)
+        sys.modules["billing"] = self.app
+        self.addCleanup(sys.modules.pop, "billing")
+        self.enterContext(mock.patch.dict(os.environ))
+        self.patch(sys, "path", [*sys.path])
+        self.patch(process, "serve", lambda *plan: self.served.append(plan))
+        self.patch(process, "limit_exit", mock.Mock())
+        self.patch(process, "configure_logging", mock.Mock())
+        self.patch(Application, "check_prefixes", mock.Mock())
+
+    def invoke(self, line):
+        return CliRunner().invoke(cli, ["queue", "work", *line.split()], catch_exceptions=False)
+
+    def plan(self, line):
+        result = self.invoke(line)
+        self.assertEqual(result.exit_code, 0, result.output)
+        return self.served.pop()
+
+    def assert_refused(self, line, text):
+        result = self.invoke(line)
+        self.assertEqual((result.exit_code, self.served), (2, []))
+        self.assertIn(text, result.output)
+        self.assertNotIn("Traceback", result.output)
+
+    def test_settings(self):
+        (first, second), _ = self.plan(
+            "billing:task p/a p/b --prefix p/ --concurrency p/b=2 --concurrency 8 --grace 0 "
+            "--attempts unlimited --backoff 0,1m --strict-attempts --job-timeout 1h --claim-ttl 9"
+        )
+        self.assertIsInstance(first.queue, aio.Queue)
+        self.assertEqual(first.queue._whole.client_prefix, b"p/")
+        self.assertEqual(first.options, type(first.options)(8, 9, 3600, 0, False, 30, True))
+        self.assertEqual(second.options.concurrency, 2)
+        policy = {"attempts_max": inf, "pauses_seconds": (0, 60), "strict_attempts": True}
+        self.assertEqual(first.policy, policy)
+
+    def test_a_name_selects_the_object_of_the_dict(self):
+        queue = blocking.Client(":1").with_prefix("p/").queue("a")
+        self.app.all = {queue.typed(str): print, "b": handle_async}
+        self.app.times = [("p/a", "n", 60, "text")]
+        (consumer,), (schedule,) = self.plan("billing:all p/a --schedules billing:times")
+        self.assertEqual((consumer.queue, schedule.queue, consumer.policy), (queue, queue, {}))
+        self.assertEqual(schedule.series.value, b'"text"')
+
+    def test_bad_arguments(self):
+        self.app.mixed = {"a": print, "b": handle_async}
+        self.app.unfit = {blocking.Client(":1").queue("a"): handle_async}
+        for line, text in {
+            "billing q": "not MODULE:NAME",
+            "billing.py:plain q": "not MODULE:NAME",
+            "absent.tasks:f q": "no module",
+            "billing:absent q": "has no 'absent'",
+            "billing:plain": "Missing argument QUEUE",
+            "billing:bare q": "takes one argument",
+            "billing:mixed": "plain and async",
+            "billing:mixed c": "only a, b",
+            "billing:unfit": "must be from kvtwist.aio",
+            "billing:plain q --concurrency 0": "N from 1",
+            "billing:plain q --concurrency r=1": "not among the queues",
+            "billing:plain q --attempts many": "N or unlimited",
+            "billing:plain q --backoff 1,,2": "list of pauses",
+            "billing:plain q --prefix p/": "whole name",
+        }.items():
+            self.assert_refused(line, text)
+
+    def test_bad_schedules(self):
+        good = ("q", "n", 60, "")
+        for self.app.times, text in (
+            (None, "are a list"),
+            (good, "schedule 1 is not a tuple"),
+            ([good, ("q", "m", "61 3 * * * UTC", "")], "schedule 2:"),
+            ([("q", "n", 60, 7)], "value"),
+            ([(7, "n", 60, "")], "not a queue"),
+            ([good, good], "two schedules"),
+        ):
+            self.assert_refused("billing:plain q --schedules billing:times", text)
+
+    def test_the_systemd_unit_fits_the_guide_and_outlasts_a_stop(self):
+        path = Path(__file__).parents[3] / "contrib/systemd/kvtwist-worker@.service"
+        script = block("guides/workers.md", path.name)
+        unit = dict(re.findall(r"(?m)^(\w+)=(.*)", path.read_text().replace("%i", "shop") + script))
+        self.assertIn(unit["EnvironmentFile"], script)
+        self.app.HANDLERS, self.app.SCHEDULES = {"q": print}, []
+        line = unit["ExecStart"].partition("kvcli queue work")[2].replace("$WORK", unit["WORK"])
+        (consumer,), _ = self.plan(line)
+        seconds = STOP_SECONDS + process.CANCEL_SECONDS + process.EXIT_SECONDS
+        self.assertGreater(int(unit["TimeoutStopSec"]), consumer.options.grace_seconds + seconds)
+        self.assertEqual((unit["Restart"], unit["KillMode"]), ("always", "mixed"))
