@@ -1,19 +1,16 @@
 """An invoice service with live settings, a rate limit, jobs with results, and a periodic report.
 
-pip install 'PATH/TO/kvtwist[typed]' croniter fastapi uvicorn pytest httpx2
+pip install 'PATH/TO/kvtwist[typed]' fastapi uvicorn pytest httpx2
 pytest                      # starts its own nodes
 export KVTWIST_PEERS=:8001,:8002,:8003
 uvicorn service:app
-python service.py           # the worker: start as many as you like
+kvcli queue work service:HANDLERS --schedules service:SCHEDULES    # start as many as you like
 curl -X POST 'localhost:8000/invoices/7?customer=alice&net=10'
 curl 'localhost:8000/jobs/7?wait=5'
 kvcli put shop/config/web '{"per_minute": 100}'
 """
 
-import asyncio
-import logging
 import math
-import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -22,10 +19,9 @@ from decimal import Decimal
 from typing import Annotated
 
 from fastapi import FastAPI, HTTPException, Path, Query, Request, Response
-from plumbing import cron
 from pydantic import BaseModel, NonNegativeInt
 
-from kvtwist.aio import Client, Condition, TypedJob
+from kvtwist.aio import Client, Condition, Job, TypedJob
 from kvtwist.errors import ConditionsFailed, JobExists, JobFailed, OutcomeUnknown, Unavailable
 
 VAT = Decimal("0.2")
@@ -57,6 +53,7 @@ kv = Client().with_prefix("shop/")
 config = kv.typed("config/", Settings)
 invoices = kv.typed("invoice/", Invoice)
 prices = kv.queue("prices", attempts_max=2, backoff=0.2).typed(Invoice, Total)
+reports = kv.queue("reports")
 
 
 @asynccontextmanager
@@ -110,20 +107,9 @@ async def price(job: TypedJob[Invoice, Total]) -> None:
     await job.done(result=Total(job.value.net * (1 + VAT)))
 
 
-async def report() -> None:
+async def report(job: Job) -> None:
     await kv.put("report", str(sum([item.value.net async for item in invoices.scan()])))
 
 
-async def main() -> None:
-    stop, ticks = asyncio.Event(), kv.queue("reports", attempts_max=None, backoff=60)
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    await asyncio.gather(
-        prices.work(price, concurrency=4, stop=stop),
-        cron(ticks, "* * * * * */2", report, stop),  # every two seconds
-    )
-
-
-if __name__ == "__main__":
-    logging.basicConfig(level=logging.INFO)
-    asyncio.run(main())
+HANDLERS = {prices: price, reports: report}
+SCHEDULES = [(reports, "total", 2, "")]  # every two seconds; nightly is "0 3 * * * Europe/Berlin"

@@ -4,6 +4,7 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 import service
 from fastapi.testclient import TestClient
@@ -59,7 +60,9 @@ def test_a_count_without_a_ttl_gets_one(kvtwist_client):
 
 def test_jobs_and_reports_survive_the_loss_of_each_node(kvtwist_cluster, kvtwist_client):
     kvtwist_client.put_json("shop/config/web", {"per_minute": "lots"})  # stops nothing
-    workers = [subprocess.Popen([sys.executable, service.__file__]) for _ in range(2)]
+    kvcli = Path(sys.executable).with_name("kvcli")
+    command = [kvcli, "queue", "work", "service:HANDLERS", "--schedules=service:SCHEDULES"]
+    workers = [subprocess.Popen(command, cwd=Path(__file__).parent) for _ in range(2)]
     try:
         with TestClient(service.app) as web:
             post(web, 0, net="-1")

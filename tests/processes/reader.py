@@ -245,7 +245,9 @@ class Reader:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(block.code)
             module = name.removesuffix(".py").replace("/", ".")
-            use = re.compile(rf"\b({re.escape(name)}|from {module} import|{module}:app)\b")
+            use = re.compile(
+                rf"\b({re.escape(name)}|from {module} import|{module}:app|work {module})\b"
+            )
             if not any(use.search(each.code) for each in self._blocks if each is not block):
                 yield Example(f"python {name}", is_silent=False)
         elif block.kind not in ("text", "yaml"):
