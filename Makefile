@@ -30,7 +30,7 @@ COMPILED := .venv-compiled
 # What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
 UNIX_ONLY := storage/(lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
 
-.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
+.PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -66,6 +66,19 @@ NEWEST_PYTHON ?= python3.15
 test-newest-python: $(FOR_TESTS) ## install and use kvtwist on a Python without rocksdict; NEWEST_PYTHON
 	@NEWEST_PYTHON=$$($(NEWEST_PYTHON) -c 'import sys; print(sys.executable)') \
 		$(BIN)/python -m unittest tests.packaging.newest_python.NewestPythonTests
+
+# Django 6 needs Python 3.12, and nodes with a disk need at most 3.14.
+DJANGO_PYTHON ?= python3.13
+DJANGO := $(VENV)/django
+test-django: $(DJANGO)/installed ## test the task backend and its guide on Django 6; DJANGO_PYTHON
+	@$(SEEDED) $(DJANGO)/bin/python -m pytest -q -p no:django -p kvtwist.testing.pytest_plugin \
+		-o kvtwist_autouse=true tests/django_tasks/contract.py
+
+$(DJANGO)/installed: setup.py pyproject.toml
+	@$(DJANGO)/bin/python -m pip --version >/dev/null 2>&1 || $(DJANGO_PYTHON) -m venv $(DJANGO)
+	@$(DJANGO)/bin/python -m pip install --disable-pip-version-check --prefer-binary --quiet \
+		--no-compile --editable . 'django==6.*' pytest-django
+	@touch $@
 
 test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd and Docker, in QEMU; PARTS, COMPOSE, WHEEL
 	@$(BIN)/python -m tests.vm $(PARTS)

@@ -50,6 +50,10 @@ STAGES = {
         "env NEWEST_PYTHON=.venv/newest-python/bin/python make test-newest-python",
         after=("test", "isolated"),
     ),
+    "django": Stage(
+        "env DJANGO_PYTHON=.venv/django-python/bin/python make test-django",
+        after=("test", "isolated", "newest-python"),
+    ),
     "wheel": Stage("nice -n 19 make compiled", is_batch=True),
     # The wheel's build has a copy of the sources in the checkout for a while.
     "check": Stage("nice -n 19 make check", after=("wheel",), is_batch=True),
