@@ -328,12 +328,14 @@ class PackageTests(SynchronousTestCase):
             "kvtwist/daemon/options.py",
             "kvtwist/daemon/program.py",
             "kvtwist/daemon/log.py",
+            "kvtwist/workers/process.py",  # flushes the handlers' output before it forces an exit
         )
 
     def test_nothing_makes_code_out_of_data(self) -> None:
         """T6: bytes from the network or the disk must never become code: whoever reaches the port
         of such a node owns the machine."""
-        self.assert_holds(evaluations)
+        # That file imports the module that the user names on the command line.
+        self.assert_holds(evaluations, "kvtwist/cli/queues/application.py")
 
     def test_modules_and_classes_are_documented(self) -> None:
         """A newcomer learns from the docstrings what each module and each class is for."""
