@@ -30,11 +30,10 @@ class Consumer(NamedTuple):
     policy: Mapping[str, Any]
 
 
-class Schedule(NamedTuple):
+class Producer(NamedTuple):
     """A queue with the arguments of its ``repeat``."""
 
     queue: Queue
-    name: str
     series: Series
 
 
@@ -61,7 +60,7 @@ def checked_consumer(
     return Consumer(untyped(queue), handle, replace(options, logs_jobs=True), policy or {})
 
 
-def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[Schedule]:
+def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[Producer]:
     """Check a list of ``(queue, name, schedule, value)``. *queue_of* resolves each first item.
 
     :raises ValueError: names the first invalid entry.
@@ -69,7 +68,7 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
     shape = "(queue, name, schedule, value)"
     if not isinstance(given, list | tuple):
         raise ValueError(f"the schedules are a list of {shape}, not {type(given).__name__}")
-    found: dict[object, Schedule] = {}
+    found: dict[object, Producer] = {}
     for number, entry in enumerate(given, 1):
         if not isinstance(entry, list | tuple) or len(entry) != _ENTRY_ITEMS:
             raise ValueError(f"schedule {number} is not a tuple {shape}")
@@ -77,15 +76,15 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
             each = _checked_schedule(queue_of(entry[0]), *entry[1:])
         except (TypeError, ValueError) as error:
             raise ValueError(f"schedule {number}: {error}") from error
-        if found.setdefault((each.queue._whole, each.name), each) is not each:
-            raise ValueError(f"{each.queue} has two schedules called {each.name!r}")
+        if found.setdefault((each.queue._whole, each.series.name), each) is not each:
+            raise ValueError(f"{each.queue} has two schedules called {each.series.name!r}")
     return [*found.values()]
 
 
-def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> Schedule:
+def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> Producer:
     if isinstance(queue, TypedQueue):
         value = queue._values.encode("", value)
-    return Schedule(untyped(queue), name, checked_series(name, times, value))
+    return Producer(untyped(queue), checked_series(name, times, value))
 
 
 def untyped(queue: AnyQueue) -> Queue:

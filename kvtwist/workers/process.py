@@ -26,20 +26,23 @@ from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.working.handlers import Running
 from kvtwist.recipes.queues.working.worker import Worker
 from kvtwist.workers.group import Group
-from kvtwist.workers.plan import Consumer, Handler, Schedule
+from kvtwist.workers.plan import Consumer, Handler, Producer
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
 
 
-def serve(consumers: Sequence[Consumer], schedules: Sequence[Schedule] = ()) -> None:
+def serve(consumers: Sequence[Consumer], schedules: Sequence[Producer] = ()) -> None:
     """Work until SIGTERM or Ctrl-C, or until each consumer with ``until_empty`` has ended.
+
+    With ``until_empty`` no schedule runs, because its jobs would race the exit.
 
     :raises ConfigurationError: if blocking and asyncio queues are mixed, or a client cannot start.
     :raises WorkerFailed: after a queue or schedule has failed, and the other jobs had their grace.
     """
     queues = [each.queue for each in consumers] + [each.queue for each in schedules]
-    make = partial(_group, consumers, schedules)
+    is_brief = all(each.options.until_empty for each in consumers)
+    make = partial(_group, consumers, () if is_brief else schedules)
     if all(isinstance(each, blocking.Queue) for each in queues):
         blocking_work.work_until_stopped(make, None)
     elif all(isinstance(each, aio.Queue) for each in queues):
@@ -95,7 +98,7 @@ async def _serve_tasks(make: Callable[[None], Group]) -> None:
 
 def _group(
     consumers: Sequence[Consumer],
-    schedules: Sequence[Schedule],
+    schedules: Sequence[Producer],
     threads: blocking_work.Threads | None,
 ) -> Group:
     """Call this on the clients' event loop. Without *threads*, handlers run as tasks."""
@@ -117,8 +120,8 @@ def _group(
         attempts = "unlimited" if most == inf else most
         log.info(f"working on {what}:", f"concurrency {options.concurrency}, attempts {attempts}")
         workers.append((what, Worker(source, options, partial(start, handle))))
-    for queue, name, series in schedules:
-        what = f"the schedule {name!r} of the queue {quoted(queue._whole.name)}"
+    for queue, series in schedules:
+        what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
         log.info("running", what)
         repeats.append((what, Scheduler(queue._twisted()._source, series, call)))
     return Group(workers, repeats, log)

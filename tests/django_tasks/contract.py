@@ -142,7 +142,7 @@ def test_an_operator_retries_a_task_that_timed_out(jobs):
 def test_a_dead_letter_outlives_its_history(kvtwist_client):
     result = shop.act.enqueue("raise")
     drain()
-    kvtwist_client.delete_prefix("django:default:kvtwist-tasks")
+    kvtwist_client.delete_prefix("django:default:kvtwist-queue{django:default}:history:")
     assert outcome(result) == ("FAILED", 1, [JobFailed])
     assert "SoldOut" in result.errors[0].traceback
 

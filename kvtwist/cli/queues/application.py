@@ -49,6 +49,7 @@ class Application:
             raise ValueError(
                 f"{target} has no queue {excerpt(min(unknown))}, only {', '.join(known)}"
             )
+        self._known = [*known]
         self.handlers = {name: _checked_handler(name, known[name]) for name in names or known}
         kinds = {*map(is_async, self.handlers.values())}
         if len(kinds) > 1:
@@ -59,6 +60,11 @@ class Application:
         """Return the application's own object for a name, or else a queue with the defaults."""
         if not isinstance(given, str):
             return given
+        if given not in self._known:  # a schedule would add jobs that nobody runs
+            raise ValueError(
+                f"the queue {excerpt(given)} has no handler, only {', '.join(self._known)}. For "
+                "the queue of another worker, pass a queue object"
+            )
         if given in self._objects:
             return self._objects[given]
         self._named.add(given)

@@ -74,7 +74,7 @@ def queue_metrics(
         Metric(
             "kvtwist_queue_retrying_jobs",
             GAUGE,
-            "How many jobs have failed or crashed, and are no dead letters.",
+            "How many jobs have failed or crashed, and are not dead letters.",
             {labels: each.retrying for labels, each in named.items()},
             ("queue", "prefix"),
         ),

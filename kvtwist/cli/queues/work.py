@@ -86,7 +86,8 @@ def work(
     A key is a name, or a queue object, which brings its own types, prefix and retry settings.
 
     SIGTERM or Ctrl-C stops the worker, which exits with 0. A second signal ends the grace time. It
-    exits with 1 if all handlers of a queue hang for 30 seconds, or a schedule's function fails.
+    exits with 1 if a schedule's function fails, or if handlers that have exceeded --job-timeout
+    block all slots of a queue for 30 seconds.
     """
     from kvtwist.cli.queues.application import Application, load
     from kvtwist.cli.run import report

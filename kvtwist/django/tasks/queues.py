@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import time
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -22,11 +23,10 @@ from kvtwist.django.clients import shared_client
 from kvtwist.django.tasks.framework import find_task, normalize_json, tasks
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
-from kvtwist.errors import KvtwistError, LockLost
+from kvtwist.errors import DiskFull, KvtwistError, LockLost
 from kvtwist.recipes.arguments import helper_prefix
-from kvtwist.recipes.queues.model.failures import is_exit, traceback_text
+from kvtwist.recipes.queues.model.failures import traceback_text
 from kvtwist.recipes.queues.model.layout import stored
-from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.scheduling.times import time_of_job
 
 HISTORY_TTL_SECONDS: Final = 30 * 86_400.0
@@ -58,7 +58,7 @@ class TaskQueue:
         self._name = name
         self._options = options
         self._kv = shared_client()
-        self._histories = helper_prefix("tasks", options.prefix + name)
+        self._histories = helper_prefix("queue", options.prefix + name) + b"history:"
         self.jobs = self._kv.queue(
             options.prefix + name,
             attempts_max=options.attempts_max,
@@ -136,7 +136,8 @@ class TaskQueue:
             history.settle(info)
             run.earlier_failure_at = info.failed_at
         history.add(run)
-        self._store(job, history)
+        with suppress(DiskFull):  # the task must run anyway, because that frees space
+            self._store(job, history)
         return history
 
     def _succeed(self, job: Job, call: Call, history: History, value: object) -> None:
@@ -158,9 +159,7 @@ class TaskQueue:
             return False
         except KvtwistError:
             pass  # the worker must get the task's own error, whose text it stores
-        attempt = job._job._attempt
-        move = attempt.foreseen_move(Event.FAILURE if is_exit(error) else attempt.event_of(error))
-        return move is not None and move.is_dead
+        return job._attempt.is_last_failure(error)
 
     def _send(self, signal: Any, result: Any) -> None:
         """Django logs the error of a receiver, which does not change the task's outcome."""

@@ -99,6 +99,7 @@ class ArgumentTests(SynchronousTestCase):
             ([good, ("q", "m", "61 3 * * * UTC", "")], "schedule 2:"),
             ([("q", "n", 60, 7)], "value"),
             ([(7, "n", 60, "")], "not a queue"),
+            ([("typo", "n", 60, "")], "has no handler"),
             ([good, good], "two schedules"),
         ):
             self.assert_refused("billing:plain q --schedules billing:times", text)

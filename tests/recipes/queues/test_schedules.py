@@ -72,6 +72,17 @@ class DeployTests(SynchronousTestCase):
         self.assertIsNone(self.start("0 4 * * *", "01-01T12:00"))
         self.assertIsNone(self.start("0 4 * * *", "01-02T03:30"))
 
+    def test_a_time_that_is_missed_during_the_deploy_gets_its_job(self):
+        self.start("0 3 * * *", "01-01T12:00")
+        self.assertEqual(self.start("0 2 * * *", "01-02T03:05"), utc("01-02T03:00"))
+        self.assertIsNone(self.start("0 3 * * *", "01-02T03:06"))
+
+    def test_a_new_function_keeps_to_its_announced_time(self):
+        self.start("0 0 1 * *", "01-01T12:00")
+        times, started = checked_schedule(lambda t: t + timedelta(minutes=1)), utc("01-20T00:00")
+        first = plan(times, self.progress, started, started, True)
+        self.assertEqual(plan(times, first.progress, started, utc("01-20T00:00:30"), False), first)
+
     def test_the_first_time_of_a_changed_schedule_can_be_missed(self):
         self.start("0 0 1 1 *", "01-02T00:00")
         self.assertIsNone(self.start("0 3 * * *", "06-01T12:00"))

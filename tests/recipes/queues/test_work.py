@@ -213,3 +213,19 @@ class WorkTests(QueueCase):
         for wrong in ({"concurrency": 0}, {"timeout_seconds": 0}, {"grace_seconds": None}):
             self.assertRaises((TypeError, ValueError), self.jobs.work, print, **wrong)
         self.assertRaises(TypeError, self.jobs.work, None)
+
+
+class LastFailureTests(QueueCase):
+    @simulated
+    async def test_a_failure_during_a_stop_is_not_the_last(self):
+        async def handle(job):
+            await self.sleep(0.1)
+            foreseen.append(job._attempt.is_last_failure(KeyError()))
+            working.cancel()
+            foreseen.append(job._attempt.is_last_failure(KeyError()))
+            raise KeyError
+
+        foreseen, jobs = [], self.kv.queue("q", attempts_max=1)
+        await jobs.put("")
+        await (working := jobs.work(handle))
+        self.assertEqual((foreseen, (await jobs.stats()).dead), ([True, False], 0))

@@ -18,7 +18,7 @@ from kvtwist.recipes.acquisition import unheard
 from kvtwist.recipes.queues.claiming.claims import Claim
 from kvtwist.recipes.queues.claiming.isolation import running_jobs
 from kvtwist.recipes.queues.claiming.job_writes import JobWrites, Removal
-from kvtwist.recipes.queues.model.failures import error_text, event_of, traceback_text
+from kvtwist.recipes.queues.model.failures import error_text, event_of, is_exit, traceback_text
 from kvtwist.recipes.queues.model.layout import NOTE, id_of, shown
 from kvtwist.recipes.queues.model.lifecycle import (
     ENDED,
@@ -57,6 +57,7 @@ class Attempt:
         self.note = note
         self.state = State.CLAIMING
         self.end_handler: Callable[[Event], None] = lambda _: None
+        self.is_worker_stopping: Callable[[], bool] = lambda: False
         self._on_lost: Callable[[], None] = unheard
         self._write_error: KvtwistError | None = None
 
@@ -139,6 +140,12 @@ class Attempt:
         """The move that `end` would make, for the log."""
         _, action = step(self.state, event, self.source.policy)
         return None if action in (Action.NOTHING, Action.REMOVE) else self._move(action, "")
+
+    def is_last_failure(self, error: BaseException) -> bool:
+        """Whether the job becomes a dead letter if its handler in ``work`` raises *error* now."""
+        event = Event.FAILURE if is_exit(error) else self.event_of(error)
+        move = self.foreseen_move(Event.STOP if self.is_worker_stopping() else event)
+        return move is not None and move.is_dead
 
     async def set_alone(self, is_alone: bool) -> None:
         """Store whether the job runs alone. Under strict counting, its note always says so."""

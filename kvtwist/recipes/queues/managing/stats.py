@@ -15,7 +15,7 @@ from kvtwist.recipes.queues.source import Source
 class CappedStats(NamedTuple):
     """The figures of a queue, of which the counts of the states in *capped* are lower bounds.
 
-    :ivar retrying: the jobs with a failed attempt that are no dead letters.
+    :ivar retrying: the jobs with a failed attempt that are not dead letters.
     :ivar failures_max: the most failed attempts of any of those.
     """
 

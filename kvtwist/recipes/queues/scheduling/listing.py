@@ -35,7 +35,7 @@ async def list_schedules(kv: KV, layout: Layout) -> list[ScheduleInfo]:
         if (progress := read_progress(item.value)) is None:
             found.append(ScheduleInfo(name, "damaged", None, 0.0))
             continue
-        fired_at = progress.last.timestamp() if progress.has_fired else None
+        fired_at = progress.fired.timestamp() if progress.fired else None
         found.append(ScheduleInfo(name, progress.text, fired_at, progress.next.timestamp()))
     return found
 

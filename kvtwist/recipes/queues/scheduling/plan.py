@@ -21,12 +21,13 @@ from kvtwist.recipes.queues.scheduling.times import Times
 class Progress(NamedTuple):
     """The value of a schedule's key.
 
-    :ivar last: the time of the last job, or before the first job the start of the schedule.
+    :ivar last: no time up to this one gets a job any more.
+    :ivar fired: the time of the last job, if there was one.
     """
 
     last: datetime
     next: datetime
-    has_fired: bool
+    fired: datetime | None
     text: str
 
     def encoded(self) -> bytes:
@@ -52,7 +53,8 @@ def read_progress(value: bytes) -> Progress | None:
         fields = json.loads(value)
         last, following = (datetime.fromisoformat(fields[each]) for each in ("last", "next"))
         text = fields["text"].encode(errors="replace").decode()
-        return Progress(last.astimezone(UTC), following.astimezone(UTC), fields["has_fired"], text)
+        fired = None if fields["fired"] is None else datetime.fromisoformat(fields["fired"])
+        return Progress(last.astimezone(UTC), following.astimezone(UTC), fired, text)
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None
 
@@ -68,11 +70,15 @@ def plan(
     """
     if stored is None:
         wake = times.after(started)
-        return Plan(Progress(started, wake, False, times.text), None, wake)
+        return Plan(Progress(started, wake, None, times.text), None, wake)
     settled = max(stored.last, min(started, stored.next - timedelta.resolution))  # rule 3
     latest, wake = times.around(stored.last, max(now, settled))
-    if latest is not None and latest > settled:
-        return Plan(Progress(latest, wake, True, times.text), latest, wake)
+    due = latest if latest is not None and latest > settled else None
+    if due is None and is_first and stored.last < stored.next <= now:
+        due = stored.next  # the schedule before a deploy has missed it
+        _, wake = times.around(due, now)
+    if due is not None:
+        return Plan(Progress(due, wake, due, times.text), due, wake)
     if is_first or not now < stored.next <= wake:
-        return Plan(stored._replace(next=wake, text=times.text), None, wake)
+        return Plan(Progress(latest or stored.last, wake, stored.fired, times.text), None, wake)
     return Plan(stored, None, wake)

@@ -244,6 +244,7 @@ class Worker:
 
     async def _run(self, attempt: Attempt) -> tuple[Ending, Deferred[None]]:
         attempt.fire(Event.BEGIN)
+        attempt.is_worker_stopping = lambda: self._stops > 0
         try:
             running: Running = self._start(Job(attempt))
         except Exception as error:
