@@ -10,6 +10,7 @@ from tests.simulation.recipes.job_invariants import JOB_INVARIANTS
 from tests.simulation.recipes.notes import Notes, program_of
 from tests.simulation.recipes.plan import Plan
 from tests.simulation.recipes.program import LEASED_KEYS
+from tests.simulation.recipes.schedule_invariants import SCHEDULE_INVARIANTS
 
 
 def registration_seconds(plan: Plan) -> float:
@@ -81,6 +82,7 @@ INVARIANTS = (
     writes_are_fenced,
     no_false_loss,
     *JOB_INVARIANTS,
+    *SCHEDULE_INVARIANTS,
     registrations_match,
     leases_match,
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
+from datetime import UTC, datetime
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -14,6 +15,7 @@ from kvtwist.recipes.leases import Lease
 from kvtwist.recipes.queues import enqueue
 from kvtwist.recipes.queues.claiming import attempt
 from kvtwist.recipes.queues.claiming.claims import Claim
+from kvtwist.recipes.queues.claiming.job_writes import JobWrites, Removal
 from kvtwist.recipes.queues.finding import finder
 from kvtwist.recipes.queues.finding.finder import Finder
 from kvtwist.recipes.queues.finding.survey import Survey
@@ -21,6 +23,8 @@ from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.layout import Entry
 from kvtwist.recipes.queues.model.lifecycle import Event
 from kvtwist.recipes.queues.model.policy import Policy
+from kvtwist.recipes.queues.scheduling import scheduler
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.source import Source
 from kvtwist.recipes.queues.working import taking, worker
 from kvtwist.recipes.registrations import Registering
@@ -242,3 +246,71 @@ def lease_outlives_its_block(patch: Patch) -> None:
 def lost_gate_is_logged(patch: Patch) -> None:
     """Nobody handles the errors of a semaphore's cleanup."""
     patch.replace(semaphores, "_quietly", instead(lambda work: work))
+
+
+@MUTANTS.add
+def schedule_is_not_fenced(patch: Patch) -> None:
+    """A scheduler ignores the version of its key, and relies on the id of the job."""
+    patch.replace(scheduler, "Condition", instead(lambda key, _: Condition(key + b"-absent", 0)))
+
+
+@MUTANTS.add
+def schedule_by_own_clock(patch: Patch) -> None:
+    """A scheduler goes by its own wall clock."""
+
+    def _now(self: Scheduler) -> tuple[datetime, ...]:
+        return (datetime.fromtimestamp(self._source.kv.wall_seconds(), UTC),) * 2
+
+    patch.replace(Scheduler, "_now", instead(_now))
+
+
+@MUTANTS.add
+def outage_ends_series(patch: Patch) -> None:
+    """A scheduler does not try again after an error."""
+    patch.replace(scheduler, "RETRY_SECONDS_MAX", instead(1e6))
+
+
+@MUTANTS.add
+def dead_letter_ends_series(patch: Patch) -> None:
+    """A scheduler adds no job while its queue has a dead letter."""
+
+    def made(before: Any) -> Any:
+        async def _commit(self: Scheduler, progress: Any, due: Any, version: int) -> None:
+            dead = await self._source.kv.count(self._source.layout.dead.places)
+            await before(self, progress, None if dead else due, version)
+
+        return _commit
+
+    patch.replace(Scheduler, "_commit", made)
+
+
+@MUTANTS.add
+def scheduler_oversleeps(patch: Patch) -> None:
+    """A scheduler wakes so late that two times share a job."""
+    patch.replace(scheduler, "PAUSE_PART", instead(2.5))
+
+
+@MUTANTS.add
+def due_at_by_own_clock(patch: Patch) -> None:
+    """A producer turns ``due_at`` into a delay by its own wall clock."""
+
+    def _place_at(source: Source, stored_id: bytes, due_at: float) -> tuple[bytes, float]:
+        seconds = max(0.0, due_at - source.kv.wall_seconds())
+        return source.new_place(stored_id, seconds), seconds
+
+    patch.replace(enqueue, "_place_at", instead(_place_at))
+
+
+@MUTANTS.add
+def result_comes_first(patch: Patch) -> None:
+    """`done` stores its result before its commit, whatever becomes of that."""
+
+    def made(before: Any) -> Any:
+        async def _commit(self: JobWrites, write: Any, end_seconds: float) -> Any:
+            if isinstance(write, Removal) and write.result:
+                await self.source.kv.batch(write.result)
+            return await before(self, write, end_seconds)
+
+        return _commit
+
+    patch.replace(JobWrites, "_commit", made)

@@ -8,6 +8,8 @@ from typing import NamedTuple
 NODES = 3
 PARTITIONS = 4
 PROGRAMS = 3
+EPOCH_SECONDS = 1e9
+"""The true Unix time at which a simulation begins."""
 WALL_ERRORS_SECONDS = (0.0, 0.2, -0.2, 30.0, -30.0, 86_400.0, -1e8)
 """The wall clock of a program is so far ahead."""
 RECIPES = ("keys", "election", "semaphore", "queue")
@@ -30,6 +32,7 @@ class Plan(NamedTuple):
     :ivar waits_seconds: a worker draws one for each ``take``.
     :ivar drift: a clock is so much too fast or too slow.
     :ivar recipes: ``keys`` are leases and registrations. A run with only one is much faster.
+        ``schedules`` do not go with ``queue``, whose invariants must know all jobs of a program.
     :ivar loses_node: one is killed for good at the end of the faults.
     """
 
@@ -98,4 +101,5 @@ def draw(seed: int) -> Plan:
         strict_attempts=choice((False, False, None, True)),
         interrupted=choice((0.0, 0.1)),
         plain=choice((0.0, 0.0, 0.1)),
+        recipes=recipes if "queue" in recipes else recipes + choice(((), *[("schedules",)] * 2)),
     )

@@ -13,6 +13,7 @@ from kvtwist.client import HeldLock, Put
 from kvtwist.errors import LockLost, LockTaken
 from tests.simulation.recipes.jobs import OUTAGES, JobFailed, Jobs, Task
 from tests.simulation.recipes.plan import WALL_ERRORS_SECONDS, Plan
+from tests.simulation.recipes.schedules import Schedules
 
 ELECTION, SEMAPHORE = "{leader}", "permits"
 FENCED = ("{leader}/", "{sent}/")
@@ -49,6 +50,7 @@ class Program:
             "election": [self.lead, self.lead, self.publish],
             "semaphore": [self.use_permit, self.use_permit],
             "queue": Jobs(self).tasks(),
+            "schedules": Schedules(self).tasks(),
         }
         return [task for recipe in self.plan.recipes for task in tasks[recipe]]
 

@@ -16,8 +16,8 @@ from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 
 from kvtwist.client import Client
 from kvtwist.core.address import Address
-from kvtwist.kv.kv import KV
 from kvtwist.kv.log import Log
+from kvtwist.kv.view import View
 from kvtwist.recipes import locks, semaphores
 from kvtwist.recipes.queues import enqueue
 from kvtwist.recipes.queues.model import policy
@@ -33,9 +33,10 @@ from tests.simulation.recipes.clocks import promised_delays, step_clocks
 from tests.simulation.recipes.invariants import violations
 from tests.simulation.recipes.jobs import STOP_SECONDS, Task, is_expected
 from tests.simulation.recipes.notes import Notes
-from tests.simulation.recipes.plan import NODES, PARTITIONS, PROGRAMS, Plan
+from tests.simulation.recipes.plan import EPOCH_SECONDS, NODES, PARTITIONS, PROGRAMS, Plan
 from tests.simulation.recipes.program import Program
 from tests.simulation.recipes.scenario import Mend, Scenario
+from tests.simulation.recipes.schedules import observe_schedules
 from tests.simulation.results import Failure, Report
 
 ADDRESSES = tuple(Address(f"127.0.0.{number + 1}", 8001) for number in range(NODES))
@@ -156,7 +157,7 @@ class Simulation(Scenario):
         return self.network.clock.now
 
     def wall_seconds(self) -> float:
-        return 1e9 + self.now()
+        return EPOCH_SECONDS + self.now()
 
     def programs(self) -> list[SimulatedProgram]:
         return [self._programs[name] for name in self.names.values()]
@@ -232,6 +233,8 @@ class Simulation(Scenario):
         if self.plan.clock_steps:
             Deferred.fromCoroutine(step_clocks(self))
         await self.play(kv)
+        if "schedules" in self.plan.recipes:
+            await observe_schedules(self, kv)
 
     def _start(self, number: int) -> None:
         name = self.names[number] = f"p{number}-{len(self._programs)}"
@@ -262,7 +265,7 @@ class Simulation(Scenario):
     def _plant(self, patch: Patch) -> None:
         """Seeded names, a wall clock for each program, notes of its claims, and a quiet log."""
 
-        def wall_seconds(context: KV) -> float:
+        def wall_seconds(context: View) -> float:
             program = self._by_host.get(context.reactor)
             return self.wall_seconds() + (program.wall_error_seconds if program else 0)
 
@@ -277,6 +280,6 @@ class Simulation(Scenario):
             patch.replace(module, "unique_name", instead(lambda: b"name %016x" % next(numbers)))
         patch.replace(policy, "TAKE_PAUSES_SECONDS", instead((0.0, 0.2)))  # of interruptions
         patch.replace(enqueue, "randbits", instead(lambda _: next(numbers)))
-        patch.replace(KV, "wall_seconds", instead(wall_seconds))
+        patch.replace(View, "wall_seconds", instead(wall_seconds))
         patch.replace(Log, "report", instead(report))
         note_claims(patch, lambda context: self._by_host.get(context.reactor))

@@ -9,6 +9,9 @@ MINIMUM_PER_RUN = {
     **dict.fromkeys(("leader", "permit", "fenced", "value set", "effect", "leased"), 2.0),
     **dict.fromkeys(("CancelledError", "LockLost"), 1.0),
     **dict.fromkeys(("dead letter", "poisoned", "job lost", "work stopped"), 0.1),
+    **dict.fromkeys(("scheduled job", "stored result"), 2.0),
+    **dict.fromkeys(("due_at job", "awaited result", "refused result", "dead scheduled job"), 0.3),
+    "steady": 0.1,
     "stop program": 0.3,
     **{f"{fault} {kind}": 0.3 for fault in Simulation.faults for kind in ("node", "program")},
 }
@@ -36,6 +39,13 @@ FOUND_BY = {
     "never_strict": ("runs_are_bounded", "queue"),
     "stop_waits_for_outage": ("stops_end", "queue"),
     "effects_come_first": ("effects_happen_once", "queue"),
+    "schedule_is_not_fenced": ("one_job_for_each_time", "schedules"),
+    "schedule_by_own_clock": ("no_time_is_early", "schedules"),
+    "outage_ends_series": ("series_go_on", "schedules"),
+    "dead_letter_ends_series": ("series_go_on", "schedules"),
+    "scheduler_oversleeps": ("no_time_is_skipped", "schedules"),
+    "due_at_by_own_clock": ("due_at_is_kept", "schedules"),
+    "result_comes_first": ("results_are_committed", "schedules"),
     "registers_once": ("registrations_match", "keys"),
     "lease_outlives_its_block": ("leases_match", "keys"),
     "lost_gate_is_logged": ("no_error", "semaphore"),
@@ -59,6 +69,8 @@ AIMS: dict[str, dict[str, object]] = {
     "interruption_is_free": {"interrupted": 0.2},
     "never_strict": CROWDED | {"only_fault": "kill", "strict_attempts": True},
     "stop_waits_for_outage": CROWDED | {"outage_seconds": 8.0, "working": 3},
+    "schedule_is_not_fenced": {"working": 3, "delay_seconds": 0.005, "chaos_seconds": 8.0},
+    "outage_ends_series": {"outage_seconds": 8.0},
 }
 """How the plan for a mutant of the queue differs from `LEAN`."""
 

@@ -40,6 +40,12 @@ class SimulationTests(RunCase):
             gc.collect()
         self.assertEqual(self.flushLoggedErrors(), [], "a killed program has ended after its run")
 
+    def test_schedules(self) -> None:
+        first, again = (run(recipes=("schedules",), working=3) for _ in range(2))
+        self.assertEqual(first.digest, again.digest)
+        for kind in ("scheduled job", "dead scheduled job", "due_at job", "awaited result"):
+            self.assertIn(kind, first.counts, "X1")
+
     def test_a_failure_keeps_nothing_of_its_run(self) -> None:
         """The collector would end the run's programs, and log their errors, in a later test."""
         self.patch(simulation, "violations", lambda *_: {"no_error": "planted"})
