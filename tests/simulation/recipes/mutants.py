@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, succeed
 from kvtwist.api.operations import Condition, Enqueue, Fence
 from kvtwist.recipes import renewal, semaphores
 from kvtwist.recipes.leases import Lease
+from kvtwist.recipes.outages import pause_up_to
 from kvtwist.recipes.queues import enqueue
 from kvtwist.recipes.queues.claiming import attempt
 from kvtwist.recipes.queues.claiming.claims import Claim
@@ -107,7 +108,7 @@ def watch_begins_late(patch: Patch) -> None:
 
     def made(before: Any) -> Any:
         async def _take_turn(self: Finder, context: Any, layout: Any, seconds: float) -> None:
-            await context.pause_up_to(0.5)
+            await pause_up_to(context, 0.5)
             self._cursor = (await context.peek(layout.places, layout.places, 1)).cursor
             await before(self, context, layout, seconds)
 
@@ -250,7 +251,16 @@ def lost_gate_is_logged(patch: Patch) -> None:
 
 @MUTANTS.add
 def schedule_is_not_fenced(patch: Patch) -> None:
-    """A scheduler ignores the version of its key, and relies on the id of the job."""
+    """A slow scheduler ignores the version of its key, and relies on the id of the job."""
+
+    def made(before: Any) -> Any:
+        async def _commit(self: Scheduler, *arguments: Any) -> None:
+            await pause_up_to(self._source.kv, 0.3)
+            await before(self, *arguments)
+
+        return _commit
+
+    patch.replace(Scheduler, "_commit", made)
     patch.replace(scheduler, "Condition", instead(lambda key, _: Condition(key + b"-absent", 0)))
 
 

@@ -69,7 +69,7 @@ AIMS: dict[str, dict[str, object]] = {
     "interruption_is_free": {"interrupted": 0.2},
     "never_strict": CROWDED | {"only_fault": "kill", "strict_attempts": True},
     "stop_waits_for_outage": CROWDED | {"outage_seconds": 8.0, "working": 3},
-    "schedule_is_not_fenced": {"working": 3, "delay_seconds": 0.005, "chaos_seconds": 8.0},
+    "schedule_is_not_fenced": {"working": 3},
     "outage_ends_series": {"outage_seconds": 8.0},
 }
 """How the plan for a mutant of the queue differs from `LEAN`."""
