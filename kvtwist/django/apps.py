@@ -8,3 +8,7 @@ class KvtwistConfig(AppConfig):  # type: ignore[misc]
 
     name = "kvtwist.django"
     label = verbose_name = "kvtwist"
+
+    def ready(self) -> None:
+        """Let ``manage.py check`` see the schedules: importing Django's tasks adds their check."""
+        from kvtwist.django.tasks import framework  # noqa: F401

@@ -37,7 +37,8 @@ class Group:
     def stop(self) -> None:
         """Take and add no more jobs. A second call ends the grace time."""
         is_first, self._is_stopping = not self._is_stopping, True
-        self._log.info("stopping:", "running jobs may finish" if is_first else "giving jobs back")
+        first = "running jobs may finish within the grace time, which a second signal ends"
+        self._log.info("stopping:", first if is_first else "giving jobs back")
         for _, member in (*self._schedules, *self._workers):
             member.stop()
 

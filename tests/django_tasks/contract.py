@@ -7,6 +7,7 @@ import asyncio
 import os
 import pickle
 import signal
+import subprocess
 import sys
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -276,6 +277,17 @@ def test_bad_schedules(entry, message):
         for run in (drain, lambda: call_command("check")):
             with pytest.raises(CommandError, match=rf"\['night'\]: .*{message}"):
                 run()
+
+
+def test_check_finds_missing_arguments_before_any_task_is_imported(tmp_path):
+    (tmp_path / "broken.py").write_text(
+        "from tests.django_tasks.settings import *\ndel TICK['args']"
+    )
+    check = sys.executable, "-m", "django", "check", "--settings=broken", f"--pythonpath={tmp_path}"
+    assert (
+        "missing a required argument"
+        in subprocess.run(check, capture_output=True, text=True).stderr
+    )
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Generator, Mapping
 from contextlib import contextmanager
+from inspect import signature
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
@@ -74,6 +75,8 @@ def _scheduled_task(alias: str, name: str, given: object) -> ScheduledTask:
         _check_type("kwargs", kwargs, Mapping, "a dictionary")
         checked_schedule(entry["schedule"])
         task = find_task(path).using(backend=alias, queue_name=entry.get("queue_name"))
+        context = [None] if task.takes_context else []
+        signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
         value = encoded(Call(path, normalize_json(args), normalize_json(kwargs)))
         return ScheduledTask(task.queue_name, name, entry["schedule"], value)
 

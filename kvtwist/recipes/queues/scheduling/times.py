@@ -99,6 +99,7 @@ def _checked_cron(text: str) -> Times:
     if len(words := text.split()) != 6:
         raise ValueError(
             f"a cron schedule has five fields and a time zone, as in '0 3 * * * UTC', not {text!r}"
+            ". An interval is a number of seconds, or a timedelta"
         )
     try:
         zone = UTC if words[5] == "UTC" else ZoneInfo(words[5])
