@@ -205,7 +205,7 @@ def enqueue_comes_later(patch: Patch) -> None:
         async def run(self: Job, operations: Any) -> None:
             await before(self, *(each for each in operations if not isinstance(each, Enqueue)))
             if jobs := [each for each in operations if isinstance(each, Enqueue)]:
-                await self._attempt.source.kv.batch(*jobs)
+                await enqueue.commit_jobs(self._attempt.source.kv, "batch", jobs, (), None)
 
         return lambda self, *operations: Deferred.fromCoroutine(run(self, operations))
 
