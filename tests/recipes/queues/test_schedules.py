@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import InvalidValue, Unavailable
+from kvtwist.kv.kv import KV
 from kvtwist.recipes.queues.scheduling.plan import plan
 from kvtwist.recipes.queues.scheduling.times import checked_schedule, time_of_job
 from kvtwist.recipes.queues.source import Source
@@ -117,6 +118,21 @@ class RepeatTests(ClockCase):
     @simulated
     async def test_wrong_clocks(self):
         await self.assert_once_and_in_time((0, -2, -0.2, 0.2, 2, 3600, -9, 86400))
+
+    @simulated
+    async def test_it_begins_only_when_the_nodes_agree(self):
+        async def disagreeing(*_):
+            return self.now, self.now + 86400
+
+        patch, repeating = (
+            self.patch(KV, "read_clock", disagreeing),
+            self.queue_at(9e4).repeat("s", 5),
+        )
+        await self.sleep(1)
+        patch.restore()
+        await self.sleep(4)
+        repeating.cancel()
+        self.assertEqual(await self.offsets(), [5])
 
     @simulated
     async def test_256_processes(self):

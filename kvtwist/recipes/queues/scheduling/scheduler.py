@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 
 from kvtwist.api.operations import Condition, Enqueue, Operation, Put, checked_bytes
-from kvtwist.errors import ConditionsFailed, InvalidValue, KvtwistError, Refused
+from kvtwist.errors import ConditionsFailed, InvalidValue, KvtwistError, Refused, Unavailable
 from kvtwist.recipes.outages import RETRY_SECONDS_MAX
 from kvtwist.recipes.queues.enqueue import commit_jobs
 from kvtwist.recipes.queues.finding.clock import STEP_SECONDS
@@ -105,7 +105,11 @@ class Scheduler:
             raise InvalidValue(text, key=self._series.name, value=record.value)
         await source.read_clock(is_exact=True)
         earliest, latest = self._now()
-        started = self._started = (self._started if progress else None) or latest
+        if (latest - earliest).total_seconds() <= STEP_SECONDS:
+            self._started = (self._started if progress else None) or latest
+        elif progress is None:  # a wrong start would stay in the key
+            raise Unavailable("the clocks of its nodes disagree")
+        started = self._started or latest
         arguments = self._series.times, progress, started, earliest, self._is_first
         await self._call(lambda: plans.append(plan(*arguments)))
         (step,) = plans
@@ -130,11 +134,9 @@ class Scheduler:
         await commit_jobs(source.kv, "batch", operations, [Condition(self._key, version)], None)
 
     def _now(self) -> tuple[datetime, datetime]:
-        """Return the earliest time that it can be, and the latest that is plausible."""
+        """Return the earliest and the latest time that it can be."""
         source = self._source
         low, high = source.known.clock.bounds(source.kv) or (source.seconds(),) * 2
-        if high - low > STEP_SECONDS:  # the nodes disagree
-            high = source.seconds()
         return datetime.fromtimestamp(low, UTC), datetime.fromtimestamp(high, UTC)
 
     def _log_wait(self, reason: str) -> None:
