@@ -40,6 +40,6 @@ class FigureTests(SynchronousTestCase):
         self.assert_says(f"after {led} ms if its process is killed, and after {frozen} ms if it")
 
     def test_jobs(self):
-        [(rate, _)] = measured("Queues", "Jobs")
-        [(across, _)] = measured("Queues", "Jobs that increment a counter in another partition")
-        self.assert_says(f"finish {rate} jobs a second from one queue, or {across} if")
+        self.assert_says(f"drain {measured('Queues', 'kvtwist, asyncio')[0][0]} jobs a second")
+        for peer in ("procrastinate 3.10", "pgqueuer 1.6"):
+            self.assert_says(f"{measured('Queues', peer)[0][1]} times {peer.split()[0]}'s")
