@@ -30,7 +30,7 @@ class Consumer(NamedTuple):
     policy: Mapping[str, Any]
 
 
-class Producer(NamedTuple):
+class QueueSchedule(NamedTuple):
     """A queue with the arguments of its ``repeat``."""
 
     queue: Queue
@@ -60,7 +60,7 @@ def checked_consumer(
     return Consumer(untyped(queue), handle, replace(options, logs_jobs=True), policy or {})
 
 
-def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[Producer]:
+def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[QueueSchedule]:
     """Check a list of ``(queue, name, schedule, value)``. *queue_of* resolves each first item.
 
     :raises ValueError: names the first invalid entry.
@@ -68,7 +68,7 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
     shape = "(queue, name, schedule, value)"
     if not isinstance(given, list | tuple):
         raise ValueError(f"the schedules are a list of {shape}, not {type(given).__name__}")
-    found: dict[object, Producer] = {}
+    found: dict[object, QueueSchedule] = {}
     for number, entry in enumerate(given, 1):
         if not isinstance(entry, list | tuple) or len(entry) != _ENTRY_ITEMS:
             raise ValueError(f"schedule {number} is not a tuple {shape}")
@@ -81,10 +81,10 @@ def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> lis
     return [*found.values()]
 
 
-def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> Producer:
+def _checked_schedule(queue: AnyQueue, name: str, times: Any, value: Any) -> QueueSchedule:
     if isinstance(queue, TypedQueue):
         value = queue._values.encode("", value)
-    return Producer(untyped(queue), checked_series(name, times, value))
+    return QueueSchedule(untyped(queue), checked_series(name, times, value))
 
 
 def untyped(queue: AnyQueue) -> Queue:

@@ -26,13 +26,13 @@ from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
 from kvtwist.recipes.queues.working.handlers import Running
 from kvtwist.recipes.queues.working.worker import Worker
 from kvtwist.workers.group import Group
-from kvtwist.workers.plan import Consumer, Handler, Producer
+from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
 
 
-def serve(consumers: Sequence[Consumer], schedules: Sequence[Producer] = ()) -> None:
+def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()) -> None:
     """Work until SIGTERM or Ctrl-C, or until each consumer with ``until_empty`` has ended.
 
     With ``until_empty`` no schedule runs, because its jobs would race the exit.
@@ -98,7 +98,7 @@ async def _serve_tasks(make: Callable[[None], Group]) -> None:
 
 def _group(
     consumers: Sequence[Consumer],
-    schedules: Sequence[Producer],
+    schedules: Sequence[QueueSchedule],
     threads: blocking_work.Threads | None,
 ) -> Group:
     """Call this on the clients' event loop. Without *threads*, handlers run as tasks."""

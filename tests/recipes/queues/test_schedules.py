@@ -121,6 +121,9 @@ class RepeatTests(ClockCase):
 
     @simulated
     async def test_it_begins_only_when_the_nodes_agree(self):
+        await self.assert_begins_although_a_node_is_ahead()
+
+    async def assert_begins_although_a_node_is_ahead(self):
         async def disagreeing(*_):
             return self.now, self.now + 86400
 
@@ -133,6 +136,13 @@ class RepeatTests(ClockCase):
         await self.sleep(4)
         repeating.cancel()
         self.assertEqual(await self.offsets(), [5])
+
+    @simulated
+    async def test_a_fast_node_does_not_silence_a_changed_schedule(self):
+        old = self.jobs.repeat("s", 10**6)
+        await self.sleep(0.5)
+        old.cancel()
+        await self.assert_begins_although_a_node_is_ahead()
 
     @simulated
     async def test_256_processes(self):

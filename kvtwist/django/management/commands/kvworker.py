@@ -19,7 +19,7 @@ from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS
 from kvtwist.workers.group import WorkerFailed
 from kvtwist.workers.options import parse_concurrency
-from kvtwist.workers.plan import Consumer, Producer, checked_consumer, checked_schedules
+from kvtwist.workers.plan import Consumer, QueueSchedule, checked_consumer, checked_schedules
 from kvtwist.workers.process import configure_logging, limit_exit, serve
 
 
@@ -85,7 +85,7 @@ def duration(text: str) -> float:
     return parse_duration(text)
 
 
-def _plan(options: dict[str, Any]) -> tuple[list[Consumer], list[Producer]]:
+def _plan(options: dict[str, Any]) -> tuple[list[Consumer], list[QueueSchedule]]:
     alias = options["backend"]
     backend = tasks.task_backends[alias] if alias in settings.TASKS else None
     if not isinstance(backend, KvtwistBackend):

@@ -109,7 +109,7 @@ class Scheduler:
             self._started = (self._started if progress else None) or latest
         elif progress is None:  # a wrong start would stay in the key
             raise Unavailable("the clocks of its nodes disagree")
-        started = self._started or latest
+        started = self._started or earliest
         arguments = self._series.times, progress, started, earliest, self._is_first
         await self._call(lambda: plans.append(plan(*arguments)))
         (step,) = plans
