@@ -105,7 +105,7 @@ class ArgumentTests(SynchronousTestCase):
             self.assert_refused("billing:plain q --schedules billing:times", text)
 
     def test_the_systemd_unit_fits_the_guide_and_outlasts_a_stop(self):
-        path = Path(__file__).parents[3] / "contrib/systemd/kvtwist-worker@.service"
+        path = Path(__file__).parents[3] / "contrib/systemd/kvworker@.service"
         script = block("guides/workers.md", path.name)
         unit = dict(re.findall(r"(?m)^(\w+)=(.*)", path.read_text().replace("%i", "shop") + script))
         self.assertIn(unit["EnvironmentFile"], script)
