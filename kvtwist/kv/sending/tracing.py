@@ -119,6 +119,8 @@ class Trace:
         """Return a copy of *error* that names this call. Other calls may share the original."""
         if not isinstance(error, (NotDone, OutcomeUnknown)) or error is self.function_error:
             return error
+        if error.args == (self._leaders.links.why_stopped,):  # no key or node is the cause
+            return error
         self.follow(None)
         own = copy(error).with_traceback(error.__traceback__)
         own._call, own.__cause__ = self._description(), error.__cause__
