@@ -190,7 +190,7 @@ class EnforcementTests(RevocationCase):
         self.result(self.operator.topology())
         self.cluster.network.host(ip_of(3)).freeze()
         node, seen = self.cluster.nodes[1], []
-        self.operator._reactor.callLater(0.5, lambda: seen.extend(node.cluster.saved.revoked))
+        self.operator._kv.reactor.callLater(0.5, lambda: seen.extend(node.cluster.saved.revoked))
         self.assertEqual((self.revoke("web"), seen), (5, [self.serial]))
 
     def test_a_backup_is_cancelled_while_it_asks_a_frozen_member(self):
