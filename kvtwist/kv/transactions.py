@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from twisted.internet.defer import Deferred, DeferredList, fail
@@ -96,8 +97,11 @@ class Transaction:
             arguments["fails_early"] = True
         if all(isinstance(each, log.Get) for each in parts):
             sending = Deferred.fromCoroutine(self._read(arguments, self.deadline))
+        elif conditions or self.deadline is not None:
+            sending = self._write(arguments, parts, self.deadline)
         else:
-            sending = self._send(arguments, self.deadline).addCallback(_without_new_versions, parts)
+            write, seconds = partial(self._write, arguments), self.view.timeout_seconds
+            sending = self.view.hot_transactions.commit(parts, write, self.trace, seconds)
         return stripped(self.view.prefix, sending)
 
     def _checked(
@@ -136,6 +140,13 @@ class Transaction:
         if failures:
             raise batch_error("transaction", arguments, without_large_values(tuple(failures)))
         return tuple([record_of(found[key]) for key in keys])
+
+    def _write(
+        self, arguments: Values, operations: Sequence[log.Operation], deadline: float | None
+    ) -> Deferred[Any]:
+        """Commit *operations*, which may include those of other calls with the same keys."""
+        sending = self._send(arguments | {"operations": operations}, deadline)
+        return sending.addCallback(_without_new_versions, operations)
 
     def _send(self, arguments: Values, deadline: float | None) -> Deferred[Any]:
         runner, seconds = self.view.runner, self.view.timeout_seconds

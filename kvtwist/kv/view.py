@@ -13,6 +13,7 @@ from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.text import quoted
 from kvtwist.errors import Refused
 from kvtwist.kv.dropped import close_when_dropped
+from kvtwist.kv.hot_transactions import HotTransactions
 from kvtwist.kv.sending.links import Links
 from kvtwist.kv.sending.node_calls import NodeCalls
 from kvtwist.kv.sending.runner import RequestRunner
@@ -46,6 +47,7 @@ class View:
         self.runner = RequestRunner(reactor, links, random, timeout_seconds)
         self.calls = NodeCalls(self.runner)
         self.pages = ScanPages(self.calls, self.runner.seconds)
+        self.hot_transactions = HotTransactions(self.runner)
         self.protected: dict[bytes, Callable[[str], None]] = {}
         self.caches: dict[type, Any] = {}
         close_when_dropped(self, reactor, links, self.runner)

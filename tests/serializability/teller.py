@@ -115,6 +115,17 @@ class Teller:
         elif drawn < 0.6:
             await self._snapshot(bank)
 
+    async def _hot_transfers(self, bank: Bank) -> None:
+        """Several at once between the same accounts, which share a commit across logs."""
+        keys = [bank.accounts[0], bank.accounts[-1]]
+        transfers = ([Increment(*each) for each in self._deltas(keys).items()] for _ in range(5))
+        calls = together(
+            *(self._send(bank, "transaction", e, fails_early=False) for e in transfers)
+        )
+        if len(self._client._kv.hot_transactions.queues.waiting()) > 1:
+            self._count("transaction", None, "queued together")
+        await calls
+
     async def _write_skew(self, bank: Bank) -> None:
         """Two at once, each with a condition on the key that the other one writes."""
         if seen := await self._get_many(bank, self._some([*bank.registers, bank.lease], 2, 2)):

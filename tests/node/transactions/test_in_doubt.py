@@ -223,7 +223,8 @@ class ProbeTests(TransactionCase):
         for count in (1, 8):  # the first probe gets no answer
             self.cluster.advance(2)
             self.held, self.asked, keys = [], 0, ("a", "b", "zz")
-            for each in [client.transaction(*map(Increment, keys)) for _ in range(count)]:
+            own = ((*keys, f"{{a}}{n}") for n in range(count))  # or they would share a commit
+            for each in [client.transaction(*map(Increment, some)) for some in own]:
                 self.assertRaises(Unavailable, self.finish, each)
             self.cluster.advance(0.3)
             self.assertGreaterEqual(self.asked, count)

@@ -6,12 +6,14 @@ from dataclasses import replace
 from typing import Any
 
 from kvtwist.cli.files.backup_cut import Cut
+from kvtwist.concurrency import group_commit
 from kvtwist.core.state import two_phase
 from kvtwist.core.state.answers import NotWritten
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
+from kvtwist.errors import KvtwistError
 from kvtwist.kv.snapshots import copy
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving import range_reads, reads
@@ -251,3 +253,19 @@ def only_one_round(patch: Patch) -> None:
         return lambda note, _: before(note, False)
 
     patch.replace(copy, "_is_settled", made)
+
+
+@MUTANTS.add
+def shared_results_are_mixed_up(patch: Patch) -> None:
+    """The callers of a shared commit get each other's results."""
+
+    def made(before: Any) -> Any:
+        return lambda batch, results: before(batch, [*results][::-1])
+
+    patch.replace(group_commit.Batch, "end", made)
+
+
+@MUTANTS.add
+def shared_unknown_is_repeated(patch: Patch) -> None:
+    """A shared commit without an answer counts as not done, and its calls wait again."""
+    patch.replace(group_commit, "NotDone", instead(KvtwistError))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
+from tests.serializability.teller import ACTIONS
 from tests.simulation.nodes import plan as of_nodes
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.surroundings import WATCHED_VALUE_BYTES_MAX
@@ -33,6 +34,7 @@ def draw(seed: int) -> Plan:
     plan, random = of_nodes.draw(seed), Random(f"transactions {seed}")
     own = [each for each, share in FAULTS.items() if random.random() < share]
     usual = random.sample(plan.faults, min(len(plan.faults), 3))
+    mixed = (*ACTIONS, "hot_transfers") if Random(f"hot {seed}").random() < 0.5 else ()
     return replace(
         plan,
         nodes=random.choice((3, 3, 3, 4)),
@@ -56,7 +58,7 @@ def draw(seed: int) -> Plan:
         # A clone suspends the patch of `Partition.submit_read`, which would end slow reads.
         once=tuple(each for each in plan.once if each not in of_nodes.SECOND_CLUSTERS),
         backups=random.random() < 0.4,
-        actions=random.choice(THEMES) if random.random() < 0.3 else (),
+        actions=random.choice(THEMES) if random.random() < 0.3 else mixed,
         slow_reads=random.random() < 0.25,
         value_bytes=random.choice((20, 20, WATCHED_VALUE_BYTES_MAX + 1)),
     )

@@ -14,6 +14,7 @@ MINIMUM_PER_RUN = {
     "request: transaction: condition failed": 1.0,
     "request: transaction: not done": 0.5,
     "request: transaction: unknown": 0.5,
+    "request: transaction: queued together": 0.2,
     "request: backup: done": 0.3,
     "request: held: done": 1.5,
     "request: held: lock lost": 1.0,
@@ -69,6 +70,8 @@ FOUND_BY = {
     "round_ignores_intents": "strict_serializability",
     "round_ignores_expiry": "strict_serializability",
     "only_one_round": "strict_serializability",
+    "shared_results_are_mixed_up": "strict_serializability",
+    "shared_unknown_is_repeated": "strict_serializability",
     "snapshot_omits_intents": "same_",
     "orphans_stay": "no_key_stays_locked",
     "backup_of_any_moment": "backups_are_whole",
@@ -90,6 +93,7 @@ RACES = {
     "round_ignores_intents": ("held_up_step",),
     "round_ignores_expiry": ("late_rounds",),
     "only_one_round": (),
+    "shared_results_are_mixed_up": (),
 }
 """The only faults of the runs with these mutants, which many requests find sooner than outages."""
 ACTIONS = {
@@ -103,6 +107,8 @@ ACTIONS = {
     "round_ignores_intents": ("snapshot", "blind_transfer"),
     "round_ignores_expiry": ("outlive",),
     "only_one_round": ("snapshot", "blind_transfer", "plain_write"),
+    "shared_results_are_mixed_up": ("hot_transfers",),
+    "shared_unknown_is_repeated": ("hot_transfers",),
 }
 """All that the clients do in the runs with these."""
 

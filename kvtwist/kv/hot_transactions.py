@@ -1,0 +1,142 @@
+"""Lets one client's transactions on the same keys share a commit.
+
+Across logs, a key serves one transaction for every two commits. So while a transaction is in
+flight, later ones wait in a `GroupCommit`, and are sent as one. Each operation sees those before
+it, so the calls get the results that they would get one after the other.
+
+1. **Only calls with the same fate share.** They have the same keys, the same coordinator, and
+   nearly the same deadline. So a dead partition or a locked key would fail each of them alone too.
+2. **No call waits for one with which it could not share.**
+3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from itertools import islice
+from math import inf
+from typing import Any, Final, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
+from kvtwist.core.state.operations import Get, Operation
+from kvtwist.core.state.steps import size_bytes
+from kvtwist.errors import Unavailable
+from kvtwist.kv.sending.runner import RequestRunner
+from kvtwist.kv.sending.tracing import Trace
+
+OPERATIONS_MAX: Final = 256
+BYTES_MAX: Final = 1 << 20
+"""The limits of a shared commit."""
+DEADLINE_STEP_SECONDS: Final = 0.05
+"""Calls share only if their deadlines are in the same step of this length."""
+TIMEOUT_SECONDS_MIN: Final = 1.0
+"""A step would be too large a part of a shorter timeout."""
+
+Send: TypeAlias = Callable[[Sequence[Operation], float | None], Deferred[Any]]
+"""Commits operations by a deadline, and returns their results."""
+
+
+class _Call(Call):
+    late_text = (
+        "nothing was changed: the transaction was not sent within {:g} s, because an earlier one "
+        "with the same keys got no answer. Check kvcli status for an outage"
+    )
+
+    def __init__(
+        self, operations: Sequence[Operation], send: Send, trace: Trace, now: float, seconds: float
+    ) -> None:
+        # The group commit probes calls with several keys, lest they fail others. Rule 1 does that.
+        super().__init__([trace.key], now, seconds)
+        self.last_start = inf  # the batch ahead ends at the same time, with a better error
+        self.operations = operations
+        self.send = send
+        self.trace = trace
+        self.share = max(len(operations) / OPERATIONS_MAX, size_bytes((), operations) / BYTES_MAX)
+
+
+class _Batch(Batch[_Call]):
+    group: HotTransactions
+
+    def notice_cancellation(self) -> None:
+        if (running := self.running) is not None and all(each.done.called for each in self.calls):
+            # Not at once: the waiting calls would be sent just before they are cancelled too.
+            self.group.pause(0).addCallback(lambda _: running.cancel())
+
+
+class HotTransactions(GroupCommit[_Call]):
+    """The transactions without conditions that one client has pending."""
+
+    def __init__(self, runner: RequestRunner) -> None:
+        super().__init__(
+            runner.links.timeouts, self._attempt, _no_probe, keys_max=1, batch_type=_Batch
+        )
+        self.pause = runner.links.pause
+        self._maps = runner.leaders.maps
+        self._sent_alone: set[Hashable] = set()
+
+    def commit(
+        self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
+    ) -> Deferred[Any]:
+        """Commit *operations*, whose coordinator is at the key of *trace*.
+
+        The first transaction on its keys bypasses the queues, which cost time.
+        """
+        keys = frozenset([each.key for each in operations])
+        if keys not in self._sent_alone:
+            self._sent_alone.add(keys)
+            return send(operations, None).addBoth(self._ended_alone, keys)
+        may_share = seconds >= TIMEOUT_SECONDS_MIN and not any(map(_needs_version, operations))
+        if not (may_share and self._takes_locks(keys)):
+            return send(operations, None)
+        call = _Call(operations, send, trace, self.seconds(), seconds)
+        step = call.deadline // DEADLINE_STEP_SECONDS if seconds < inf else inf
+        call.keys = [(keys, trace.key, step)]
+        return self.run(call)
+
+    def _ended_alone(self, result: Any, keys: Hashable) -> Any:
+        self._sent_alone.remove(keys)
+        return result
+
+    def _takes_locks(self, keys: frozenset[bytes]) -> bool:
+        """Whether the keys are in several logs. Otherwise the nodes batch such transactions."""
+        known = self._maps.current
+        if known is None or known.is_shared or not known.settings.durable:
+            return False
+        return len({*map(known.partition_of, keys)}) > 1
+
+    async def _attempt(self, batch: _Batch) -> None:
+        calls, sender = batch.calls, batch.calls[0]
+        operations = tuple([each for call in calls for each in call.operations])
+        try:
+            results = iter(await batch.send(lambda deadline: sender.send(operations, deadline)))
+        except Unavailable:  # no single call is the cause, so each would fail alone too
+            failure, sharing = Failure(), [*calls, *self.withdraw(self.queues.waiting(batch.keys))]
+            sender.trace.blame(sender.all_keys)
+            _share_trace(sharing)
+            for each in sharing:
+                each.end(failure)
+            return
+        except Exception:
+            _share_trace(calls)
+            for each in calls:  # each goes alone: with many bad calls, halving is slower
+                each.share = 1.0
+            raise
+        _share_trace(calls)
+        batch.end([tuple(islice(results, len(call.operations))) for call in calls])
+
+
+def _needs_version(operation: Operation) -> bool:
+    return isinstance(operation, Get) or getattr(operation, "version", None) is not None
+
+
+def _share_trace(calls: Sequence[_Call]) -> None:
+    """Give all calls the attempts of the first, which has sent their request."""
+    for each in calls[1:]:
+        each.trace.share(calls[0].trace)
+
+
+async def _no_probe(_: _Call) -> None:
+    raise AssertionError("unreachable: each call counts as having one key")

@@ -1,0 +1,117 @@
+"""One client's transactions on the same keys share commits, and nothing else about them changes."""
+
+from math import inf
+
+from twisted.internet.defer import CancelledError
+
+from kvtwist.client import Condition, Delete, Get, Increment, Put
+from kvtwist.errors import KeyLocked, NotANumber, Unavailable
+from kvtwist.kv.transactions import Transaction
+from kvtwist.node.transactions.participant import Participants
+from tests.client.test_tracing import Case
+
+
+class HotCase(Case):
+    def setUp(self):
+        super().setUp()
+        self.wait(self.kv.transaction(Put("a", "0"), Put("b", "0")))
+        self.sent, send = [], Transaction._send
+
+        def noted(transaction, arguments, deadline):
+            self.sent.append(len(arguments["operations"]))
+            return send(transaction, arguments, deadline)
+
+        self.patch(Transaction, "_send", noted)
+
+    def count(self, kv=None):
+        return (kv or self.kv).transaction(Increment("a"), Increment("b", 10))
+
+
+class SharingTests(HotCase):
+    def test_each_caller_gets_its_own_sums(self):
+        for count, commits, seconds in ((1, 1, 5), (8, 3, inf), (256, 4, 5)):
+            self.wait(self.kv.delete_many(["a", "b"]))
+            self.sent.clear()
+            self.reports.clear()
+            results = self.results(
+                [self.count(self.kv.with_timeout(seconds)) for _ in range(count)]
+            )
+            self.assertEqual(sorted(results), [(n, 10 * n) for n in range(1, count + 1)])
+            self.assertEqual(len(self.sent), commits)
+            self.assertEqual([each.node for each in self.reports], ["node-1"] * count)
+
+    def test_a_bad_call_fails_alone_with_its_own_error(self):
+        def bad():
+            return self.kv.transaction(Put("a", "text"), Increment("a"), Increment("b"))
+
+        results = self.results([bad() if n == 5 else self.count() for n in range(9)])
+        self.assertIsInstance(error := results.pop(5), NotANumber)
+        self.assertIn("operation 2", str(error))
+        self.assertEqual(sorted(results), [(n, 10 * n) for n in range(1, 9)])
+        self.assertEqual([each for each in self.sent if each > 3], [15])
+
+    def test_what_does_not_share(self):
+        for call in (
+            lambda _: self.kv.transaction(Put("a", ""), Put("b", ""), when=[Condition("a", None)]),
+            lambda _: self.kv.transaction(Get("a"), Put("b", "")),
+            lambda _: self.kv.transaction(Delete("a", 77), Put("b", "")),
+            lambda n: self.kv.transaction(Increment("c"), Put(f"order {n}", "")),
+            lambda _: self.kv.transaction(Put("{t}a", ""), Put("{t}b", "")),
+            lambda _: self.kv.with_timeout(0.5).transaction(Put("a", ""), Put("b", "")),
+            lambda n: self.kv.with_timeout(5 + n).transaction(Put("a", ""), Put("b", "")),
+        ):
+            self.sent.clear()
+            calls = [*map(call, range(5))]
+            self.assertEqual(self.sent, [2] * 5)
+            self.results(calls)
+
+    def test_a_call_that_is_cancelled_while_it_waits_is_left_out(self):
+        calls = [self.count() for _ in range(5)]
+        calls[3].cancel()
+        self.assertIsInstance(self.results(calls)[3], CancelledError)
+        self.assertEqual(self.wait(self.kv.get("a")).value, b"4")
+
+    def test_cancelling_in_order_sends_none_of_the_waiting_calls(self):
+        calls = [self.count() for _ in range(12)]
+        for each in calls[:-1]:
+            each.cancel()
+        self.results(calls)
+        self.assertEqual(self.sent, [2, 2, 2])
+
+    def test_64_callers_get_eight_times_the_rate_of_one(self):
+        async def caller():
+            for _ in range(8):
+                await self.count()
+
+        def rate(count):
+            began = self.cluster.reactor.seconds()
+            self.assertEqual(self.results([caller() for _ in range(count)]), [None] * count)
+            return count / (self.cluster.reactor.seconds() - began)
+
+        self.assertGreater(rate(64), 8 * rate(1))
+
+
+class OutageTests(HotCase):
+    nodes = 3
+
+    def test_a_locked_key_fails_only_its_own_calls_as_it_would_alone(self):
+        async def lost(*_):
+            raise Unavailable("the step is lost")
+
+        self.patch(Participants, "resolve", lost)
+        self.wait(self.count())
+        kv = self.kv.with_timeout(1)
+        (alone,) = self.results([self.count(kv)])
+        healthy = [kv.transaction(Put("a", "1"), Put("{a}2", "")) for _ in range(8)]
+        errors = self.results([self.count(kv) for _ in range(8)])
+        self.assertEqual({*map(type, [alone, *errors])}, {KeyLocked})
+        self.assertEqual(self.results(healthy), [(None, None)] * 8)
+
+    def test_a_shared_commit_is_applied_once_through_a_failover(self):
+        calls = [self.count() for _ in range(64)]
+        first = self.results(calls[:2])
+        self.cluster.leader("a").kill()
+        self.assertEqual(
+            sorted(first + self.results(calls[2:])), [(n, 10 * n) for n in range(1, 65)]
+        )
+        self.assertEqual((self.sent, self.wait(self.kv.get("b")).value), ([2, 2, 124], b"640"))
