@@ -28,6 +28,7 @@ VALUE = b"v" * 100
 ROWS = (
     "put",
     "get",
+    "transaction",
     "atomic read",
     "first listing",
     "repeated listing",
@@ -63,7 +64,7 @@ def counted(run: Callable[[], object]) -> Counter[str]:
 
 def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float]:
     """Return the bytecodes of each row. It imports kvtwist late, since `main` picks the commit."""
-    from kvtwist.client import Get
+    from kvtwist.client import Get, Put
     from kvtwist.testing import SimulatedCluster
 
     def key(number: int) -> str:
@@ -80,6 +81,11 @@ def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float
         # the call, how often it is made, and how many calls make one result
         "put": (lambda n: kv.put(key(n), VALUE), CALLS, 1),
         "get": (lambda n: kv.get(key(n)), CALLS, 1),
+        "transaction": (
+            lambda n: kv.transaction(Put(key(n), VALUE), Put(key(n + 500), VALUE)),
+            CALLS,
+            1,
+        ),
         "atomic read": (
             lambda n: kv.transaction(*[Get(key(n + 9 * k)) for k in range(READ_KEYS)]),
             CALLS,
