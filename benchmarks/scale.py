@@ -20,7 +20,13 @@ from time import monotonic
 
 from harness.databases import add_engine_option
 from harness.generator import KEY_FORMAT, Generator
-from harness.machine import cpu_seconds, facts, family_cpu_seconds, take_peak_rss_bytes
+from harness.machine import (
+    cpu_seconds,
+    disk_read_bytes,
+    facts,
+    family_cpu_seconds,
+    take_peak_rss_bytes,
+)
 from harness.nodes import Nodes
 from harness.script import Failed, script, seconds
 from kvtwist.blocking import Client
@@ -67,18 +73,21 @@ def kvcli(nodes: Nodes, *commands: str) -> tuple[float, float]:
 
 
 def costs(nodes: Nodes, load: Generator, length: float) -> Figures:
-    """The rate of each kind of request, its CPU time, and the delay of an expiry."""
+    """The rate of each kind of request, its CPU time and disk reads, and the delay of an expiry."""
     load.measure("mix", VALUE_BYTES, 64, length)
     servers = {"nodes": partial(cpu_seconds, nodes.node_pids)}
     if nodes.database:
         servers["database"] = partial(family_cpu_seconds, nodes.database_pids)
     for operation in ("put", "get", "scan"):
         before = {name: used() for name, used in servers.items()}
+        read_bytes = disk_read_bytes(nodes.node_pids)
         sample = load.measure(operation, VALUE_BYTES, 64, length)
         spent = {name: used() - before[name] for name, used in servers.items()}
         yield f"{operation}s/s", sample.per_second
         for name, spent_seconds in spent.items():
             yield f"  CPU of {name}, µs", spent_seconds * 1e6 / len(sample.latencies)
+        read_bytes = disk_read_bytes(nodes.node_pids) - read_bytes
+        yield "  disk reads, bytes", read_bytes / len(sample.latencies)
     yield f"TTL of {SHORT_TTL_SECONDS} s seen to end, s", expiry_seconds(nodes)
 
 

@@ -109,6 +109,12 @@ def _seconds(pid: int, fields: slice) -> float:
     return sum(map(int, stat[fields])) / os.sysconf("SC_CLK_TCK")
 
 
+def disk_read_bytes(pids: Iterable[int]) -> int:
+    """Return how much these processes have read from disks. The page cache does not count."""
+    counters = "".join(Path(f"/proc/{pid}/io").read_text() for pid in pids)
+    return sum(map(int, re.findall(r"^read_bytes: (\d+)", counters, re.MULTILINE)))
+
+
 def take_peak_rss_bytes(pid: int) -> int:
     """Return the largest resident size of a process since the last call; 0 if it has ended."""
     found = re.search(r"^VmHWM:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
