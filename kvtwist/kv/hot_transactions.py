@@ -44,6 +44,7 @@ class _Call(Call):
         "nothing was changed: the transaction was not sent within {:g} s, because an earlier one "
         "with the same keys got no answer. Check kvcli status for an outage"
     )
+    has_waited = False
 
     def __init__(
         self, operations: Sequence[Operation], send: Send, trace: Trace, now: float, seconds: float
@@ -75,29 +76,31 @@ class HotTransactions(GroupCommit[_Call]):
         )
         self.pause = runner.links.pause
         self._maps = runner.leaders.maps
-        self._sent_alone: set[Hashable] = set()
+        self._pending: dict[Hashable, int] = {}  # the number of calls, by their keys
 
     def commit(
         self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
     ) -> Deferred[Any]:
         """Commit *operations*, whose coordinator is at the key of *trace*.
 
-        The first transaction on its keys bypasses the queues, which cost time.
+        The only transaction on its keys bypasses the queues, which cost time.
         """
         keys = frozenset([each.key for each in operations])
-        if keys not in self._sent_alone:
-            self._sent_alone.add(keys)
-            return send(operations, None).addBoth(self._ended_alone, keys)
+        if keys not in self._pending:
+            self._pending[keys] = 1
+            return send(operations, None).addBoth(self._ended, keys)
         may_share = seconds >= TIMEOUT_SECONDS_MIN and not any(map(_needs_version, operations))
         if not (may_share and self._takes_locks(keys)):
             return send(operations, None)
         call = _Call(operations, send, trace, self.seconds(), seconds)
         step = call.deadline // DEADLINE_STEP_SECONDS if seconds < inf else inf
         call.keys = [(keys, trace.key, step)]
-        return self.run(call)
+        self._pending[keys] += 1
+        return self.run(call).addBoth(self._ended, keys)
 
-    def _ended_alone(self, result: Any, keys: Hashable) -> Any:
-        self._sent_alone.remove(keys)
+    def _ended(self, result: Any, keys: Hashable) -> Any:
+        if left := self._pending.pop(keys) - 1:
+            self._pending[keys] = left
         return result
 
     def _takes_locks(self, keys: frozenset[bytes]) -> bool:
@@ -109,6 +112,11 @@ class HotTransactions(GroupCommit[_Call]):
 
     async def _attempt(self, batch: _Batch) -> None:
         calls, sender = batch.calls, batch.calls[0]
+        if len(calls) == 1 and not sender.has_waited:
+            # The callers of the last commit all come back in one turn of the reactor.
+            sender.has_waited = True
+            await self.pause(0)
+            return
         operations = tuple([each for call in calls for each in call.operations])
         try:
             results = iter(await batch.send(lambda deadline: sender.send(operations, deadline)))

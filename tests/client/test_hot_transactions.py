@@ -29,7 +29,7 @@ class HotCase(Case):
 
 class SharingTests(HotCase):
     def test_each_caller_gets_its_own_sums(self):
-        for count, commits, seconds in ((1, 1, 5), (8, 3, inf), (256, 4, 5)):
+        for count, commits, seconds in ((1, 1, 5), (8, 2, inf), (256, 3, 5)):
             self.wait(self.kv.delete_many(["a", "b"]))
             self.sent.clear()
             self.reports.clear()
@@ -48,7 +48,7 @@ class SharingTests(HotCase):
         self.assertIsInstance(error := results.pop(5), NotANumber)
         self.assertIn("operation 2", str(error))
         self.assertEqual(sorted(results), [(n, 10 * n) for n in range(1, 9)])
-        self.assertEqual([each for each in self.sent if each > 3], [15])
+        self.assertEqual([each for each in self.sent if each > 3], [17])
 
     def test_what_does_not_share(self):
         for call in (
@@ -62,6 +62,7 @@ class SharingTests(HotCase):
         ):
             self.sent.clear()
             calls = [*map(call, range(5))]
+            self.cluster.advance(0.0001)
             self.assertEqual(self.sent, [2] * 5)
             self.results(calls)
 
@@ -76,7 +77,7 @@ class SharingTests(HotCase):
         for each in calls[:-1]:
             each.cancel()
         self.results(calls)
-        self.assertEqual(self.sent, [2, 2, 2])
+        self.assertEqual(self.sent, [2, 2])
 
     def test_64_callers_get_eight_times_the_rate_of_one(self):
         async def caller():
@@ -109,9 +110,9 @@ class OutageTests(HotCase):
 
     def test_a_shared_commit_is_applied_once_through_a_failover(self):
         calls = [self.count() for _ in range(64)]
-        first = self.results(calls[:2])
+        first = self.results(calls[:1])
         self.cluster.leader("a").kill()
         self.assertEqual(
-            sorted(first + self.results(calls[2:])), [(n, 10 * n) for n in range(1, 65)]
+            sorted(first + self.results(calls[1:])), [(n, 10 * n) for n in range(1, 65)]
         )
-        self.assertEqual((self.sent, self.wait(self.kv.get("b")).value), ([2, 2, 124], b"640"))
+        self.assertEqual((self.sent, self.wait(self.kv.get("b")).value), ([2, 126], b"640"))
