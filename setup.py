@@ -43,7 +43,7 @@ COMPILED = {
     "node/port": "memory_limit",
     "node/requests": "bulk_requests leader_cache request router transaction_request",
     "node/replication": "host leader_balancer raft_partitions room",
-    "node/replication/driving": "applier batches lagging_followers multiraft replica "
+    "node/replication/driving": "applier batches fetcher lagging_followers multiraft replica "
     "snapshot_install",
     "node/replication/log": "backlog compaction large_writes persistence proposals",
     "node/replication/messaging": "bulk_lane transport",

@@ -221,6 +221,10 @@ class StoredRecords:
         self._fetched[key] = stored
         return False
 
+    def db_key(self, key: bytes) -> bytes:
+        """Return the key of a record in the database, for `read_records`."""
+        return self._prefix + key
+
     def fetch(self, engine: Engine, keys: Sequence[bytes]) -> dict[bytes, RecordTuple | None]:
         """Read *keys* from the database. Waits for the disk; any thread may call it.
 

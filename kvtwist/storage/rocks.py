@@ -47,6 +47,7 @@ if has_rocksdict():  # what only reads backups imports this module, too
 from kvtwist.storage.engine import BLOCK_CACHE_BYTES, NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.framing import check_framing
 from kvtwist.storage.lock import DirectoryLock
+from kvtwist.storage.parallel_reads import ParallelReads
 from kvtwist.storage.space import RESERVE_BYTES_MAX, compaction_bytes_max, default_reserve_bytes
 from kvtwist.storage.sync import flush_drive
 
@@ -177,6 +178,7 @@ class RocksEngine:
         self._no_wait.no_slowdown = True
         self._views: WeakSet[RocksView] = WeakSet()
         self._compacting = threading.Lock()
+        self._parallel_reads = ParallelReads()
         if read_only and not (directory / "CURRENT").is_file():
             raise StoreFailed(f"{directory} has no database in it")
         with ExitStack() as held:
@@ -201,6 +203,9 @@ class RocksEngine:
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return self._parallel_reads.run(self._read, keys)
+
+    def _read(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """``rocksdict`` releases the GIL only for lists of keys, so `get` uses this too."""
         with _translated(self._directory):
             values: list[bytes | None] = self._database.get(list(keys))
@@ -392,6 +397,7 @@ class RocksEngine:
             if not status.startswith(_ABORTED) or ";" in status:
                 raise
         finally:
+            self._parallel_reads.close()
             self._held.close()
 
     def _open(self, read_only: bool = False) -> Any:

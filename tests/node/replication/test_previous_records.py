@@ -25,7 +25,7 @@ class ColdDiskTests(DurableCase):
         """Returns what counts the fetches for which a replica waits."""
         self.cluster.run(2.0)
         self.cluster.disks[1].cold = 1.0
-        patch = mock.patch.object(Applier, "fetch", autospec=True, side_effect=Applier.fetch)
+        patch = mock.patch.object(Applier, "db_keys", autospec=True, side_effect=Applier.db_keys)
         return self.started(patch)
 
     def started(self, patch):

@@ -159,10 +159,10 @@ class SameAnswersTests(SynchronousTestCase):
         node.answers()
         node.cluster.go_cold(1)
         applier = node.partitions.replicas.replica(node.replica_of(b"a").group).applier
-        with mock.patch.object(applier, "fetch", wraps=applier.fetch) as fetch:
+        with mock.patch.object(applier, "db_keys", wraps=applier.db_keys) as fetch:
             node.send(*puts)
             self.assertEqual(len(node.answers()), len(puts))
-        self.assertEqual([len(call.args[1].keys) for call in fetch.mock_calls], [len(puts)])
+        self.assertEqual([len(call.args[0].keys) for call in fetch.mock_calls], [len(puts)])
 
     def test_reads_among_puts(self) -> None:
         """Reads are answered although there are always puts that wait for the disk."""

@@ -195,6 +195,10 @@ class Applier:
                 woken.append((partition, [key for key in needed[position] if key in parked]))
         return woken
 
+    def db_keys(self, needed: MissingRecords) -> list[bytes]:
+        """Return the keys under which the database has the missing records."""
+        return [self._partitions[at].state.records.db_key(key) for at, key in needed.keys]
+
     def fetch(self, engine: Engine, needed: MissingRecords) -> FetchedRecords:
         """Read the missing records, on a thread."""
         if needed.is_state:

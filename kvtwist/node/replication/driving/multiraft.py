@@ -75,6 +75,7 @@ from kvtwist.errors import (
 )
 from kvtwist.node.events import NodeEvents
 from kvtwist.node.replication.driving.batches import BatchReceipt, FetchedRecords
+from kvtwist.node.replication.driving.fetcher import Fetcher
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.replication.serving.partition import Partition
 from kvtwist.node.ticks import TICK_SECONDS
@@ -171,6 +172,7 @@ class MultiRaft:
         self._changed: dict[int, Replica] = {}
         self._unsaved: dict[int, Replica] = {}
         self._fetching: set[Replica] = set()
+        self._fetcher = Fetcher(reactor, store, write_batch, self._fetched, self._not_fetched)
         self._prefetcher = Prefetcher(store)
         self._turn_is_due = False
         self._is_save_due = False
@@ -492,10 +494,7 @@ class MultiRaft:
         if missing is not None:
             self._fetching.add(replica)
             self._prefetcher.activate()
-            fetched = self._store.read(lambda engine: replica.applier.fetch(engine, missing))
-            fetched.addCallbacks(
-                self._fetched, self._not_fetched, callbackArgs=(replica,), errbackArgs=(replica,)
-            )
+            self._fetcher.fetch(replica, missing)
 
     def _fetched(self, fetched: FetchedRecords, replica: Replica) -> None:
         self._fetching.discard(replica)
