@@ -1,4 +1,4 @@
-"""Counts the Python bytecodes of one call at a time, in a client and three simulated nodes.
+"""Counts the Python bytecodes of a call, in a client and three simulated nodes.
 
 The counts are the same on each run and machine, for one version of Python. They include Twisted and
 the nodes' background work during the call. They leave out the simulator, and all that runs in C.
@@ -18,6 +18,7 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 HERE = Path(__file__).resolve().parent.parent
@@ -29,6 +30,7 @@ ROWS = (
     "put",
     "get",
     "transaction",
+    "get_many",
     "atomic read",
     "first listing",
     "repeated listing",
@@ -62,7 +64,7 @@ def counted(run: Callable[[], object]) -> Counter[str]:
     return counts
 
 
-def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float]:
+def measure(layout: str, rows: list[str], profile_lines: int, in_flight: int) -> dict[str, float]:
     """Return the bytecodes of each row. It imports kvtwist late, since `main` picks the commit."""
     from kvtwist.client import Get, Put
     from kvtwist.testing import SimulatedCluster
@@ -86,6 +88,7 @@ def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float
             CALLS,
             1,
         ),
+        "get_many": (lambda n: kv.get_many([key(n + 9 * k) for k in range(READ_KEYS)]), CALLS, 1),
         "atomic read": (
             lambda n: kv.transaction(*[Get(key(n + 9 * k)) for k in range(READ_KEYS)]),
             CALLS,
@@ -99,8 +102,14 @@ def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float
 
     async def repeat(row: str, first: int) -> None:
         call, count, _ = calls[row]
-        for number in range(count):
-            await call(first * count + number)
+        numbers = iter(range(first * count, (first + 1) * count))
+
+        async def caller() -> None:
+            for number in numbers:
+                await call(number)
+
+        callers = range(in_flight if count == CALLS else 1)
+        await gatherResults([Deferred.fromCoroutine(caller()) for _ in callers])
 
     def cost(row: str) -> float:
         cluster.advance(5)
@@ -122,15 +131,19 @@ def measure(layout: str, rows: list[str], profile_lines: int) -> dict[str, float
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Python bytecodes of one call at a time")
+    parser = argparse.ArgumentParser(description="Python bytecodes of a call")
     parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     parser.add_argument("--only", action="append", choices=ROWS, help="a row; may be repeated")
     parser.add_argument("--groups", choices=("each", "one"), help="only this layout")
     parser.add_argument("--profile", type=int, default=0, metavar="N", help="list N functions")
+    parser.add_argument(
+        "--in-flight", type=int, default=1, metavar="N", help="calls at once, except listings (1)"
+    )
     parser.add_argument("--once", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.once:
-        print(json.dumps(measure(options.once, options.only or [*ROWS], options.profile)))
+        rows = options.only or [*ROWS]
+        print(json.dumps(measure(options.once, rows, options.profile, options.in_flight)))
         return
     from harness.commits import checkout  # ``--once`` runs without the harness
 

@@ -1,4 +1,4 @@
-"""Measures the processor time of a put and a get: three nodes and their client, in one process.
+"""Measures the processor time of a call: three nodes and their client, in one process.
 
 *disk* is `kvtwist.testing.SimulatedCluster`, so it includes the simulator of the measured commit.
 *memory* is three ``--memory`` nodes on loopback. Both show the cost of the code, and not the speed
@@ -34,10 +34,15 @@ IN_FLIGHT = 64
 OPERATIONS = 3000
 
 
-async def measure(client: Any) -> dict[str, float]:
+async def measure(client: Any, has_transactions: bool = False) -> dict[str, float]:
     """Return microseconds for each operation."""
     costs = {}
-    for operation, call in ("put", lambda key: client.put(key, VALUE)), ("get", client.get):
+    calls = {"put": lambda key: client.put(key, VALUE), "get": client.get}
+    if has_transactions:
+        from kvtwist.client import Put
+
+        calls["txn"] = lambda key: client.transaction(Put(key, VALUE), Put(key + b"+", VALUE))
+    for operation, call in calls.items():
         await load(call, KEYS)
         began = time.process_time()
         os.getppid()  # marks both ends of the load for `count_instructions`
@@ -62,7 +67,8 @@ def on_disk(_: Sequence[str]) -> None:
     from kvtwist.testing import SimulatedCluster
 
     with SimulatedCluster() as cluster:
-        print(json.dumps(cluster.run(measure(cluster.client()))))
+        client = cluster.client()
+        print(json.dumps(cluster.run(measure(client, hasattr(client, "transaction")))))
 
 
 def in_memory(ports: Sequence[str]) -> None:
@@ -123,7 +129,7 @@ def count_instructions(tree: Path, kind: str) -> dict[str, float]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Processor time of a put and a get")
+    parser = argparse.ArgumentParser(description="Processor time of a put, a get and a transaction")
     parser.add_argument("--beside", metavar="COMMIT", help="measure this commit, too")
     parser.add_argument("--rounds", type=int, default=12, help="the median counts (12)")
     parser.add_argument("--instructions", action="store_true", help="count instructions, not time")
@@ -144,7 +150,7 @@ def main() -> None:
         print(f"{unit:<14}{'here':>8}{options.beside or '':>14}{'ratio' * len(trees[1:]):>8}")
         for kind in [options.only] if options.only else CLUSTERS:
             rounds = [[once(tree, kind) for tree in trees] for _ in range(count)]
-            for cost in rounds[0][0]:
+            for cost in rounds[0][-1]:
                 here, *beside = (
                     median(one[at][cost] for one in rounds) for at in range(len(trees))
                 )
