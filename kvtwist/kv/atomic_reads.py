@@ -3,11 +3,12 @@
 It reads all keys, and when **all** have answered, reads them again. If the second round confirms
 the first (`kvtwist.wire.observations`), all keys were so in the gap between the rounds. Otherwise
 a further round is compared with the last. One round is enough if a node has read all keys at one
-index of one log.
+index of one log, or if no key has changed since earlier reads of the client
+(`kvtwist.kv.sending.seen_revisions`).
 
-Over several logs the first round is *tentative*: no quorum confirms its leaders, which saves
-most of its time. What it finds is committed. If that is old, the next round only has to confirm it
-for a longer time. The last round is always linearizable.
+If the last read over several logs has found changed keys, the first round is *tentative*: no quorum
+confirms its leaders, which saves most of its time. What it finds is committed. If that is stale,
+the next round only has to confirm it for a longer time. The last round is always linearizable.
 
 After `PLAIN_ROUNDS` they come in pairs, between which the leaders make writers wait
 (`kvtwist.node.observing.holds`). All pairs have the age of the first round, so it gets its turn.
@@ -103,7 +104,11 @@ class AtomicRead:
                 if not reserve_seconds:
                     return {}, errors
                 keys = [key for key in keys if key in found]
-            agrees = latest.is_atomic or len(found) == 1 or _confirms(found, before)
+            if before is None and not latest.is_atomic:
+                self.runner.seen_revisions.were_enough = latest.is_old
+            agrees = (
+                latest.is_atomic or latest.is_old or len(found) == 1 or _confirms(found, before)
+            )
             if not found or (agrees and not options.get("is_tentative")):
                 return found, errors
             before = latest
@@ -112,7 +117,8 @@ class AtomicRead:
     def _options(self, keys: Sequence[bytes]) -> Iterator[Values]:
         """Yield the further arguments of each round."""
         known = self.runner.leaders.maps.current
-        yield {"is_tentative": not (known and known.is_shared) and self._are_apart(keys)}
+        may_be_last = self.runner.seen_revisions.were_enough or (known and known.is_shared)
+        yield {"is_tentative": not may_be_last and self._are_apart(keys)}
         for _ in range(PLAIN_ROUNDS - 1):
             yield {}
         while True:
@@ -153,8 +159,8 @@ def _confirms(found: Observations, before: Round | None) -> bool:
 
 def _check_size(wanted: Sequence[Observation]) -> None:
     """Raise `TooLarge` if the values are over the limit, or a node has left some out."""
-    is_cut = any(each.version and each.value is None for each in wanted)
-    if is_cut or sum(len(each.value or b"") for each in wanted) > BYTES_MAX:
+    values = [each.value for each in wanted if each.version]
+    if None in values or sum(map(len, filter(None, values))) > BYTES_MAX:
         raise TooLarge(
             f"a transaction that only reads gets at most {BYTES_MAX:,} bytes of values. Read long "
             "values before, and add a condition with their versions",

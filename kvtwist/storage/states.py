@@ -288,7 +288,7 @@ def load_state(
     records = StoredRecords(write, cached, view, group, data_version, count, cache_bytes_max)
     due = StoredDue(write, view, group, data_version)
     contents = PartitionState(header.generation, header.revision, records, due)
-    contents.applied_index = header.applied_index
+    contents.applied_index = contents.touched_index = header.applied_index
     contents.log_time_ms = header.log_time_ms
     contents.data_bytes = header.data_bytes
     contents.sessions = Sessions(load_sessions(view, group, data_version))

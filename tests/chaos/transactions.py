@@ -18,7 +18,7 @@ from tests.chaos.network import Network
 from tests.chaos.node_campaign import NodeCampaign
 from tests.chaos.report import Report
 from tests.serializability.banks import Banks, unbalanced, values_in
-from tests.serializability.teller import Teller
+from tests.serializability.teller import WITH_BURSTS, Teller
 
 FILE = "transactions.txt"
 LANES = 2
@@ -120,7 +120,7 @@ class TransactionCampaign(NodeCampaign):
         plan, random = self._plan, Random(f"teller {self._plan.seed} {number}")
         peers = random.sample(self._cluster.peers, len(self._cluster.peers))
         client = Client(self._reactor, peers, insecure=True, random=random.random)
-        teller = Teller(f"t{number}", client, self._banks, random)
+        teller = Teller(f"t{number}", client, self._banks, random, actions=WITH_BURSTS)
         seconds = LANES / (SHARE * plan.pace * plan.partitions)
 
         async def lane(place: int) -> None:

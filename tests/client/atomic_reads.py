@@ -60,6 +60,15 @@ class AtomicReadCase(DurableCase):
     def values(self, reading):
         return [each and each.value for each in self.result(reading)]
 
+    def learn_revisions(self, *keys):
+        """The next read of these keys tries to do with one round."""
+        stopped, self.stopped = self.stopped, None
+        for _ in range(2):
+            self.result(self.read(*keys))
+        self.assertTrue(self.client._kv.runner.seen_revisions.were_enough)
+        self.stopped = stopped
+        self.sent.clear()
+
     def let_pass(self, *keys):
         for key in keys:
             self.stopped.pop(key).callback(None)

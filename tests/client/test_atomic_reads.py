@@ -14,6 +14,7 @@ from kvtwist.errors import (
 )
 from kvtwist.kv.transactions import _home
 from kvtwist.node.limits import Limits
+from kvtwist.node.observing.request import ObserveRequests
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
@@ -137,6 +138,66 @@ class ReadTests(AtomicReadCase):
             self.assertRaises(TypeError, method, [1])
             self.assertEqual(self.result(method([])), {})
             self.assertRaises(TooLarge, self.result, method(map(str, range(2049))))
+
+
+class OneRoundTests(AtomicReadCase):
+    def setUp(self):
+        super().setUp()
+        self.client = self.client.with_timeout(60)
+        self.result(self.client.put_many({self.a: "1", self.b: "1"}))
+        self.learn_revisions(self.a, self.b, self.c)
+
+    def rounds(self, count=1):
+        self.sent.clear()
+        reads = [self.read(self.a, self.b, self.c) for _ in range(count)]
+        self.assertEqual([*map(self.values, reads)], [[b"1", b"1", None]] * count)
+        return len(self.sent) / 3 / count
+
+    def test_beside_unrelated_writes(self):
+        for count in (1, 8, 256):
+            self.put(b"{%s}" % self.a, "unrelated")
+            self.assertEqual(self.rounds(count), 1)
+
+    def test_after_a_change(self):
+        self.put(self.a, "1")
+        self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 1])
+
+    def test_nodes_of_earlier_releases(self):
+        answer = ObserveRequests._answer
+        self.patch(ObserveRequests, "_answer", lambda *all: answer(*all) | {"log_indexes": None})
+        self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 2])
+
+    def assert_a_touch_is_whole(self, before=lambda: None, after=lambda: None):
+        a, b, self.stopped = self.a, self.b, {}
+        reading = self.read(a, b)
+        self.let_pass(a)
+        before()
+        self.result(self.client.transaction(Touch(a, 600), Touch(b, 600)))
+        after()
+        self.let_all_pass()
+        self.assertEqual([bool(each.ttl_seconds) for each in self.result(reading)], [True, True])
+
+    def test_a_touch(self):
+        self.assert_a_touch_is_whole()
+
+    def test_a_touch_before_a_restart(self):
+        def restart():
+            self.cluster.run(2)
+            self.put(self.c, "syncs the state")
+            for number in (1, 2, 3):
+                self.cluster.crash(number)
+                self.cluster.start_node(number)
+            self.cluster.run(10)
+
+        self.assert_a_touch_is_whole(after=restart)
+
+    def test_a_touch_between_two_switches_of_the_layout(self):
+        def switch(layout):
+            self.result(self.client.change_map("set", "groups", layout))
+            self.cluster.run(10)
+            self.assertEqual(self.result(self.client.topology()).is_shared, layout == "one")
+
+        self.assert_a_touch_is_whole(lambda: switch("one"), lambda: switch("each"))
 
 
 class OutageTests(AtomicReadCase):

@@ -48,6 +48,8 @@ ACTIONS: Final = {
     "outlive": 1,
 }
 """Methods of `Teller`, and their weights."""
+WITH_BURSTS: Final = (*ACTIONS, "hot_transfers", "reread")
+"""Also those that reach shared commits, and atomic reads of one round."""
 EARLY: Final = 0.9
 """A key can expire after this share of its TTL, because clocks drift."""
 
@@ -368,6 +370,25 @@ class Teller:
             await self._send(bank, "transaction", [*map(Get, keys)])
         elif seen := await self._get_many(bank, keys[:2]):
             await self._send(bank, "transaction", [*map(Get, keys[2:])], seen)
+
+    async def _reread(self, bank: Bank) -> None:
+        """Reads of unchanged keys, which take one round, until a transaction comes between them."""
+        keys = [self._random.choice(bank.registers[:2]), self._random.choice(bank.registers[2:])]
+        kv = self._client._kv
+
+        async def read() -> None:
+            await self._send(bank, "transaction", [*map(Get, keys)], fails_early=False)
+
+        async def soon(act: Callable[[], Any]) -> None:
+            await deferLater(kv.reactor, self._random.uniform(0, 2 * read_seconds))
+            await act()
+
+        await read()
+        began = kv.seconds()
+        await read()
+        read_seconds = min(0.1, kv.seconds() - began)
+        puts = [self._put(bank, key) for key in keys]
+        await together(self._send(bank, "transaction", puts), *map(soon, [read] * 4))
 
     async def _batch(self, bank: Bank) -> None:
         """Within one partition."""

@@ -10,6 +10,7 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.ring import partition_of
 from kvtwist.kv import atomic_reads
 from kvtwist.kv.sending.rounds import Round
+from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.node.observing import partitions
 from kvtwist.node.observing.request import ObserveRequest
 from kvtwist.node.partitions.expiry import Expiry
@@ -24,7 +25,7 @@ from tests.serializability.history import History
 from tests.serializability.search import violation
 
 
-class MutantTests(AtomicReadCase):
+class MutantCase(AtomicReadCase):
     def assert_finds(self, schedule, *mutant):
         """:param schedule: takes keys of two nodes, and returns the read."""
         self.new_values = (b"%d" % number for number in count())
@@ -65,6 +66,13 @@ class MutantTests(AtomicReadCase):
             await resolve(*arguments)
 
         self.patch(Participants, "resolve", late)
+
+
+class MutantTests(MutantCase):
+    def begin_read(self, *keys):
+        """As the first read of a client, which takes two rounds."""
+        self.client._kv.runner.seen_revisions = SeenRevisions()
+        return super().begin_read(*keys)
 
     def write_between_two_keys(self, a, b):
         reading = self.begin_read(a, b)
@@ -200,3 +208,49 @@ class MutantTests(AtomicReadCase):
 
         self.resolve_late()
         self.assert_finds(schedule, ObserveRequest, "is_atomic", lambda _: True)
+
+
+class OneRoundMutantTests(MutantCase):
+    def begin_one_round(self, a, b):
+        """Returns a read that has found *a*, and has not asked for *b* yet."""
+        self.learn_revisions(a, b)
+        reading = self.begin_read(a, b)
+        self.let_pass(a)
+        return reading
+
+    def test_each_record_counts_as_old(self):
+        def schedule(a, b):
+            reading = self.begin_one_round(a, b)
+            self.write(a, b)
+            return reading
+
+        self.assert_finds(schedule, SeenRevisions, "note", lambda *_: True)
+
+    def test_revisions_of_a_later_read_count(self):
+        def schedule(a, b):
+            reading = self.begin_one_round(a, b)
+            self.write(a, b)
+            self.learn_revisions(a, b)
+            return reading
+
+        self.assert_finds(schedule, SeenRevisions, "snapshot", lambda seen: seen.by_partition)
+
+    def test_a_deleted_key_counts_as_old(self):
+        def schedule(a, b):
+            self.write(b)
+            reading = self.begin_one_round(a, b)
+            self.write(a, delete=[b])
+            return reading
+
+        self.assert_finds(schedule, partitions, "_mark", lambda *_: 0)
+
+    def test_an_expired_key_counts_as_old(self):
+        def schedule(a, b):
+            self.write(b, ttl_seconds=0.3)
+            reading = self.begin_one_round(a, b)
+            self.write(a)
+            self.cluster.run(0.3)
+            return reading
+
+        self.patch(Expiry, "tick", lambda *_: None)
+        self.assert_finds(schedule, partitions, "_touched", lambda *_: 0)

@@ -313,7 +313,7 @@ class CommandTests(SynchronousTestCase):
                 "GetMany": ["versions", "values", "errors?", "ttls?", "answered_by?"],
                 "ObserveKeys": [
                     "values", "numbers", "is_atomic",
-                    "errors?",
+                    "errors?", "log_indexes?",
                 ],
                 "PutMany": ["versions", "errors?", "answered_by?"],
                 "AddMany": ["versions", "errors?", "answered_by?"],

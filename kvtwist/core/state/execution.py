@@ -77,11 +77,13 @@ def store_changes(
     noted: list[NotedChange],
 ) -> None:
     """Store what `execute` has computed."""
+    for key, record in changes.items():
+        state.replace(key, record)
+        if record is not None and record.version <= state.revision:
+            state.touched_index = state.applied_index
     if noted:
         state.revision = noted[-1][0]
         assert state.revision <= REVISION_MAX, "the partition has no revisions left"
-    for key, record in changes.items():
-        state.replace(key, record)
     if history is not None:
         for version, key, record in noted:
             if record is None:

@@ -248,6 +248,11 @@ class StateMachine:
         return self._state.applied_index
 
     @property
+    def touched_index(self) -> int:
+        """An index after which no entry has changed an expiry without a new version."""
+        return self._state.touched_index
+
+    @property
     def log_time_ms(self) -> int:
         """The highest stamp of all applied entries."""
         return self._state.log_time_ms

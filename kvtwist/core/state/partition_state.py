@@ -79,6 +79,8 @@ class PartitionState:
     :ivar applied_index: the index of the last applied entry.
     :ivar log_time_ms: the highest stamp of all applied entries.
     :ivar data_bytes: the size of all keys and values.
+    :ivar touched_index: no later entry has changed an expiry without a new version. It is not
+        stored, so it differs between replicas.
 
     **Invariant:** ``_expiries`` has exactly the records that expire.
     """
@@ -92,6 +94,7 @@ class PartitionState:
         "log_time_ms",
         "revision",
         "sessions",
+        "touched_index",
         "transactions",
     )
 
@@ -106,7 +109,7 @@ class PartitionState:
             raise ValueError(f"a revision is between 0 and 2^63 - 2, not {revision}")
         self.generation = generation
         self.revision = revision
-        self.applied_index = 0
+        self.applied_index = self.touched_index = 0
         self.log_time_ms = 0
         self.sessions = Sessions()
         self.transactions = Transactions()

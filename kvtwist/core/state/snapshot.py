@@ -272,7 +272,7 @@ def _parse(state: PartitionState, put: _Put) -> _Parser[tuple[PartitionState, by
         raise MalformedBytes(f"a revision of {revision}")
     state.generation = generation
     state.revision = revision
-    state.applied_index = applied_index
+    state.applied_index = state.touched_index = applied_index
     state.log_time_ms = log_time_ms
     state.sessions = Sessions((yield from _parse_sessions(session_count, applied_index)))
     if version == _VERSION_WITH_ITEMS:

@@ -6,7 +6,7 @@ A node forwards only a box of one partition. If writers wait for the round, it p
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from typing import Final
+from typing import Any, Final, cast
 
 from kvtwist.errors import KvtwistError, NoAnswer, NotLeader, NotSent, TooLarge, Unavailable
 from kvtwist.kv.sending.retries import work_seconds
@@ -29,6 +29,7 @@ class Round(Scatter):
     :param options: further arguments of each request.
 
     :ivar is_atomic: whether all keys were read at one moment.
+    :ivar is_old: whether all that it has found is known to have been so when it began.
     """
 
     def __init__(
@@ -51,6 +52,8 @@ class Round(Scatter):
         self._options = options
         self.found: dict[bytes, Observation] = {}
         self.is_atomic = False
+        self.is_old = True
+        self._seen_before = runner.seen_revisions.snapshot()
 
     def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
         """Return the errors of the keys that were not read in time."""
@@ -75,8 +78,8 @@ class Round(Scatter):
         return box
 
     def pack(self, indexes: list[int], is_apart: bool) -> tuple[Values, int, float]:
-        keys = [self.keys[index] for index in sorted(indexes)]
-        wanted = sum([key in self._wanted for key in keys])
+        keys = [*map(self.keys.__getitem__, sorted(indexes))]
+        wanted = sum(map(self._wanted.__contains__, keys))
         arguments = self._options | {"keys": keys, "wanted": wanted}
         if is_apart:
             arguments["may_forward"] = True
@@ -88,7 +91,14 @@ class Round(Scatter):
     def unpack(self, indexes: list[int], answer: Values) -> Mapping[int, KvtwistError]:
         results, errors = results_of(answer, len(indexes)), {}
         self.is_atomic = answer["is_atomic"] and not self.found
-        for index, found in zip(sorted(indexes), results, strict=True):
+        indexes = sorted(indexes)
+        is_enough = self.is_atomic and len(indexes) == len(self.keys)
+        self.is_old &= not is_enough and self._are_old(indexes, results, answer)
+        if not (answer["errors"] or self._before or self.last_errors):  # most answers
+            keys = map(self.keys.__getitem__, indexes)
+            self.found.update(zip(keys, cast("Sequence[Observation]", results), strict=True))
+            return {}
+        for index, found in zip(indexes, results, strict=True):
             if not isinstance(found, Observation):
                 errors[index] = found
                 continue
@@ -98,6 +108,15 @@ class Round(Scatter):
             self.found[self.keys[index]] = found
             self.last_errors.pop(index, None)
         return errors
+
+    def _are_old(self, indexes: list[int], results: Sequence[Any], answer: Values) -> bool:
+        """Only replicas send log indexes, and those of releases up to 0.5.0 do not."""
+        log_indexes = answer["log_indexes"] or ()
+        if answer["errors"] or len(log_indexes) != 2 * len(indexes):
+            return False
+        numbers = map(self.numbers.__getitem__, indexes)
+        rows = zip(numbers, results, log_indexes[::2], log_indexes[1::2], strict=True)
+        return self.runner.seen_revisions.note(self._seen_before, rows)
 
     def may_retry(self, index: int, error: KvtwistError) -> bool:
         if not is_retryable(ObserveKeys, error):

@@ -41,6 +41,7 @@ from kvtwist.kv.sending.links import Links, kvtwist_error, log_if_bug
 from kvtwist.kv.sending.request import Request
 from kvtwist.kv.sending.retries import ATTEMPT_SECONDS, GRACE_SECONDS, whole_ms
 from kvtwist.kv.sending.route import Route
+from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.kv.sending.sessions import IDLE_MS, ClientSessions, WriteAttempts
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.sending.window import LATENCIES_TO_ANSWER, RENEWALS, Windows
@@ -68,6 +69,7 @@ class RequestRunner:
     ) -> None:
         self.links = links
         self.leaders = LeaderGuesses(links)
+        self.seen_revisions = SeenRevisions()
         self.seconds = seconds = links.timeouts.seconds
         self._random = random
         self.sessions = ClientSessions(reactor, self._open_session, seconds)

@@ -51,10 +51,12 @@ class Scatter:
     """One call. A subclass says what is in a box and in its answer.
 
     :ivar last_errors: by index, of the keys that may be sent again.
+    :ivar numbers: by index, the partition of each key.
     :ivar is_urgent: whether its boxes pass no window.
     """
 
     is_stale = is_urgent = False
+    numbers: Sequence[int] = ()
 
     def __init__(
         self,
@@ -145,7 +147,8 @@ class Scatter:
             self._retried(dict.fromkeys(range(len(self.keys)), error))
             return
         partitions, grouped = self._leaders.partitions, defaultdict[int, list[int]](list)
-        for index, number in enumerate(partitions_of(self.keys, len(partitions))):
+        self.numbers = partitions_of(self.keys, len(partitions))
+        for index, number in enumerate(self.numbers):
             grouped[number].append(index)
         self.queue([Part(partitions[number], indexes) for number, indexes in grouped.items()])
 
@@ -172,6 +175,10 @@ class Scatter:
                 self.queue(strays)
             is_probe = bool(parts) and parts[0].partition.is_doubtful and not self.is_urgent
             box = self.fill(parts, is_probe)
+            if box and not is_probe and not parts:  # the last box needs no task of its own
+                del self._lanes[lane]
+                await self._send(lane, window, box)
+                return
             if box and not is_probe:
                 self.begin(self._send(lane, window, box))
             elif box:

@@ -8,6 +8,7 @@ it alive.
 from __future__ import annotations
 
 from kvtwist.core.state.changes import ChangeHistory
+from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.records import FoundRecord, RecordTuple
 from kvtwist.errors import KvtwistError
 from kvtwist.node.observing.request import Moment, ObserveRequest
@@ -61,8 +62,11 @@ class _KeyRead:
             if error := replica.submit_read(self):
                 self.lost(error)
             return
-        mark = _mark(key, record, replica.stored(key), replica.history)
-        self._request.found(self._position, record, mark, replica.revision, moment)
+        request, position, machine = self._request, self._position, replica.machine
+        stored = replica.stored(key)
+        mark = _mark(key, record, stored, machine.history)
+        request.log_indexes[position] = _touched(record, stored, machine), replica.log.applied_index
+        request.found(position, record, mark, machine.revision, moment)
 
     def lost(self, error: KvtwistError) -> None:
         self._request.fail([self._position], error)
@@ -71,7 +75,15 @@ class _KeyRead:
 def _moment(replica: Partition, key: bytes) -> Moment | None:
     """A read passes an intent that came after it. But that transaction may be decided by now, and
     other keys of this state may have later writes."""
-    return None if key in replica.transactions.locks else (replica.log, replica.log.applied_index)
+    return None if key in replica.machine.locks else (replica.log, replica.log.applied_index)
+
+
+def _touched(found: FoundRecord | None, stored: RecordTuple | None, machine: StateMachine) -> int:
+    """Return a log index after which the key has had no change without a revision.
+
+    :param stored: also a record that has expired, at an index that nobody knows.
+    """
+    return NATURAL_MAX if found is None and stored is not None else machine.touched_index
 
 
 def _mark(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -27,6 +28,7 @@ class ObserveRequest:
     :param numbers: the partition of each key.
 
     :ivar positions: by partition.
+    :ivar log_indexes: by position, the pairs for the answer. Only replicas have them.
     :ivar done: fires when all keys have a result. It fails when the client waits no more.
     """
 
@@ -37,6 +39,7 @@ class ObserveRequest:
         for position, number in enumerate(numbers):
             self.positions.setdefault(number, []).append(position)
         self.results: dict[int, Observed] = {}
+        self.log_indexes: list[tuple[int, ...]] = [()] * len(numbers)
         self.done: Deferred[Arguments] = Deferred()
         self._known = arguments["versions"] or (0,) * len(numbers)
         self._room_bytes = {True: BYTES_MAX, False: FOUND_BYTES_MAX}
@@ -115,8 +118,11 @@ class ObserveRequests:
             if not isinstance(ended.value, KvtwistError):
                 ended.raiseException()
             self._time_out(request, ended.value)
-        results = [request.results[position] for position in range(len(request.keys))]
-        return answer_of(results, request.is_atomic())
+        results = [*map(request.results.__getitem__, range(len(request.keys)))]
+        answer = answer_of(results, request.is_atomic())
+        if all(request.log_indexes) and not answer["errors"]:
+            answer["log_indexes"] = [*chain.from_iterable(request.log_indexes)]
+        return answer
 
     def _time_out(self, request: ObserveRequest, error: KvtwistError) -> None:
         """A read that waits for a lock is no sign of a lost majority."""

@@ -310,7 +310,8 @@ class ObserveKeys(amp.Command):
 
     ``values`` and ``errors`` are as for `GetMany`. ``numbers`` has version, TTL, mark and revision
     of each key (`kvtwist.wire.observations`).
-    With ``is_atomic``, all keys were read at one moment.
+    With ``is_atomic``, all keys were read at one moment. ``log_indexes`` (optional) has two numbers
+    for each key: an index after which it was not touched and has not expired, and that of the read.
     """
 
     arguments: ClassVar[Pairs] = [
@@ -329,6 +330,7 @@ class ObserveKeys(amp.Command):
         (b"numbers", Numbers()),
         (b"is_atomic", amp.Boolean()),
         (b"errors", Blobs(optional=True)),
+        (b"log_indexes", Numbers(optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS | error_codes(Unavailable)
 

@@ -15,12 +15,14 @@ from kvtwist.core.cluster.groups import group_of
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import Begin, Commit, Decide, Forget, Prepare, Resolve
 from kvtwist.errors import KvtwistError, OutcomeUnknown
+from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.snapshots.rounds import Rounds
 from kvtwist.node.membership.versions import MemberVersions
 from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.node.transactions import recovery
 from kvtwist.node.transactions.participant import Participants
+from kvtwist.wire.commands import ObserveKeys
 from tests.simulation.nodes.faults import Nemesis
 from tests.simulation.nodes.supervised import SupervisedMachine
 from tests.simulation.planting import Patch
@@ -114,6 +116,7 @@ class Saboteur(Nemesis):
             patch.replace(Participants, "_send", made_send)
             patch.replace(Applier, "_carry_out", made_carry_out)
             patch.replace(Rounds, "read", self._made_read)
+            patch.replace(RequestRunner, "call_once", self._made_call_once)
             patch.replace(Replica, "tick", self._made_tick)
             yield
         finally:
@@ -218,6 +221,19 @@ class Saboteur(Nemesis):
             return await before(rounds, *arguments, **options)
 
         return read
+
+    def _made_call_once(self, before: Any) -> Any:
+        """In runs with late rounds, some requests of an atomic read are late too."""
+
+        def call_once(runner: Any, link: Any, command: Any, values: Any, end: float, *more: Any):
+            send = partial(before, runner, link, command, values, end, *more)
+            is_aimed = command is ObserveKeys and "late_rounds" in self._plan.faults
+            if not is_aimed or self._is_over or self._random.random() < 0.7:
+                return send()
+            seconds = min(0.1 * self._random.random(), max(0.0, end - runner.seconds()))
+            return runner.links.pause(seconds).addCallback(lambda _: send())
+
+        return call_once
 
     def _hold_round(self) -> float:
         """For how long."""

@@ -14,6 +14,7 @@ from kvtwist.core.state.partition_state import PartitionState
 from kvtwist.core.state.steps import ABORT, Forget
 from kvtwist.core.state.transactions import Intent, Transactions
 from kvtwist.errors import KvtwistError
+from kvtwist.kv.sending.seen_revisions import SeenRevisions
 from kvtwist.kv.snapshots import copy
 from kvtwist.node.replication.raft_partitions import RaftPartitions
 from kvtwist.node.replication.serving import range_reads, reads
@@ -269,3 +270,15 @@ def shared_results_are_mixed_up(patch: Patch) -> None:
 def shared_unknown_is_repeated(patch: Patch) -> None:
     """A shared commit without an answer counts as not done, and its calls wait again."""
     patch.replace(group_commit, "NotDone", instead(KvtwistError))
+
+
+@MUTANTS.add
+def all_records_are_old(patch: Patch) -> None:
+    """An atomic read ends after one round, whatever versions it has found."""
+    patch.replace(SeenRevisions, "note", instead(lambda *_: True))
+
+
+@MUTANTS.add
+def later_revisions_count(patch: Patch) -> None:
+    """A round relies on revisions that other reads have seen after it began."""
+    patch.replace(SeenRevisions, "snapshot", instead(lambda seen: seen.by_partition))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
-from tests.serializability.teller import ACTIONS
+from tests.serializability.teller import WITH_BURSTS
 from tests.simulation.nodes import plan as of_nodes
 from tests.simulation.nodes.plan import Plan
 from tests.simulation.nodes.surroundings import WATCHED_VALUE_BYTES_MAX
@@ -21,7 +21,7 @@ FAULTS = {
 THEMES = (
     ("hold",),
     ("hold", "write_skew"),
-    ("shuttle", "audit"),
+    ("shuttle", "audit", "reread"),
     ("update_many", "overlapping_updates", "updates", "transfer"),
     ("snapshot", "shuttle", "file"),
     ("snapshot", "outlive", "hold"),
@@ -34,7 +34,7 @@ def draw(seed: int) -> Plan:
     plan, random = of_nodes.draw(seed), Random(f"transactions {seed}")
     own = [each for each, share in FAULTS.items() if random.random() < share]
     usual = random.sample(plan.faults, min(len(plan.faults), 3))
-    mixed = (*ACTIONS, "hot_transfers") if Random(f"hot {seed}").random() < 0.5 else ()
+    mixed = WITH_BURSTS if Random(f"hot {seed}").random() < 0.5 else ()
     return replace(
         plan,
         nodes=random.choice((3, 3, 3, 4)),

@@ -17,6 +17,8 @@ from kvtwist.core.state.answers import Locked, Settled, Voted, WriteAnswer, Writ
 from kvtwist.core.state.entries import command_in
 from kvtwist.core.state.joint import JointCommit
 from kvtwist.core.state.steps import ABORT, Commit, Decide, Resolve, Step
+from kvtwist.kv.sending.rounds import Round
+from kvtwist.kv.sending.scatter import Scatter
 from kvtwist.node.transactions import begin_decide
 from kvtwist.node.transactions.coordinator import Coordinator
 from kvtwist.node.transactions.messenger import Messenger
@@ -123,6 +125,15 @@ class TransactionSimulation(Simulation):
             raise Violation("strict_serializability", wrong[0])
         super()._judge([])
 
+    def _made_run(self, before: Any) -> Any:
+        async def run(first: Any) -> None:
+            await before(first)
+            if isinstance(first, Round) and first._options == {"is_tentative": False}:
+                is_last = first.is_old and not first.last_errors
+                self.banks.counts["atomic read: one round across logs"] += is_last
+
+        return run
+
     @contextmanager
     def _listening(self) -> Iterator[None]:
         """Also count what recovery does."""
@@ -154,6 +165,7 @@ class TransactionSimulation(Simulation):
             patch.replace(begin_decide, "_abort", counted("undecided ones aborted"))
             patch.replace(Recovery, "_ask_home", counted("questions about old intents"))
             patch.replace(Recovery, "look", made_look)
+            patch.replace(Scatter, "run", self._made_run)
             with super()._listening(), self.nemesis.watching():
                 yield
         finally:

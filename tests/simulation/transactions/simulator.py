@@ -15,6 +15,7 @@ MINIMUM_PER_RUN = {
     "request: transaction: not done": 0.5,
     "request: transaction: unknown": 0.5,
     "request: transaction: queued together": 0.2,
+    "request: atomic read: one round across logs": 0.3,
     "request: backup: done": 0.3,
     "request: held: done": 1.5,
     "request: held: lock lost": 1.0,
@@ -70,6 +71,8 @@ FOUND_BY = {
     "round_ignores_intents": "strict_serializability",
     "round_ignores_expiry": "strict_serializability",
     "only_one_round": "strict_serializability",
+    "all_records_are_old": "strict_serializability",
+    "later_revisions_count": "strict_serializability",
     "shared_results_are_mixed_up": "strict_serializability",
     "shared_unknown_is_repeated": "strict_serializability",
     "snapshot_omits_intents": "same_",
@@ -93,6 +96,8 @@ RACES = {
     "round_ignores_intents": ("held_up_step",),
     "round_ignores_expiry": ("late_rounds",),
     "only_one_round": (),
+    "all_records_are_old": ("late_rounds",),
+    "later_revisions_count": ("late_rounds",),
     "shared_results_are_mixed_up": (),
 }
 """The only faults of the runs with these mutants, which many requests find sooner than outages."""
@@ -107,6 +112,8 @@ ACTIONS = {
     "round_ignores_intents": ("snapshot", "blind_transfer"),
     "round_ignores_expiry": ("outlive",),
     "only_one_round": ("snapshot", "blind_transfer", "plain_write"),
+    "all_records_are_old": ("reread",),
+    "later_revisions_count": ("reread",),
     "shared_results_are_mixed_up": ("hot_transfers",),
     "shared_unknown_is_repeated": ("hot_transfers",),
 }
