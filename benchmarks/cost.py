@@ -31,7 +31,7 @@ HERE = Path(__file__).resolve().parent.parent
 KEYS = 1000
 VALUE = b"v" * 100
 IN_FLIGHT = 64
-OPERATIONS = 3000
+COUNTS = {"put": 3000, "get": 3000, "txn": 600}
 
 
 async def measure(client: Any, has_transactions: bool = False) -> dict[str, float]:
@@ -43,12 +43,12 @@ async def measure(client: Any, has_transactions: bool = False) -> dict[str, floa
 
         calls["txn"] = lambda key: client.transaction(Put(key, VALUE), Put(key + b"+", VALUE))
     for operation, call in calls.items():
-        await load(call, KEYS)
+        await load(call, COUNTS[operation] // 3)
         began = time.process_time()
         os.getppid()  # marks both ends of the load for `count_instructions`
-        await load(call, OPERATIONS)
+        await load(call, COUNTS[operation])
         os.getppid()
-        costs[operation] = (time.process_time() - began) * 1e6 / OPERATIONS
+        costs[operation] = (time.process_time() - began) * 1e6 / COUNTS[operation]
     return costs
 
 
@@ -124,7 +124,7 @@ def count_instructions(tree: Path, kind: str) -> dict[str, float]:
             # Each mark ends a file. So every second file has the instructions of a load.
             text = out.with_suffix(f".{2 * number}").read_text()
             (total,) = re.findall(r"^summary: (\d+)", text, re.MULTILINE)
-            costs[cost] = int(total) / OPERATIONS / 1000
+            costs[cost] = int(total) / COUNTS[cost] / 1000
     return costs
 
 
