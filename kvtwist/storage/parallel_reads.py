@@ -35,11 +35,7 @@ class ParallelReads:
             return read(keys)
         if self._lists_left > 0:
             self._lists_left -= 1
-            size = -(-len(keys) // THREADS)
-            starts = range(0, len(keys), size)
-            parts = [self._threads.submit(read, keys[at : at + size]) for at in starts]
-            wait(parts)
-            return [value for part in parts for value in part.result()]
+            return self._divide(read, keys)
         waits, began = _wait_count(), monotonic()
         values = read(keys)
         is_slow = monotonic() - began >= len(keys) * SLOW_SECONDS
@@ -47,8 +43,20 @@ class ParallelReads:
             self._lists_left = PARALLEL_LISTS
         return values
 
+    def _divide(self, read: Read, keys: Sequence[bytes]) -> list[bytes | None]:
+        size = -(-len(keys) // THREADS)
+        starts = range(0, len(keys), size)
+        try:
+            parts = [self._threads.submit(read, keys[at : at + size]) for at in starts]
+        except RuntimeError:  # the process may start no more threads, or is ending
+            self.close()
+            return read(keys)
+        wait(parts)
+        return [value for part in parts for value in part.result()]
+
     def close(self) -> None:
-        self._threads.shutdown()
+        """End the threads. Later lists are read by their caller."""
+        self._threads.shutdown(cancel_futures=True)
 
 
 def _wait_count() -> int:

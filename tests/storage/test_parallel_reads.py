@@ -1,7 +1,7 @@
 """A slow disk gets several reads at once."""
 
 import sys
-from threading import Barrier, current_thread
+from threading import Barrier, Thread, current_thread
 from time import sleep
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -55,3 +55,11 @@ class ParallelReadTests(SynchronousTestCase):
         self.meet_a_slow_disk()
         self.assertRaises(StoreDamaged, self.reads.run, read, KEYS)
         self.assertEqual(len(ended), THREADS - 1)
+
+    def test_a_process_that_may_start_no_thread(self):
+        def refuse(_):
+            raise RuntimeError("can't start new thread")
+
+        self.meet_a_slow_disk()
+        self.patch(Thread, "start", refuse)
+        self.assertEqual([self.reads.run(list, KEYS) for _ in range(2)], [KEYS] * 2)

@@ -199,15 +199,9 @@ class Applier:
         """Return the keys under which the database has the missing records."""
         return [self._partitions[at].state.records.db_key(key) for at, key in needed.keys]
 
-    def fetch(self, engine: Engine, needed: MissingRecords) -> FetchedRecords:
-        """Read the missing records, on a thread."""
-        if needed.is_state:
-            return [_loaded(engine, each) for each in self._partitions]
-        keys: dict[int, list[bytes]] = {}
-        for position, key in needed.keys:
-            keys.setdefault(position, []).append(key)
-        states = self.states
-        return {at: states[at].records.fetch(engine, own) for at, own in keys.items()}
+    def load_states(self, engine: Engine) -> FetchedRecords:
+        """Load the states that a snapshot has installed, on a thread."""
+        return [_loaded(engine, each) for each in self._partitions]
 
     @property
     def states(self) -> list[StoredState]:

@@ -7,81 +7,74 @@ share the next one.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
 from functools import partial
 from typing import Any, TypeAlias
 
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvtwist.core.state.records import RecordTuple
+from kvtwist.node.replication.driving.applier import Applier
 from kvtwist.node.replication.driving.batches import FetchedRecords, MissingRecords
-from kvtwist.node.replication.driving.replica import Replica
 from kvtwist.storage.prefetch import KEYS_PER_FETCH
 from kvtwist.storage.records import read_records
 from kvtwist.storage.store import Store
 from kvtwist.wire.connection.write_batch import WriteBatch
 
-_Needs: TypeAlias = dict[Replica, MissingRecords]
+_Fetch: TypeAlias = "tuple[MissingRecords, list[bytes], Deferred[FetchedRecords]]"
+"""What one replica misses, the keys of that in the database, and its result."""
 
 
 class Fetcher:
-    """The fetches of one node. Each ends with a call of *on_fetched* or of *on_failed*."""
+    """The fetches of one node."""
 
-    def __init__(
-        self,
-        reactor: Any,
-        store: Store,
-        write_batch: WriteBatch,
-        on_fetched: Callable[[FetchedRecords, Replica], None],
-        on_failed: Callable[[Failure, Replica], None],
-    ) -> None:
+    def __init__(self, reactor: Any, store: Store, write_batch: WriteBatch) -> None:
         self._reactor = reactor
         self._store = store
         self._write_batch = write_batch
-        self._on_fetched = on_fetched
-        self._on_failed = on_failed
-        self._waiting: _Needs = {}
+        self._waiting: deque[_Fetch] = deque()
         self._is_busy = False
 
-    def fetch(self, replica: Replica, missing: MissingRecords) -> None:
-        """Read what *replica* misses. It must apply nothing until this fetch has ended."""
+    def fetch(self, applier: Applier, missing: MissingRecords) -> Deferred[FetchedRecords]:
+        """Read what *applier* misses. It must apply nothing until the result fires."""
         if missing.is_state:
-            self._fetch_alone(replica, missing)
-            return
-        self._waiting[replica] = missing
+            return self._store.read(applier.load_states)
+        done: Deferred[FetchedRecords] = Deferred()
+        self._waiting.append((missing, applier.db_keys(missing), done))
         if not self._is_busy:
             self._is_busy = True
             self._reactor.callLater(0, self._start)  # so that the others of this turn join
+        return done
 
-    def _start(self) -> None:
-        needs: _Needs = {}
-        db_keys: list[bytes] = []
-        while self._waiting and len(db_keys) < KEYS_PER_FETCH:
-            replica = next(iter(self._waiting))
-            needs[replica] = missing = self._waiting.pop(replica)
-            db_keys += replica.applier.db_keys(missing)
-        self._is_busy = bool(needs)
-        if needs:
-            self._store.read(partial(read_records, db_keys)).addBoth(self._end, needs)
+    def _start(self, _: object = None) -> None:
+        fetches: list[_Fetch] = []
+        key_count = 0
+        while self._waiting and key_count < KEYS_PER_FETCH:
+            fetches.append(self._waiting.popleft())
+            key_count += len(fetches[-1][1])
+        self._is_busy = bool(fetches)
+        if fetches:
+            self._read(fetches).addCallback(self._start)
 
-    def _end(self, found: list[RecordTuple | None] | Failure, needs: _Needs) -> None:
-        try:
-            if isinstance(found, list):
-                self._write_batch.run(partial(self._deliver, found, needs))
-            else:  # a damaged record must stop only its own replica
-                for replica, missing in needs.items():
-                    self._fetch_alone(replica, missing)
-        finally:
-            self._start()
+    def _read(self, fetches: list[_Fetch]) -> Deferred[None]:
+        db_keys = [key for each in fetches for key in each[1]]
+        return self._store.read(partial(read_records, db_keys)).addBoth(self._end, fetches)
 
-    def _deliver(self, found: list[RecordTuple | None], needs: _Needs) -> None:
-        records = iter(found)
-        for replica, missing in needs.items():
-            fetched: dict[int, dict[bytes, RecordTuple | None]] = {}
-            for position, key in missing.keys:
-                fetched.setdefault(position, {})[key] = next(records)
-            self._on_fetched(fetched, replica)
+    def _end(self, found: list[RecordTuple | None] | Failure, fetches: list[_Fetch]) -> None:
+        if isinstance(found, list):
+            self._write_batch.run(partial(_deliver, found, fetches))
+        elif len(fetches) == 1:
+            fetches[0][2].errback(found)
+        else:  # a damaged record must stop only its own replica
+            for each in fetches:
+                self._read([each])
 
-    def _fetch_alone(self, replica: Replica, missing: MissingRecords) -> None:
-        reading = self._store.read(lambda engine: replica.applier.fetch(engine, missing))
-        reading.addCallbacks(self._on_fetched, self._on_failed, (replica,), errbackArgs=(replica,))
+
+def _deliver(found: list[RecordTuple | None], fetches: list[_Fetch]) -> None:
+    records = iter(found)
+    for missing, _, done in fetches:
+        fetched: dict[int, dict[bytes, RecordTuple | None]] = {}
+        for position, key in missing.keys:
+            fetched.setdefault(position, {})[key] = next(records)
+        done.callback(fetched)

@@ -172,7 +172,7 @@ class MultiRaft:
         self._changed: dict[int, Replica] = {}
         self._unsaved: dict[int, Replica] = {}
         self._fetching: set[Replica] = set()
-        self._fetcher = Fetcher(reactor, store, write_batch, self._fetched, self._not_fetched)
+        self._fetcher = Fetcher(reactor, store, write_batch)
         self._prefetcher = Prefetcher(store)
         self._turn_is_due = False
         self._is_save_due = False
@@ -494,7 +494,9 @@ class MultiRaft:
         if missing is not None:
             self._fetching.add(replica)
             self._prefetcher.activate()
-            self._fetcher.fetch(replica, missing)
+            self._fetcher.fetch(replica.applier, missing).addCallbacks(
+                self._fetched, self._not_fetched, callbackArgs=(replica,), errbackArgs=(replica,)
+            )
 
     def _fetched(self, fetched: FetchedRecords, replica: Replica) -> None:
         self._fetching.discard(replica)
