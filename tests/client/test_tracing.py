@@ -190,3 +190,9 @@ class OutageTests(Case):
         text = "\n".join(lines.take())
         self.assertRegex(text, rf"put 'k', partition \d+, {leader.name} has failed attempt 1")
         self.assertRegex(text, r"the connection to \S+ is open")
+
+
+class RefusalTests(Case):
+    def test_a_transaction_that_is_too_large_names_no_key(self):
+        (error,) = self.results([self.kv.transaction(*[Put("a", "")] * 1025)])
+        self.assertTrue(str(error).endswith("not 1,025 [transaction]"), error)

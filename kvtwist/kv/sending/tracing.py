@@ -188,6 +188,8 @@ class Trace:
         self._report(None)
 
     def _description(self) -> str:
+        if not self.key and self.partition is None and self.route is None:
+            return self.operation
         key = excerpt(_TOKEN.sub(rb"\1...", self.key), KEY_LETTERS_MAX)
         partition = "" if self.partition is None else f", partition {self.partition}"
         node = f", {_name_of(self.route)}" if self.route else ""
