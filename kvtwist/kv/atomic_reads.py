@@ -105,10 +105,9 @@ class AtomicRead:
                     return {}, errors
                 keys = [key for key in keys if key in found]
             if before is None and not latest.is_atomic:
-                self.runner.seen_revisions.were_enough = latest.is_old
-            agrees = (
-                latest.is_atomic or latest.is_old or len(found) == 1 or _confirms(found, before)
-            )
+                self.runner.seen_revisions.were_enough = latest.is_unchanged
+            is_one_moment = latest.is_atomic or latest.is_unchanged or len(found) == 1
+            agrees = is_one_moment or _confirms(found, before)
             if not found or (agrees and not options.get("is_tentative")):
                 return found, errors
             before = latest

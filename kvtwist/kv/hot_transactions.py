@@ -41,15 +41,16 @@ Send: TypeAlias = Callable[[Sequence[Operation], float | None], Deferred[Any]]
 
 class _Call(Call):
     late_text = (
-        "nothing was changed: the transaction was not sent within {:g} s, because an earlier one "
-        "with the same keys got no answer. Check kvcli status for an outage"
+        "nothing was changed: the transaction was not sent within {:g} s, because earlier ones "
+        "with the same keys used up its time. Send fewer at once, raise timeout_seconds, or check "
+        "kvcli status for an outage"
     )
     has_waited = False
 
     def __init__(
         self, operations: Sequence[Operation], send: Send, trace: Trace, now: float, seconds: float
     ) -> None:
-        # The group commit probes calls with several keys, lest they fail others. Rule 1 does that.
+        # Naming one key avoids a probe. None is needed, since a batch's calls have the same keys.
         super().__init__([trace.key], now, seconds)
         self.last_start = inf  # the batch ahead ends at the same time, with a better error
         self.operations = operations
@@ -113,7 +114,7 @@ class HotTransactions(GroupCommit[_Call]):
     async def _attempt(self, batch: _Batch) -> None:
         calls, sender = batch.calls, batch.calls[0]
         if len(calls) == 1 and not sender.has_waited:
-            # The callers of the last commit all come back in one turn of the reactor.
+            # Queue it again after this turn, in which the other callers of the last commit return.
             sender.has_waited = True
             await self.pause(0)
             return

@@ -218,7 +218,7 @@ class OneRoundMutantTests(MutantCase):
         self.let_pass(a)
         return reading
 
-    def test_each_record_counts_as_old(self):
+    def test_each_record_counts_as_unchanged(self):
         def schedule(a, b):
             reading = self.begin_one_round(a, b)
             self.write(a, b)
@@ -235,7 +235,7 @@ class OneRoundMutantTests(MutantCase):
 
         self.assert_finds(schedule, SeenRevisions, "snapshot", lambda seen: seen.by_partition)
 
-    def test_a_deleted_key_counts_as_old(self):
+    def test_a_deleted_key_counts_as_unchanged(self):
         def schedule(a, b):
             self.write(b)
             reading = self.begin_one_round(a, b)
@@ -244,7 +244,7 @@ class OneRoundMutantTests(MutantCase):
 
         self.assert_finds(schedule, partitions, "_mark", lambda *_: 0)
 
-    def test_an_expired_key_counts_as_old(self):
+    def test_an_expired_key_counts_as_unchanged(self):
         def schedule(a, b):
             self.write(b, ttl_seconds=0.3)
             reading = self.begin_one_round(a, b)

@@ -29,7 +29,7 @@ class Round(Scatter):
     :param options: further arguments of each request.
 
     :ivar is_atomic: whether all keys were read at one moment.
-    :ivar is_old: whether all that it has found is known to have been so when it began.
+    :ivar is_unchanged: whether all that it has found is known to have been so when it began.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Round(Scatter):
         self._options = options
         self.found: dict[bytes, Observation] = {}
         self.is_atomic = False
-        self.is_old = True
+        self.is_unchanged = True
         self._seen_before = runner.seen_revisions.snapshot()
 
     def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
@@ -92,8 +92,9 @@ class Round(Scatter):
         results, errors = results_of(answer, len(indexes)), {}
         self.is_atomic = answer["is_atomic"] and not self.found
         indexes = sorted(indexes)
-        is_enough = self.is_atomic and len(indexes) == len(self.keys)
-        self.is_old &= not is_enough and self._are_old(indexes, results, answer)
+        needs_no_check = self.is_atomic and len(indexes) == len(self.keys)
+        if needs_no_check or not self._note_revisions(indexes, results, answer):
+            self.is_unchanged = False
         if not (answer["errors"] or self._before or self.last_errors):  # most answers
             keys = map(self.keys.__getitem__, indexes)
             self.found.update(zip(keys, cast("Sequence[Observation]", results), strict=True))
@@ -109,8 +110,8 @@ class Round(Scatter):
             self.last_errors.pop(index, None)
         return errors
 
-    def _are_old(self, indexes: list[int], results: Sequence[Any], answer: Values) -> bool:
-        """Only replicas send log indexes, and those of releases up to 0.5.0 do not."""
+    def _note_revisions(self, indexes: list[int], results: Sequence[Any], answer: Values) -> bool:
+        """Return whether all records are unchanged. Only replicas since 0.6.0 can show that."""
         log_indexes = answer["log_indexes"] or ()
         if answer["errors"] or len(log_indexes) != 2 * len(indexes):
             return False

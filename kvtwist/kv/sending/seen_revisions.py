@@ -1,13 +1,13 @@
 """Lets earlier atomic reads take the place of the first round.
 
 They have seen each partition at some revision. A key whose version is not above that revision had
-this version before the present round began. If a linearizable round finds only such *old* records,
-they all existed together at its beginning.
+this version before the present round began. If a linearizable round finds only such *unchanged*
+records, they all existed together at its beginning.
 
 1. **Only what was seen before the round began counts.** An answer that arrives later can include a
    transaction that another part of the round has missed.
 2. **A touch gets no revision**, so the log index of the partition's last touch is compared too.
-3. **An expiry gets no revision until the record is removed.** Until then, the key is never old.
+3. **An expiry gets no revision until the record is removed.** Until then, it counts as changed.
 
 Revisions and log indexes only grow, also when the layout changes. A restore makes another cluster,
 which the client does not accept.
@@ -29,7 +29,7 @@ _UNSEEN: Final = (-1, -1)
 class SeenRevisions:
     """How far each partition had come when an atomic read of this client last saw it.
 
-    :ivar were_enough: whether the last first round across logs found only old records.
+    :ivar were_enough: whether the last first round across logs found only unchanged records.
     """
 
     def __init__(self) -> None:
@@ -43,17 +43,17 @@ class SeenRevisions:
     def note(
         self, before: Mapping[int, Progress], rows: Iterable[tuple[int, Observation, int, int]]
     ) -> bool:
-        """Remember the progress in an answer, and return whether all its records are old.
+        """Remember the progress in an answer, and return whether all its records are unchanged.
 
         :param before: the `snapshot` of the round.
         :param rows: for each key, its partition, what was found, and its two ``log_indexes``.
         """
-        are_old, seen = True, self.by_partition
+        are_unchanged, seen = True, self.by_partition
         for number, (version, _, _, mark, revision), touched, applied in rows:
             old_index, old_revision = before.get(number, _UNSEEN)
             if not (
                 touched <= old_index <= applied and (version or mark) <= old_revision <= revision
             ):
-                are_old = False
+                are_unchanged = False
             seen[number] = applied, revision
-        return are_old
+        return are_unchanged

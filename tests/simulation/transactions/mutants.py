@@ -273,7 +273,7 @@ def shared_unknown_is_repeated(patch: Patch) -> None:
 
 
 @MUTANTS.add
-def all_records_are_old(patch: Patch) -> None:
+def all_count_as_unchanged(patch: Patch) -> None:
     """An atomic read ends after one round, whatever versions it has found."""
     patch.replace(SeenRevisions, "note", instead(lambda *_: True))
 

@@ -129,7 +129,7 @@ class TransactionSimulation(Simulation):
         async def run(first: Any) -> None:
             await before(first)
             if isinstance(first, Round) and first._options == {"is_tentative": False}:
-                is_last = first.is_old and not first.last_errors
+                is_last = first.is_unchanged and not first.last_errors
                 self.banks.counts["atomic read: one round across logs"] += is_last
 
         return run
