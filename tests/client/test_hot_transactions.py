@@ -8,6 +8,7 @@ from kvtwist.client import Condition, Delete, Get, Increment, Put
 from kvtwist.errors import KeyLocked, NotANumber, Unavailable
 from kvtwist.kv.transactions import Transaction
 from kvtwist.node.transactions.participant import Participants
+from tests.client.atomic_reads import AtomicReadCase
 from tests.client.test_tracing import Case
 
 
@@ -116,3 +117,19 @@ class OutageTests(HotCase):
             sorted(first + self.results(calls[1:])), [(n, 10 * n) for n in range(1, 65)]
         )
         self.assertEqual((self.sent, self.wait(self.kv.get("b")).value), ([2, 126], b"640"))
+
+
+class DeadPartitionTests(AtomicReadCase):
+    copies = 1
+
+    def test_it_fails_only_its_own_calls(self):
+        def count(key):
+            call = self.client.transaction(Increment(self.a), Increment(key))
+            return call.addErrback(lambda failure: failure.type)
+
+        self.cluster.crash(3)
+        alone = self.result(count(self.c))
+        calls = [count(key) for key in [self.b, self.c] * 8]
+        results = [*map(self.result, calls)]
+        self.assertEqual(sorted(results[::2]), [(n, n) for n in range(1, 9)])
+        self.assertEqual({alone, *results[1::2]}, {Unavailable})
