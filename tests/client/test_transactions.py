@@ -21,6 +21,7 @@ from kvtwist.errors import (
     Unavailable,
 )
 from kvtwist.kv.sending.request import Request
+from kvtwist.kv.updating.user_functions import Elsewhere
 from kvtwist.node.transactions.participant import Participants
 from kvtwist.wire import commands
 from tests.client.atomic_reads import as_old_nodes
@@ -147,8 +148,10 @@ class UpdateManyTests(Case):
                 seen.append(int(records["bob"].value))
                 if len(seen) > 1:
                     return {}
-                self.client.increment("bob")
-                return conclude()
+                ended = Elsewhere()  # as on a thread, which waits for its increment
+                incremented = self.client.increment("bob")
+                incremented.addCallback(lambda _: (conclude(),)).chainDeferred(ended)
+                return ended
 
             self.result(self.client.update_many(["alice", "bob"], function))
             self.assertEqual((seen, self.get("alice")), ([seen[0], seen[0] + 1], b"100"))
