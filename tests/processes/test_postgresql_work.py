@@ -37,6 +37,7 @@ INSERT INTO kvtwist_expiry SELECT 1000 + n, 600, now() + interval '600 s'
     FROM generate_series(1, {LEASES}) n;
 INSERT INTO kvtwist_change SELECT {NOW} - 60000000, n, '' FROM generate_series(1, 50000) n;
 """
+REPORT_COUNTS = "SELECT pg_stat_force_next_flush()"
 READ_SO_FAR = """
 SELECT (SELECT sum(seq_tup_read) FROM pg_stat_user_tables)
     + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes),
@@ -106,10 +107,15 @@ class EngineCase(TestCase):
 
 
 class WorkTests(EngineCase):
-    """The server's counters have all statements, also those in functions."""
+    """The server's counters have all statements, also those in functions.
+
+    A backend reports its counts late, that of ``psql`` even after the program has ended. So only
+    the engine's one backend and `admin` use the tables, and both report before each look.
+    """
 
     async def read_so_far(self):
-        await self.pool.run("SELECT pg_stat_force_next_flush()", ())  # there is one backend
+        await self.pool.run(REPORT_COUNTS, ())
+        self.admin.execute(REPORT_COUNTS)
         return self.admin.execute(READ_SO_FAR).fetchone()
 
     @asynccontextmanager
@@ -124,11 +130,12 @@ class WorkTests(EngineCase):
     async def check(self, url=None, before="", after=""):
         """:param before, after: statements around the load."""
         engine = Recorded(await self.open(url))
-        self.server.sql(before)
+        self.admin.execute(before)
         for _ in range(10):  # the functions keep the plans for empty tables
             await self.write_some(engine, await engine.lease(3600, False))
             await engine.revision()
-        self.server.sql(LARGE_TABLES + after)
+        self.admin.execute(LARGE_TABLES)
+        self.admin.execute(after)
         await self.check_requests(engine)
         await self.check_sweeps(engine)
         async with self.at_most(50):
@@ -186,8 +193,8 @@ class WorkTests(EngineCase):
         await self.sweep_all(engine)
         # As after their second look, which would else come at some point of this test.
         self.admin.execute("UPDATE kvtwist_expiry SET ends_at = now() + '1h' WHERE seconds < 0")
-        self.server.sql("""  -- The first scan that meets an old row marks its index entry as dead.
-            SET enable_seqscan = off; SET enable_bitmapscan = off;
+        self.admin.execute("""  -- The first scan that meets an old row marks its index entry dead.
+            SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;
             SELECT count(seconds) FROM kvtwist_expiry WHERE ends_at < 'infinity'
         """)
         async with self.at_most(100):
