@@ -8,22 +8,25 @@ it, so the calls get the results that they would get one after the other.
    nearly the same deadline. So a dead partition or a locked key would fail each of them alone too.
 2. **No call waits for one with which it could not share.**
 3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
+4. **Transactions with a common key are sent in the order of their calls.** So one that does not
+   join the calls that wait sends them first. The nodes then serve the oldest first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from math import inf
 from typing import Any, Final, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.concurrency.group_commit import Batch, Call, GroupCommit
+from kvtwist.core.ring import tag
 from kvtwist.core.state.operations import Get, Operation
 from kvtwist.core.state.steps import size_bytes
-from kvtwist.errors import Unavailable
+from kvtwist.errors import NotDone, Unavailable
 from kvtwist.kv.sending.runner import RequestRunner
 from kvtwist.kv.sending.tracing import Trace
 
@@ -37,6 +40,8 @@ TIMEOUT_SECONDS_MIN: Final = 1.0
 
 Send: TypeAlias = Callable[[Sequence[Operation], float | None], Deferred[Any]]
 """Commits operations by a deadline, and returns their results."""
+_Queue: TypeAlias = tuple[frozenset[bytes], bytes, float]
+"""What the calls of a shared commit have in common: keys, coordinator, and step of the deadline."""
 
 
 class _Call(Call):
@@ -77,7 +82,8 @@ class HotTransactions(GroupCommit[_Call]):
         )
         self.pause = runner.links.pause
         self._maps = runner.leaders.maps
-        self._pending: dict[Hashable, int] = {}  # the number of calls, by their keys
+        self._pending: dict[frozenset[bytes], int] = {}  # the number of calls, by their keys
+        self._queue_of: dict[bytes, _Queue] = {}  # by rule 4, calls wait in one for each key
 
     def commit(
         self, operations: Sequence[Operation], send: Send, trace: Trace, seconds: float
@@ -89,33 +95,63 @@ class HotTransactions(GroupCommit[_Call]):
         keys = frozenset([each.key for each in operations])
         if keys not in self._pending:
             self._pending[keys] = 1
+            if self._queue_of:
+                self.send_waiting(keys)
             return send(operations, None).addBoth(self._ended, keys)
         may_share = seconds >= TIMEOUT_SECONDS_MIN and not any(map(_needs_version, operations))
         if not (may_share and self._takes_locks(keys)):
+            self.send_waiting(keys)
             return send(operations, None)
         call = _Call(operations, send, trace, self.seconds(), seconds)
         step = call.deadline // DEADLINE_STEP_SECONDS if seconds < inf else inf
-        call.keys = [(keys, trace.key, step)]
+        call.keys = [queue := (keys, trace.key, step)]
         self._pending[keys] += 1
+        if self._queue_of.get(trace.key) != queue:
+            self.send_waiting(keys)
+            self._queue_of |= dict.fromkeys(keys, queue)
         return self.run(call).addBoth(self._ended, keys)
 
-    def _ended(self, result: Any, keys: Hashable) -> Any:
+    def send_waiting(self, keys: Iterable[bytes]) -> None:
+        """Send all calls that wait and have one of *keys*, because another transaction follows."""
+        for key in keys:
+            if (queue := self._close_queue(key)) is None:
+                continue
+            while waiting := self.queues.waiting([queue]):
+                waiting[0].has_waited = True
+                if (ahead := self.queues.holders.get(queue)) and ahead.batch:
+                    self.release(ahead.batch)
+                else:
+                    self._take(queue)
+
+    def _close_queue(self, key: bytes) -> _Queue | None:
+        """Forget the queue in which calls with *key* may wait, and return it."""
+        if queue := self._queue_of.get(key):
+            for each in queue[0]:
+                del self._queue_of[each]
+        return queue
+
+    def _ended(self, result: Any, keys: frozenset[bytes]) -> Any:
         if left := self._pending.pop(keys) - 1:
             self._pending[keys] = left
+        elif self._queue_of and (queue := self._queue_of.get(min(keys))) and queue[0] == keys:
+            self._close_queue(min(keys))
         return result
 
     def _takes_locks(self, keys: frozenset[bytes]) -> bool:
-        """Whether the keys are in several logs. Otherwise the nodes batch such transactions."""
+        """Whether the keys may be in several logs. Otherwise the nodes batch such transactions."""
         known = self._maps.current
-        if known is None or known.is_shared or not known.settings.durable:
+        if known is None:
+            return len({*map(tag, keys)}) > 1
+        if known.is_shared or not known.settings.durable:
             return False
         return len({*map(known.partition_of, keys)}) > 1
 
     async def _attempt(self, batch: _Batch) -> None:
         calls, sender = batch.calls, batch.calls[0]
         if len(calls) == 1 and not sender.has_waited:
-            # Queue it again after this turn, in which the other callers of the last commit return.
-            sender.has_waited = True
+            # It waits until the end of this turn, in which the callers of the last commit return.
+            sender.has_waited, batch.calls = True, []
+            self.put_back(calls)
             await self.pause(0)
             return
         operations = tuple([each for call in calls for each in call.operations])
@@ -128,13 +164,20 @@ class HotTransactions(GroupCommit[_Call]):
             for each in sharing:
                 each.end(failure)
             return
-        except Exception:
+        except Exception as error:
             _share_trace(calls)
-            for each in calls:  # each goes alone: with many bad calls, halving is slower
-                each.share = 1.0
-            raise
+            if len(calls) == 1 or not isinstance(error, NotDone):
+                raise
+            await _send_apart(calls)
+            return
         _share_trace(calls)
         batch.end([tuple(islice(results, len(call.operations))) for call in calls])
+
+
+def _send_apart(calls: Sequence[_Call]) -> Deferred[Any]:
+    """Send the calls of a refused commit as if they had not shared it: all at once, in order."""
+    left = (each for each in calls if not each.done.called)
+    return DeferredList([e.send(e.operations, e.deadline).addBoth(e.end) for e in left])
 
 
 def _needs_version(operation: Operation) -> bool:

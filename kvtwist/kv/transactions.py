@@ -69,6 +69,7 @@ class Transaction:
         view, key = self.view, (keys or [conditions[0].key])[0]
         arguments = {"key": key, "conditions": conditions, "operations": parts}
         if fence is not None and tag(conditions[0].key) != tag(key):
+            view.hot_transactions.send_waiting(keys)
             return stripped(view.prefix, self._send(arguments, self.deadline))
         request = view.runner.request(
             commands.Batch, arguments, view.timeout_seconds, self.deadline
@@ -98,6 +99,7 @@ class Transaction:
         if all(isinstance(each, log.Get) for each in parts):
             sending = Deferred.fromCoroutine(self._read(arguments, self.deadline))
         elif conditions or self.deadline is not None:
+            self.view.hot_transactions.send_waiting([each.key for each in (*parts, *conditions)])
             sending = self._write(arguments, parts, self.deadline)
         else:
             write, seconds = partial(self._write, arguments), self.view.timeout_seconds

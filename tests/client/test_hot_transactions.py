@@ -5,11 +5,12 @@ from math import inf
 from twisted.internet.defer import CancelledError
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put
-from kvtwist.errors import KeyLocked, NotANumber, Unavailable
+from kvtwist.errors import DiskFull, KeyLocked, NotANumber, Unavailable
 from kvtwist.kv.transactions import Transaction
 from kvtwist.node.transactions.participant import Participants
 from tests.client.atomic_reads import AtomicReadCase
 from tests.client.test_tracing import Case
+from tests.durable import DurableCase
 
 
 class HotCase(Case):
@@ -51,6 +52,12 @@ class SharingTests(HotCase):
         self.assertEqual(sorted(results), [(n, 10 * n) for n in range(1, 9)])
         self.assertEqual([each for each in self.sent if each > 3], [17])
 
+    def test_the_first_calls_of_a_client_share(self):
+        kv = self.cluster.client()
+        results = self.results([self.count(kv) for _ in range(256)])
+        self.assertEqual(results, [(n, 10 * n) for n in range(1, 257)])
+        self.assertEqual(len(self.sent), 3)
+
     def test_what_does_not_share(self):
         for call in (
             lambda _: self.kv.transaction(Put("a", ""), Put("b", ""), when=[Condition("a", None)]),
@@ -91,6 +98,69 @@ class SharingTests(HotCase):
             return count / (self.cluster.reactor.seconds() - began)
 
         self.assertGreater(rate(64), 8 * rate(1))
+
+
+class OrderTests(HotCase):
+    """A program that does not await its transactions finds the value of the last one."""
+
+    nodes = 3
+
+    def put(self, value, *more, kv=None, **options):
+        return (kv or self.kv).transaction(Put("a", value), Put("b", value), *more, **options)
+
+    def assert_the_last_holds(self, calls):
+        self.assertEqual({*map(type, self.results(calls))}, {tuple})
+        found = self.wait(self.kv.get_many(["a", "b"]))
+        self.assertEqual([each.value for each in found.values()], [b"last"] * 2)
+        self.assertEqual(self.kv._kv.hot_transactions._queue_of, {})
+
+    def test_a_call_that_does_not_share_passes_none(self):
+        self.wait(self.put("", Put("c", "")))
+        for last in (
+            lambda: self.put("last", Get("a")),
+            lambda: self.put("last", when=[Condition("a", None)]),
+            lambda: self.put("last", Put("c", "")),
+            lambda: self.put("last", kv=self.kv.with_timeout(0.9)),
+            lambda: self.put("last", kv=self.kv.with_timeout(9)),
+        ):
+            for count in (2, 8, 256):
+                self.assert_the_last_holds([*(self.put("old") for _ in range(count)), last()])
+
+    def test_calls_around_the_end_of_a_step(self):
+        for phase in range(25):
+            self.cluster.advance((0.002 * phase - self.cluster.reactor.seconds()) % 0.05)
+            calls = []
+            for _ in range(10):
+                calls.append(self.count())
+                self.cluster.advance(0.002)
+            sums = [each[0] for each in self.results(calls)]
+            self.assertEqual(sums, sorted(sums))
+
+    def test_a_bad_call_changes_no_order(self):
+        calls = [self.count() for _ in range(5)]
+        bad = self.kv.transaction(Increment("a", 2**63 - 1), Increment("b"))
+        calls += [self.count() for _ in range(250)]
+        self.assertEqual(self.results(calls), [(n, 10 * n) for n in range(1, 256)])
+        self.failureResultOf(bad)
+
+
+class FullDiskTests(DurableCase):
+    size = 3
+    partitions = 8
+    capacity_bytes = 1 << 30
+
+    def test_many_refusals_use_up_no_time_of_a_delete(self):
+        self.cluster.run(3)
+        a, b = self.cluster.key_of(1, "a"), self.cluster.key_of(2, "b")
+        self.result(self.client.transaction(Put(a, ""), Put(b, "")))
+        for disk in self.cluster.disks.values():
+            disk.foreign_bytes = self.capacity_bytes - (40 << 20)
+        self.cluster.run(3)
+        puts = [self.client.transaction(Put(a, "x"), Put(b, "x")) for _ in range(300)]
+        for each in puts:
+            each.addErrback(lambda failure: failure.type)
+        self.assertEqual(self.result(self.client.transaction(Delete(a), Delete(b))), (True, True))
+        self.assertEqual({*map(self.result, puts)}, {DiskFull})
 
 
 class OutageTests(HotCase):
