@@ -1,9 +1,10 @@
 """Transactions that only read. `tests.serializability.test_atomic_reads` has their isolation."""
 
-from twisted.internet.defer import CancelledError, gatherResults
+from twisted.internet.defer import CancelledError, gatherResults, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put, Touch
+from kvtwist.core.cluster.groups import is_seal
 from kvtwist.errors import (
     ConditionsFailed,
     DifferentTags,
@@ -15,6 +16,7 @@ from kvtwist.errors import (
 from kvtwist.kv.transactions import _home
 from kvtwist.node.limits import Limits
 from kvtwist.node.observing.request import ObserveRequests
+from kvtwist.node.replication.host import ReplicaHost
 from kvtwist.wire.commands import ObserveKeys
 from tests.client.atomic_reads import AtomicReadCase, as_old_nodes
 from tests.cluster import CLIENT_IP, MemoryCluster, ip_of
@@ -165,6 +167,39 @@ class OneRoundTests(AtomicReadCase):
     def test_nodes_of_earlier_releases(self):
         answer = ObserveRequests._answer
         self.patch(ObserveRequests, "_answer", lambda *all: answer(*all) | {"log_indexes": None})
+        self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 2])
+
+    def test_all_disks_are_rolled_back(self):
+        """The next write then gets a revision that the client has already seen."""
+        a, b, cluster = self.a, self.b, self.cluster
+        cluster.run(2)
+        self.put(b"{%s}" % self.c, "syncs the state")
+        cluster.run(2)
+        copies = {number: disk.copy() for number, disk in cluster.disks.items()}
+        self.put(b"{%s}" % b, "lost")
+        self.learn_revisions(a, b)
+        for number in copies:
+            cluster.crash(number)
+        cluster.disks.update(copies)
+        for number in copies:
+            cluster.start_node(number)
+        cluster.run(15)
+        self.result(self.client.get_many([a, b]))
+        self.stopped = {}
+        reading = self.read(a, b)
+        self.let_pass(a)
+        self.result(cluster.client().transaction(Put(a, "2"), Put(b, "2")))
+        cluster.run(0.05)
+        self.let_all_pass()
+        self.assertEqual(self.values(reading), [b"2", b"2"])
+
+    def test_a_sealed_log_tells_no_index(self):
+        """Its elections can go beyond the index at which the next log begins."""
+        self.patch(ReplicaHost, "sync_seal", lambda _: succeed(None))
+        self.result(self.client.change_map("set", "groups", "one"))
+        while not is_seal(self.replicas().partitions[0].log.applied_generation):
+            self.cluster.run(0.1)
+        self.cluster.run(0.5)
         self.assertEqual([self.rounds() for _ in range(3)], [2, 2, 2])
 
     def assert_a_touch_is_whole(self, before=lambda: None, after=lambda: None):

@@ -68,6 +68,7 @@ class Links:
     :ivar followed: the map that says which member is at which address; ``None`` before the first.
     :ivar log: of the client, its mirrors and its recipes.
     :ivar on_call: the program's hook (`kvtwist.kv.sending.tracing`).
+    :ivar on_open: called when a connection has opened, before its first request.
     :ivar on_ping: called about once a second for each connection.
     :ivar check_calls: called with a link at each of its pings, and often while it is silent.
     :ivar why_stopped: the reason, for errors.
@@ -98,6 +99,7 @@ class Links:
         self.log = Log()
         self.on_call: Hook | None = None
         self._connection_log = ConnectionLog(self.log_change)
+        self.on_open: Callable[[], None] = lambda: None
         self.on_ping: Callable[[], None] = lambda: None
         self.check_calls: Callable[[Link], None] = lambda _: None
         self._pauses: _Waiters = {}
@@ -234,6 +236,8 @@ class Links:
         self.check_calls(link)
 
     def _link_changed(self, link: Link) -> None:
+        if link.connection is not None:
+            self.on_open()
         route = self._routes.get(link.address)
         if self.log.wants_debug and not self.is_stopped:
             kind = "connection" if route and route.direct is link else "tunnel"

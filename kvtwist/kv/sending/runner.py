@@ -70,6 +70,7 @@ class RequestRunner:
         self.links = links
         self.leaders = LeaderGuesses(links)
         self.seen_revisions = SeenRevisions()
+        links.on_open = self.seen_revisions.connection_opened
         self.seconds = seconds = links.timeouts.seconds
         self._random = random
         self.sessions = ClientSessions(reactor, self._open_session, seconds)

@@ -7,6 +7,7 @@ it alive.
 
 from __future__ import annotations
 
+from kvtwist.core.cluster.groups import is_seal
 from kvtwist.core.state.changes import ChangeHistory
 from kvtwist.core.state.machine import StateMachine
 from kvtwist.core.state.records import FoundRecord, RecordTuple
@@ -65,7 +66,9 @@ class _KeyRead:
         request, position, machine = self._request, self._position, replica.machine
         stored = replica.stored(key)
         mark = _mark(key, record, stored, machine.history)
-        request.log_indexes[position] = _touched(record, stored, machine), replica.log.applied_index
+        log = replica.log
+        if not is_seal(log.applied_generation):  # the next log may reuse the indexes of elections
+            request.log_indexes[position] = _touched(record, stored, machine), log.applied_index
         request.found(position, record, mark, machine.revision, moment)
 
     def lost(self, error: KvtwistError) -> None:
