@@ -384,6 +384,7 @@ class RocksEngine:
 
     def close(self) -> None:
         try:
+            self._parallel_reads.close()  # Ctrl-C can leave its threads reading
             self._end_views()
             with (
                 self._without_compaction(),
@@ -397,7 +398,6 @@ class RocksEngine:
             if not status.startswith(_ABORTED) or ";" in status:
                 raise
         finally:
-            self._parallel_reads.close()
             self._held.close()
 
     def _open(self, read_only: bool = False) -> Any:

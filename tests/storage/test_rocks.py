@@ -24,6 +24,7 @@ from kvtwist.errors import (
 )
 from kvtwist.storage import rocks
 from kvtwist.storage.engine import NOT_CACHED, Batch, Engine
+from kvtwist.storage.parallel_reads import ParallelReads
 from kvtwist.storage.rocks import BLOCK_CACHE_BYTES, RocksEngine
 from tests.storage.contract import END, EngineContract, batch_of
 from tests.storage.standstill import committing, kept_pace, steps_during
@@ -52,6 +53,15 @@ class Directories(SynchronousTestCase):
 class RocksEngineTests(EngineContract, Directories):
     def make_engine(self) -> Engine:
         return self.opened(self.new_directory())
+
+
+class CloseTests(Directories):
+    def test_the_reading_threads_end_before_the_database_closes(self) -> None:
+        engine, found = RocksEngine(self.new_directory()), []
+        self.patch(ParallelReads, "close", lambda _: found.append(engine.get(b"a")))
+        engine.commit(batch_of(("put", b"a", b"1")), sync=False)
+        engine.close()
+        self.assertEqual(found, [b"1"])
 
 
 class RestartTests(Directories):

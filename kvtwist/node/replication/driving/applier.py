@@ -1,8 +1,8 @@
 """Applies the committed entries of one replica to its partitions, and then answers reads.
 
 The reactor never waits for the disk. When a command needs a record that is not in memory, `apply`
-stops and names it. `multiraft` then runs `fetch` on a thread, passes the
-result to `add_fetched`, and calls `apply` again. The state of a snapshot is loaded in the same way.
+stops and names it. `multiraft` then has the `Fetcher` read it on a thread, passes the result to
+`add_fetched`, and calls `apply` again. The state of a snapshot is loaded in the same way.
 
 All partitions are saved in one batch, at one index. So no disk has half of an entry.
 """
