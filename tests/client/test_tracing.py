@@ -10,7 +10,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Condition, Get, Put
-from kvtwist.errors import ConditionsFailed, Unavailable, VersionMismatch
+from kvtwist.errors import ConditionsFailed, Refused, Unavailable, VersionMismatch
+from kvtwist.kv.sending.bulk_request import BulkRequest
 from kvtwist.testing import SimulatedCluster
 from tests.client.test_log import Lines
 
@@ -174,6 +175,14 @@ class OutageTests(Case):
         (error,) = self.results([self.kv.with_timeout(1).get_many([*"abc"])])
         self.assertIn(f"'a', partition {self.reports[-1].partition},", str(error))
         self.assertEqual(self.reports[-1].key, b"a")
+
+    def test_update_many_names_the_key_whose_error_it_raises(self):
+        self.wait(self.kv.get("k"))
+        self.cluster.cut("client")
+        self.patch(BulkRequest, "_error", lambda _, at: (Unavailable, Refused)[at]("no"))
+        (error,) = self.results([self.kv.with_timeout(1).update_many([*"ab"], dict)])
+        self.assertIsInstance(error, Refused)
+        self.assertIn("[update_many 'b', ", str(error))
 
     def test_a_slow_put_names_the_frozen_node(self):
         lines, logger = Lines(self), logging.getLogger("kvtwist")

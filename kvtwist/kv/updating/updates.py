@@ -21,7 +21,7 @@ from kvtwist.api.records import Record
 from kvtwist.core.state.records import KEEP_TTL
 from kvtwist.core.state.steps import PARTS_MAX
 from kvtwist.core.text import quoted
-from kvtwist.errors import KvtwistError, ManyFailed, Refused, TooLarge, VersionMismatch
+from kvtwist.errors import ManyFailed, Refused, TooLarge, VersionMismatch
 from kvtwist.kv.sending.bulk_request import BulkRequest
 from kvtwist.kv.sending.tracing import Trace
 from kvtwist.kv.transactions import Transaction
@@ -215,7 +215,9 @@ class UpdateMany(Update, Generic[_Key]):
         try:
             return await request.outcome()
         except ManyFailed as failed:
-            raise _error_of_one_key(failed) from None
+            key = _key_to_report(failed)
+            (error,) = request.named({[*keys].index(key): failed.errors[key]}).values()
+            raise error from None
 
     async def changes(self, records: Records) -> Changes:
         found = {key: records[each] for key, each in self.given.items()}
@@ -267,10 +269,9 @@ def _unchanged(read: Records) -> list[Condition]:
     return [Condition(key, each.version if each else 0) for key, each in read.items()]
 
 
-def _error_of_one_key(failed: ManyFailed) -> KvtwistError:
-    """Choose the error that the caller gets in place of `ManyFailed`. A refusal says most."""
-    errors = [*failed.errors.values()]
-    return next((each for each in errors if isinstance(each, Refused)), errors[0])
+def _key_to_report(failed: ManyFailed) -> Any:
+    """Choose the key whose error the caller gets in place of `ManyFailed`. A refusal says most."""
+    return max(failed.errors, key=lambda key: isinstance(failed.errors[key], Refused))
 
 
 def _checked_changes(result: object, keys: Collection[bytes]) -> Changes:
