@@ -84,6 +84,27 @@ class DeployTests(SynchronousTestCase):
         first = plan(times, self.progress, started, started, True)
         self.assertEqual(plan(times, first.progress, started, utc("01-20T00:00:30"), False), first)
 
+    def look(self, cron, started, now):
+        """Returns the plan of a process that is running."""
+        step = plan(checked_schedule(f"{cron} UTC"), self.progress, utc(started), utc(now), False)
+        self.progress = step.progress
+        return step
+
+    def test_a_start_takes_no_time_from_a_running_process(self):
+        self.start("0 12 * * *", "01-01T11:30")
+        self.start("0 3 * * *", "01-01T11:59:59")
+        self.assertIsNone(self.start("0 12 * * *", "01-01T12:00:01"))
+        step = self.look("0 12 * * *", "01-01T11:30", "01-01T12:00:02")
+        self.assertEqual(step.due, utc("01-01T12:00"))
+
+    def test_a_retired_time_is_not_missed_while_the_new_schedule_runs(self):
+        self.start("0 3 * * *", "01-01T12:00")
+        self.look("0 2 * * *", "01-01T11:00", "01-01T12:01")
+        step = self.look("0 3 * * *", "01-01T12:00", "01-02T01:59:50")
+        self.assertEqual(step.wake, utc("01-02T02:00"))
+        self.assertIsNone(self.look("0 3 * * *", "01-01T12:00", "01-02T02:00").due)
+        self.assertIsNone(self.start("0 3 * * *", "01-02T02:00:10"))
+
     def test_the_first_time_of_a_changed_schedule_can_be_missed(self):
         self.start("0 0 1 1 *", "01-02T00:00")
         self.assertIsNone(self.start("0 3 * * *", "06-01T12:00"))

@@ -39,7 +39,7 @@ class Plan(NamedTuple):
 
     :ivar progress: what the key must hold afterwards.
     :ivar due: the time of the job to add with it, if any.
-    :ivar wake: the next time of this scheduler.
+    :ivar wake: when this scheduler must look again.
     """
 
     progress: Progress
@@ -80,5 +80,7 @@ def plan(
     if due is not None:
         return Plan(Progress(due, wake, due, times.text), due, wake)
     if is_first or not now < stored.next <= wake:
-        return Plan(Progress(latest or stored.last, wake, stored.fired, times.text), None, wake)
-    return Plan(stored, None, wake)
+        # A function counts from `last`. Otherwise it stays, as an older process may fire `latest`.
+        last = stored.last if times.is_fixed else latest or stored.last
+        return Plan(Progress(last, wake, stored.fired, times.text), None, wake)
+    return Plan(stored, None, stored.next)  # if nobody expects that time any more, it is not missed
