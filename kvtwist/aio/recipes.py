@@ -372,8 +372,8 @@ class Queue(NamedQueue, HasTypedJobs):
         :param grace_seconds: how long running jobs get after a stop, before they are released.
         :param until_empty: if true, return once no job is waiting and no handler of this call runs.
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
-            have blocked all slots for this long. With ``None``,
-            the worker logs an error, and waits for them.
+            have blocked all slots for this long. With ``None``, the worker logs an error, and waits
+            for them.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """

@@ -37,7 +37,7 @@ class Group:
     def stop(self) -> None:
         """Take and add no more jobs. A second call ends the grace time."""
         is_first, self._is_stopping = not self._is_stopping, True
-        first = "running jobs may finish within the grace time, which a second signal ends"
+        first = "running jobs may finish within the grace time, which a further signal ends"
         self._log.info("stopping:", first if is_first else "giving jobs back")
         for _, member in (*self._schedules, *self._workers):
             member.stop()
@@ -55,7 +55,8 @@ class Group:
 
     def _failed(self, failure: Failure, what: str) -> None:
         if self._error is None:
-            self._error = WorkerFailed(f"{what} has stopped the worker: {failure.value}")
+            reason = str(failure.value) or type(failure.value).__name__
+            self._error = WorkerFailed(f"{what} has stopped the worker: {reason}")
             self._error.__cause__ = failure.value
         if not self._is_stopping:
             self.stop()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
@@ -68,8 +69,16 @@ def configure_logging() -> None:
         logger.setLevel(logging.INFO)
 
 
+def starting() -> AbstractContextManager[None]:
+    """Return a context for the work before `serve`, in which a signal exits at once, with 0."""
+    return blocking_work.handling_signals(lambda *_: os._exit(0))
+
+
 def limit_exit(code: int) -> None:
     """Call this just before the exit, at which Python would wait for a handler's hanging thread."""
+    if threading.current_thread() is threading.main_thread():
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda *_: os._exit(code))
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()

@@ -32,9 +32,22 @@ def hang(job):
     threading.Thread(target=threading.Event().wait, daemon=False).start()
     threading.Event().wait()
 
+def leave_a_thread(job):
+    process.EXIT_SECONDS = 600
+    threading.Thread(target=outlive_the_worker, daemon=False).start()
+
+def outlive_the_worker():
+    threading.main_thread().join()
+    print("the exit waits", flush=True)
+    threading.Event().wait()
+
+def time_out(_):
+    raise TimeoutError
+
 TYPED = {kv.queue("q", attempts_max=1).typed(int, int): lambda job: job.done(result=job.value + 1)}
 TICKS = [("q", "tick", 0.2, "tick")]
 BROKEN = [("q", "broken", lambda _: 1 / 0, "")]
+SLOW = [("q", "slow", time_out, "")]
 """
 
 
@@ -82,6 +95,24 @@ class WorkCommandTests(SynchronousTestCase):
             self.assert_ends(worker, 0, "working on the queue 'q'")
             broken = self.work(f"app:{handler} q --schedules app:BROKEN")
             self.assert_ends(broken, 1, "ZeroDivisionError")
+
+    def test_a_timeout_in_a_schedule_has_its_traceback(self):
+        worker = self.work("app:plain q --schedules app:SLOW")
+        self.assert_ends(worker, 1, "has stopped the worker: TimeoutError")
+        self.assertIn("in time_out", worker.output)
+
+    def test_a_signal_during_the_import_or_the_exit(self):
+        (self.directory / "slow.py").write_text("import time; print('importing'); time.sleep(600)")
+        for number in (signal.SIGTERM, signal.SIGINT):
+            self.kv.queue("q").put("")
+            for line, text in (
+                ("slow:handle q", "importing"),
+                ("app:leave_a_thread q --until-empty", "the exit waits"),
+            ):
+                worker = self.work(line)
+                worker.wait_for(text)
+                worker.signal(number)
+                self.assertEqual(worker.wait(), 0, worker.output)
 
     def test_hanging_threads_end_the_process(self):
         self.kv.queue("q").put("")

@@ -98,21 +98,22 @@ def work(
     given = {name: value for name, value in work_options.items() if value is not None}
     code = EXIT_OK
     try:
-        try:
-            given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
-            application = Application(invocation, handler, names, prefix)
-            slots = options.parse_concurrency(concurrency, application.handlers)
-            consumers = [
-                plan.checked_consumer(
-                    application.queue(name), handle, concurrency=slots[name], **given
-                )
-                for name, handle in application.handlers.items()
-            ]
-            entries = [] if schedules is None else load(schedules)
-            repeated = plan.checked_schedules(entries, application.queue)
-        except (TypeError, ValueError) as error:
-            raise click.UsageError(str(error)) from error
-        application.check_prefixes()
+        with process.starting():
+            try:
+                given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
+                application = Application(invocation, handler, names, prefix)
+                slots = options.parse_concurrency(concurrency, application.handlers)
+                consumers = [
+                    plan.checked_consumer(
+                        application.queue(name), handle, concurrency=slots[name], **given
+                    )
+                    for name, handle in application.handlers.items()
+                ]
+                entries = [] if schedules is None else load(schedules)
+                repeated = plan.checked_schedules(entries, application.queue)
+            except (TypeError, ValueError) as error:
+                raise click.UsageError(str(error)) from error
+            application.check_prefixes()
         process.configure_logging()
         process.serve(consumers, repeated)
     except KvtwistError as error:
@@ -127,9 +128,10 @@ def work(
 def _exit_code(cause: BaseException | None) -> int:
     """Also prints the traceback of an error in the application's code."""
     from kvtwist.cli.run import exit_code_of
+    from kvtwist.recipes.queues.working.worker import HandlersHang
 
     if isinstance(cause, KvtwistError):
         return exit_code_of(cause)
-    if not isinstance(cause, TimeoutError):
+    if not isinstance(cause, HandlersHang):
         traceback.print_exception(cause)
     return EXIT_FAILED

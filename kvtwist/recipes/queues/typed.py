@@ -209,8 +209,8 @@ class TypedQueue(Generic[F, T, R]):
         :param grace_seconds: how long running jobs get after a stop, before they are released.
         :param until_empty: if true, return once no job is waiting and no handler of this call runs.
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
-            have blocked all slots for this long. With ``None``,
-            the worker logs an error, and waits for them.
+            have blocked all slots for this long. With ``None``, the worker logs an error, and waits
+            for them.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):

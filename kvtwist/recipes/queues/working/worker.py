@@ -78,6 +78,10 @@ def checked_options(
     )
 
 
+class HandlersHang(TimeoutError):
+    """Handlers that have exceeded their time limit have blocked all slots for ``hang_seconds``."""
+
+
 class Stoppable(Protocol):
     """What runs until it is stopped: a `Worker`, a scheduler, or a group of both."""
 
@@ -341,7 +345,7 @@ class Worker:
                 "TimeoutError, so that a supervisor can restart the process",
             )
         elif seconds < inf:
-            error = TimeoutError(f"{subject} hang, and none has returned within {seconds:g} s")
+            error = HandlersHang(f"{subject} hang, and none has returned within {seconds:g} s")
             self._hang_timer = self._kv.reactor.callLater(seconds, last_slot.errback, error)
 
 
