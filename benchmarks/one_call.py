@@ -125,8 +125,9 @@ def main() -> None:
         parser.error("--rounds is at least 1")
     about, times = facts(), defaultdict[tuple[str, str], list[float]](list)
     with script(), ExitStack() as stack:
-        stores = {"etcd": start_etcd(stack), "Consul": start_consul(stack)}
-        stores |= {f"kvtwist, {each}": start_kvtwist(stack, each) for each in ("each", "one")}
+        stores = {f"kvtwist, {each}": start_kvtwist(stack, each) for each in ("each", "one")}
+        # etcd is last: once gRPC runs, its threads abort some forked children before their exec.
+        stores |= {"Consul": start_consul(stack), "etcd": start_etcd(stack)}
         for _, put, *_ in stores.values():
             for number in range(FOLDERS * LISTED_KEYS):
                 put(key_of(number))
