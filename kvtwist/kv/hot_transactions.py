@@ -8,13 +8,13 @@ it, so the calls get the results that they would get one after the other.
    nearly the same deadline. So a dead partition or a locked key would fail each of them alone too.
 2. **No call waits for one with which it could not share.**
 3. **Conditions and reads do not share.** They refer to versions, which only a commit assigns.
-4. **Transactions with a common key are sent in the order of their calls.** So one that does not
-   join the calls that wait sends them first. The nodes then serve the oldest first.
+4. **Transactions that write are sent in the order of their calls**, if they have a common key. So
+   one that does not join the calls that wait sends them first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import islice
 from math import inf
 from typing import Any, Final, TypeAlias
@@ -111,11 +111,13 @@ class HotTransactions(GroupCommit[_Call]):
             self._queue_of |= dict.fromkeys(keys, queue)
         return self.run(call).addBoth(self._ended, keys)
 
-    def send_waiting(self, keys: Iterable[bytes]) -> None:
-        """Send all calls that wait and have one of *keys*, because another transaction follows."""
-        for key in keys:
-            if (queue := self._close_queue(key)) is None:
-                continue
+    def send_waiting(self, keys: Collection[bytes]) -> None:
+        """Send all calls that wait and have one of *keys*, because another transaction follows.
+
+        A call can fail at once, and its caller can then make further ones wait.
+        """
+        while common := [key for key in keys if key in self._queue_of]:
+            queue = self._close_queue(min(common))
             while waiting := self.queues.waiting([queue]):
                 waiting[0].has_waited = True
                 if (ahead := self.queues.holders.get(queue)) and ahead.batch:
@@ -123,11 +125,11 @@ class HotTransactions(GroupCommit[_Call]):
                 else:
                     self._take(queue)
 
-    def _close_queue(self, key: bytes) -> _Queue | None:
+    def _close_queue(self, key: bytes) -> _Queue:
         """Forget the queue in which calls with *key* may wait, and return it."""
-        if queue := self._queue_of.get(key):
-            for each in queue[0]:
-                del self._queue_of[each]
+        queue = self._queue_of[key]
+        for each in queue[0]:
+            del self._queue_of[each]
         return queue
 
     def _ended(self, result: Any, keys: frozenset[bytes]) -> Any:

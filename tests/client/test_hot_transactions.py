@@ -1,16 +1,18 @@
 """One client's transactions on the same keys share commits, and nothing else about them changes."""
 
 from math import inf
+from random import Random
 
 from twisted.internet.defer import CancelledError
 
 from kvtwist.client import Condition, Delete, Get, Increment, Put
-from kvtwist.errors import DiskFull, KeyLocked, NotANumber, Unavailable
+from kvtwist.errors import DiskFull, KeyLocked, KvtwistError, NotANumber, Unavailable
 from kvtwist.kv.transactions import Transaction
 from kvtwist.node.transactions.participant import Participants
 from tests.client.atomic_reads import AtomicReadCase
 from tests.client.test_tracing import Case
 from tests.durable import DurableCase
+from tests.seeds import seeds
 
 
 class HotCase(Case):
@@ -142,6 +144,46 @@ class OrderTests(HotCase):
         calls += [self.count() for _ in range(250)]
         self.assertEqual(self.results(calls), [(n, 10 * n) for n in range(1, 256)])
         self.failureResultOf(bad)
+
+
+class CallbackTests(HotCase):
+    """Callers start and cancel transactions from their callbacks. A close ends calls at once."""
+
+    def make_calls(self, random, kv):
+        def start():
+            if len(calls) < 60:
+                keys = random.choice(("ab", "ab", "ab", "bc", "bc", "abc", "cd"))
+                calls.append(call := kv.transaction(*map(Increment, keys)))
+                call.addErrback(lambda failure: failure.trap(KvtwistError, CancelledError))
+                call.addCallback(ended, keys)
+
+        def ended(result, keys):
+            if isinstance(result, tuple):
+                sums.extend(zip(keys, result, strict=True))
+            for _ in range(random.randrange(4)):
+                start()
+            if random.random() < 0.1:
+                random.choice(calls).cancel()
+
+        calls, sums = [], []
+        self.wait(kv.get("a"))
+        for step in range(6):
+            for _ in range(random.randrange(9)):
+                start()
+            if step == 2 and random.random() < 0.7:
+                kv.close()
+            self.cluster.advance(random.choice((0, 0.0005, 0.01)))
+        return calls, sums
+
+    def test_each_call_ends_and_nothing_stays(self):
+        for seed in seeds(12):
+            calls, sums = self.make_calls(Random(seed), kv := self.cluster.client())
+            for call in calls:  # it grows
+                self.wait(call)
+            hot = kv._kv.hot_transactions
+            self.assertEqual(len(sums), len({*sums}), seed)
+            left = hot._pending, hot._queue_of, hot.queues.waiting()
+            self.assertEqual(left, ({}, {}, []), seed)
 
 
 class FullDiskTests(DurableCase):

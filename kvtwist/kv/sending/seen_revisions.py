@@ -8,11 +8,9 @@ records, they all existed together at its beginning.
    transaction that another part of the round has missed.
 2. **A touch gets no revision**, so the log index of the partition's last touch is compared too.
 3. **An expiry gets no revision until the record is removed.** Until then, it counts as changed.
-4. **Nothing counts that was seen before a connection opened.** All nodes may have restarted from
-   old copies of their disks, and then assign the same revisions again.
 
-A restore makes another cluster, which the client does not accept. Log indexes keep growing when the
-layout changes, because the nodes send none during the switch.
+Revisions and log indexes only grow, also when the layout changes. A restore makes another cluster,
+which the client does not accept.
 """
 
 from __future__ import annotations
@@ -22,10 +20,10 @@ from typing import Final, TypeAlias
 
 from kvtwist.wire.observations import Observation
 
-Progress: TypeAlias = tuple[int, int, int]
-"""The applied log index and the revision of a partition, and how many connections had opened."""
+Progress: TypeAlias = tuple[int, int]
+"""The applied log index and the revision of a partition."""
 
-_UNSEEN: Final = (-1, -1, -1)
+_UNSEEN: Final = (-1, -1)
 
 
 class SeenRevisions:
@@ -37,11 +35,6 @@ class SeenRevisions:
     def __init__(self) -> None:
         self.by_partition: dict[int, Progress] = {}
         self.were_enough = False
-        self._openings = 0
-
-    def connection_opened(self) -> None:
-        """Distrust all that was seen so far, also in the rounds under way (rule 4)."""
-        self._openings += 1
 
     def snapshot(self) -> Mapping[int, Progress]:
         """Return a copy for a round that has sent nothing yet (rule 1)."""
@@ -55,12 +48,12 @@ class SeenRevisions:
         :param before: the `snapshot` of the round.
         :param rows: for each key, its partition, what was found, and its two ``log_indexes``.
         """
-        are_unchanged, seen, openings = True, self.by_partition, self._openings
+        are_unchanged, seen = True, self.by_partition
         for number, (version, _, _, mark, revision), touched, applied in rows:
-            old_index, old_revision, old_openings = before.get(number, _UNSEEN)
-            if old_openings != openings or not (
+            old_index, old_revision = before.get(number, _UNSEEN)
+            if not (
                 touched <= old_index <= applied and (version or mark) <= old_revision <= revision
             ):
                 are_unchanged = False
-            seen[number] = applied, revision, openings
+            seen[number] = applied, revision
         return are_unchanged
