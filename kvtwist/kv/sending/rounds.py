@@ -53,7 +53,8 @@ class Round(Scatter):
         self.found: dict[bytes, Observation] = {}
         self.is_atomic = False
         self.is_unchanged = True
-        self._seen_before = runner.seen_revisions.snapshot()
+        self._seen = runner.seen_revisions
+        self._seen_before = self._seen.snapshot()
 
     def final_errors(self, timeout_seconds: float, remark: str = "") -> dict[bytes, KvtwistError]:
         """Return the errors of the keys that were not read in time."""
@@ -113,11 +114,12 @@ class Round(Scatter):
     def _note_revisions(self, indexes: list[int], results: Sequence[Any], answer: Values) -> bool:
         """Return whether all records are unchanged. Only replicas since 0.6.0 can show that."""
         log_indexes = answer["log_indexes"] or ()
-        if answer["errors"] or len(log_indexes) != 2 * len(indexes):
+        has_reconnected = self._seen is not self.runner.seen_revisions
+        if has_reconnected or answer["errors"] or len(log_indexes) != 2 * len(indexes):
             return False
         numbers = map(self.numbers.__getitem__, indexes)
         rows = zip(numbers, results, log_indexes[::2], log_indexes[1::2], strict=True)
-        return self.runner.seen_revisions.note(self._seen_before, rows)
+        return self._seen.note(self._seen_before, rows)
 
     def may_retry(self, index: int, error: KvtwistError) -> bool:
         if not is_retryable(ObserveKeys, error):

@@ -70,7 +70,7 @@ class RequestRunner:
         self.links = links
         self.leaders = LeaderGuesses(links)
         self.seen_revisions = SeenRevisions()
-        links.on_open = self.seen_revisions.connection_opened
+        links.on_open = self._forget_revisions
         self.seconds = seconds = links.timeouts.seconds
         self._random = random
         self.sessions = ClientSessions(reactor, self._open_session, seconds)
@@ -94,6 +94,9 @@ class RequestRunner:
         if not links.has_no_reactor:
             self.windows.close(links.why_stopped)
         return stopping
+
+    def _forget_revisions(self) -> None:
+        self.seen_revisions = SeenRevisions()
 
     def connect_seconds(self, deadline: float) -> float:
         """How long an attempt may wait for a connection."""

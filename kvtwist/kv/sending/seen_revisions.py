@@ -8,9 +8,11 @@ records, they all existed together at its beginning.
    transaction that another part of the round has missed.
 2. **A touch gets no revision**, so the log index of the partition's last touch is compared too.
 3. **An expiry gets no revision until the record is removed.** Until then, it counts as changed.
+4. **Nothing counts that was seen before a connection opened**, also in a round under way. All nodes
+   may have restarted from old copies of their disks, and then assign the same revisions again.
 
-Revisions and log indexes only grow, also when the layout changes. A restore makes another cluster,
-which the client does not accept.
+A restore makes another cluster, which the client does not accept. Log indexes keep growing when the
+layout changes, because the nodes send none during the switch.
 """
 
 from __future__ import annotations
