@@ -8,8 +8,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
@@ -31,6 +31,7 @@ from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()) -> None:
@@ -69,15 +70,22 @@ def configure_logging() -> None:
         logger.setLevel(logging.INFO)
 
 
-def starting() -> AbstractContextManager[None]:
-    """Return a context for the work before `serve`, in which a signal exits at once, with 0."""
-    return blocking_work.handling_signals(lambda *_: os._exit(0))
+@contextmanager
+def starting() -> Iterator[None]:
+    """Exit with 0 at a signal in this block. Handlers that the application sets in it stay."""
+    with blocking_work.handling_signals(lambda *_: os._exit(0)):
+        before = {number: signal.getsignal(number) for number in _SIGNALS}
+        yield
+        after = {number: signal.getsignal(number) for number in _SIGNALS}
+    for number, handler in after.items():
+        if handler is not before[number]:
+            signal.signal(number, handler)
 
 
 def limit_exit(code: int) -> None:
     """Call this just before the exit, at which Python would wait for a handler's hanging thread."""
     if threading.current_thread() is threading.main_thread():
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in _SIGNALS:
             signal.signal(number, lambda *_: os._exit(code))
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):

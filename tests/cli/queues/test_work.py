@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import sys
 from math import inf
 from pathlib import Path
@@ -61,6 +62,14 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual(second.options.concurrency, 2)
         policy = {"attempts_max": inf, "pauses_seconds": (0, 60), "strict_attempts": True}
         self.assertEqual(first.policy, policy)
+
+    def test_the_signal_handlers_of_the_application_stay(self):
+        interrupt = signal.getsignal(signal.SIGINT)
+        self.addCleanup(signal.signal, signal.SIGTERM, signal.getsignal(signal.SIGTERM))
+        with process.starting():
+            signal.signal(signal.SIGTERM, print)
+        found = [*map(signal.getsignal, (signal.SIGINT, signal.SIGTERM))]
+        self.assertEqual(found, [interrupt, print])
 
     def test_a_name_selects_the_object_of_the_dict(self):
         queue = blocking.Client(":1").with_prefix("p/").queue("a")
