@@ -1,5 +1,6 @@
 """The app ``kvtwist.django``, which provides ``manage.py kvworker``."""
 
+import django
 from django.apps import AppConfig
 
 
@@ -11,4 +12,5 @@ class KvtwistConfig(AppConfig):  # type: ignore[misc]
 
     def ready(self) -> None:
         """Let ``manage.py check`` see the schedules: importing Django's tasks adds their check."""
-        from kvtwist.django.tasks import framework  # noqa: F401
+        if django.VERSION >= (6,):
+            from django import tasks  # noqa: F401

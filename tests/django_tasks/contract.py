@@ -29,7 +29,6 @@ from kvtwist.testing.processes import Processes
 from tests.django_tasks.settings import BACKEND, TICK
 from tests.processes import test_readme
 
-IMMEDIATE = "django.tasks.backends.immediate.ImmediateBackend"
 SETTINGS = "tests.django_tasks.settings"
 with pytest.MonkeyPatch.context() as patch:
     patch.setenv("DJANGO_SETTINGS_MODULE", SETTINGS)
@@ -97,14 +96,6 @@ def test_a_result(task, kvtwist_client):
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
     assert pickle.loads(pickle.dumps(result)) == result
     assert [b":result:" in each.key for each in kvtwist_client.scan("django:")] == [True]
-
-
-def test_the_tasks_of_other_backends_can_be_pickled():
-    with override_settings(TASKS={"default": {"BACKEND": IMMEDIATE}}):
-        other = django.tasks.task(shop.plain)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(shop, "plain", other)
-        assert pickle.loads(pickle.dumps(other)) == other
 
 
 def test_the_async_methods():
@@ -286,6 +277,16 @@ def test_bad_schedules(entry, message):
         for run in (drain, lambda: call_command("check")):
             with pytest.raises(CommandError, match=rf"\['night'\]: .*{message}"):
                 run()
+
+
+def test_the_app_leaves_the_tasks_of_other_backends_picklable():
+    program = (
+        "import django, pickle; from django.conf import settings;"
+        "settings.configure(INSTALLED_APPS=['kvtwist.django']); django.setup();"
+        "from django.tasks import task\n@task\ndef plain(): pass\n"
+        "assert pickle.loads(pickle.dumps(plain)) == plain"
+    )
+    subprocess.run((sys.executable, "-c", program), check=True)
 
 
 def test_check_finds_missing_arguments_before_any_task_is_imported(tmp_path):

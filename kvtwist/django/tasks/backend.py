@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.django.tasks.framework import (
     BaseTaskBackend,
+    PicklableTask,
     find_task,
     normalize_json,
     require_tasks,
@@ -24,6 +25,7 @@ from kvtwist.django.tasks.records import Call, History, encoded
 class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
     """Stores Django's tasks in durable queues, from which ``manage.py kvworker`` runs them."""
 
+    task_class = PicklableTask
     supports_async_task = True
     supports_defer = True
     supports_get_result = True

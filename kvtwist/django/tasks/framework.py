@@ -2,29 +2,41 @@
 
 from __future__ import annotations
 
-import copyreg
-from types import MethodType
 from typing import Any
 
 import django
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
-from twisted.persisted.styles import pickleMethod
 
-__all__ = ["BaseTaskBackend", "find_task", "normalize_json", "require_tasks", "tasks"]
+__all__ = [
+    "BaseTaskBackend",
+    "PicklableTask",
+    "find_task",
+    "normalize_json",
+    "require_tasks",
+    "tasks",
+]
 
 if django.VERSION >= (6,):
     from django import tasks
+    from django.tasks import Task
     from django.tasks.backends.base import BaseTaskBackend
     from django.utils.json import normalize_json
 else:
-    BaseTaskBackend = object
+    BaseTaskBackend = Task = object
     tasks = normalize_json = None
 
-# Importing Twisted replaces Python's pickling of methods with one that cannot load class methods.
-# A pickled Task or TaskResult has one.
-if copyreg.dispatch_table.get(MethodType) is pickleMethod:
-    del copyreg.dispatch_table[MethodType]
+
+class PicklableTask(Task):  # type: ignore[misc]
+    """Django pickles a task by a class method, which cannot be loaded once Twisted is imported."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        names = ("backend", "priority", "queue_name", "run_after")
+        return _restored, (self.module_path, {name: getattr(self, name) for name in names})
+
+
+def _restored(path: str, changes: dict[str, Any]) -> Any:
+    return find_task(path).using(**changes)
 
 
 def require_tasks() -> None:
@@ -45,6 +57,6 @@ def find_task(path: str) -> Any:
         found = None if ".__main__." in path else import_string(path)
     except (ImportError, TypeError, ValueError) as error:
         raise tasks.exceptions.InvalidTask(f"cannot import the task {path!r}: {error}") from error
-    if not isinstance(found, tasks.Task):
+    if not isinstance(found, Task):
         raise tasks.exceptions.InvalidTask(f"{path!r} is not a task: decorate it with @task")
     return found
