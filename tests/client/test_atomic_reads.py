@@ -193,6 +193,15 @@ class OneRoundTests(AtomicReadCase):
         self.let_all_pass()
         self.assertEqual(self.values(reading), [b"2", b"2"])
 
+    def test_a_connection_opens_during_the_round(self):
+        self.stopped = {}
+        reading = self.read(self.a, self.b)
+        self.let_pass(self.a)
+        self.client._kv.links.all()[2].direct.disconnect("a test")
+        self.cluster.run(0.3)
+        self.let_all_pass()
+        self.assertEqual((self.values(reading), len(self.sent)), ([b"1", b"1"], 4))
+
     def test_a_sealed_log_tells_no_index(self):
         """Its elections can go beyond the index at which the next log begins."""
         self.patch(ReplicaHost, "sync_seal", lambda _: succeed(None))

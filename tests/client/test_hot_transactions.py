@@ -44,6 +44,11 @@ class SharingTests(HotCase):
             self.assertEqual(len(self.sent), commits)
             self.assertEqual([each.node for each in self.reports], ["node-1"] * count)
 
+    def test_a_fenced_write_leaves_after_the_calls_that_wait(self):
+        held = self.wait(self.kv.lock("lock").take())
+        self.results([*(self.count() for _ in range(3)), self.kv.put("a", "7", held=held)])
+        self.assertEqual(self.sent, [2, 4, 1])
+
     def test_a_bad_call_fails_alone_with_its_own_error(self):
         def bad():
             return self.kv.transaction(Put("a", "text"), Increment("a"), Increment("b"))
