@@ -141,6 +141,12 @@ class Engine(EngineView, Protocol):
         :raises StorageError: the database cannot be opened.
         """
 
+    def lost_files(self) -> str:
+        """Say why a restart would not find what is committed now; empty if it would.
+
+        :raises StorageError: that is unknown.
+        """
+
     def size_bytes(self) -> int:
         """Return roughly how much space the database uses."""
 

@@ -46,6 +46,7 @@ if has_rocksdict():  # what only reads backups imports this module, too
 
 from kvtwist.storage.engine import BLOCK_CACHE_BYTES, NOT_CACHED, Batch, EngineView, NotCached
 from kvtwist.storage.framing import check_framing
+from kvtwist.storage.live_files import LiveFiles, Needed
 from kvtwist.storage.lock import DirectoryLock
 from kvtwist.storage.parallel_reads import ParallelReads
 from kvtwist.storage.space import RESERVE_BYTES_MAX, compaction_bytes_max, default_reserve_bytes
@@ -74,8 +75,13 @@ _ABORTED = "Shutdown in progress"
 _BYTES_PER_SECOND = "rocksdb.actual-delayed-write-rate"
 _BACKGROUND_ERRORS = "rocksdb.background-errors"
 _RUNNING_COMPACTIONS = "rocksdb.num-running-compactions"
+_FIRST_LOG = "rocksdb.min-log-number-to-keep"
 _STALLS_BEFORE_CHECK = 25
 _BUFFER_BYTES_MIN = 1 << 20
+
+_abandoned: list[Any] = []
+"""The databases that have lost files. They stay open until the process ends: closing writes and
+deletes files by name, which would damage whatever is in the directory now."""
 
 
 class RocksView:
@@ -179,6 +185,7 @@ class RocksEngine:
         self._views: WeakSet[RocksView] = WeakSet()
         self._compacting = threading.Lock()
         self._parallel_reads = ParallelReads()
+        self._loss = ""
         if read_only and not (directory / "CURRENT").is_file():
             raise StoreFailed(f"{directory} has no database in it")
         with ExitStack() as held:
@@ -259,6 +266,7 @@ class RocksEngine:
         except Exception as error:
             if _STALLED in str(error):
                 return False
+            self._files.is_appending = False
             with _translated(self._directory):
                 raise
         return True
@@ -307,6 +315,12 @@ class RocksEngine:
         Until there is enough space, the old handle stays open for reads. If the space is gone again
         when the database opens, it opens for reads only.
         """
+        try:
+            loss = self.lost_files()
+        except StoreFailed as error:
+            raise DiskFull(f"the disk was full, and its state is unknown: {error}") from error
+        if loss:  # RocksDB would create an empty database
+            raise StoreFailed(loss)
         self._check_room()
         with self._without_compaction():
             self._reopen()
@@ -315,7 +329,7 @@ class RocksEngine:
         self._end_views()
         # `get_cached` must not use a handle that is being closed.
         closing, self._database = self._database, None
-        with suppress(Exception):
+        with suppress(Exception):  # it repeats the failed write's error; opening checks the files
             closing.close()
         self._database = closing
         try:
@@ -338,6 +352,21 @@ class RocksEngine:
                 f"{(logs_bytes + RECOVERY_BYTES) >> 20:,} MiB to go on"
             )
 
+    def lost_files(self) -> str:
+        with _translated(self._directory):
+            if not self._loss and (loss := self._files.loss(self._needed)):
+                self._loss = (
+                    f"the data directory was deleted, moved or replaced while in use ({loss}): "
+                    "move it back, or replace this node"
+                )
+                _abandoned.append(self._database)
+                self._database.cancel_all_background(False)
+        return self._loss
+
+    def _needed(self) -> Needed:
+        tables = [each["name"].lstrip("/") for each in self._database.live_files()]
+        return Needed(tables, self._database.property_int_value(_FIRST_LOG))
+
     def resize_cache(self, size_bytes: int) -> None:
         self._cache.set_capacity(size_bytes)
 
@@ -354,9 +383,10 @@ class RocksEngine:
 
     def size_bytes(self) -> int:
         total = 0
-        for entry in os.scandir(self._directory):
-            with suppress(FileNotFoundError):  # RocksDB removes files at any time
-                total += entry.stat().st_size
+        with _translated(self._directory), os.scandir(self._directory) as entries:
+            for entry in entries:
+                with suppress(FileNotFoundError):  # RocksDB removes files at any time
+                    total += entry.stat().st_size
         return total
 
     def compact(self, start: bytes, end: bytes) -> None:
@@ -391,7 +421,8 @@ class RocksEngine:
                 suppress(rocksdict.DbClosedError),
                 _translated(self._directory),
             ):
-                self._database.close()
+                if not self._loss:
+                    self._database.close()
         except StoreFailed as error:
             # After an abort RocksDB syncs its write-ahead log, but flushes no memtable.
             status = str(error.__cause__)  # RocksDB's errors have no code
@@ -408,6 +439,8 @@ class RocksEngine:
         _fit_into_reserve(options, self.capacity_bytes() or sys.maxsize)
         # Without options for the family, an existing database has no cache and no filters.
         families = {_FAMILY: options}
+        self._files = LiveFiles(self._directory, self._lock.fileno())
+        self._files.is_appending = not read_only
         with _translated(self._directory):
             return rocksdict.Rdict(str(self._directory), options, families, access)
 
@@ -487,7 +520,8 @@ def _translated(directory: Path) -> Iterator[None]:
     except (StorageError, rocksdict.DbClosedError):
         raise
     except Exception as error:
-        text = " ".join(str(error).replace(f"{directory}/", "").split())
+        text = str(error).replace(f"{directory}/", "").replace(f": '{directory}'", "")
+        text = " ".join(text.split())
         if any(sign in text for sign in _FULL):
             raise DiskFull(f"the disk is full: {text}") from error
         if any(sign in text for sign in _DAMAGED):

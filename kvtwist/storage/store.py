@@ -7,14 +7,15 @@ partitions of a node. The Deferreds fire in the order of the writes.
 The states of a store::
 
     OPEN --a commit finds the disk full--> FULL --there is space again, database reopened--> OPEN
-    OPEN, FULL --any other error--> FAILED
+    OPEN, FULL --any other error, or lost files--> FAILED
 
 While FULL, writes fail with `DiskFull` and reads work. A write that ended with `OutcomeUnknown` may
 or may not be on the disk. So when the store calls the `on_reopened` callbacks, all state must be
 read from the disk again (S2, S8).
 
 From its first commit on, the store compacts what `kvtwist.storage.reclaim` asks for, on a thread of
-its own. After `Store.watch_space` its threads also measure the free space.
+its own. After `Store.watch_space` it also probes the disk: it measures the free space, and checks
+that its files are still there. A probe that cannot be made only sets `Store.why_unknown`.
 
 FAILED is final: the store calls the `on_failed` callbacks once, and the node must stop (S1).
 """
@@ -26,6 +27,7 @@ from enum import Enum
 from typing import Any, Final, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred, fail
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvtwist.core.status.histogram import Histogram
@@ -48,11 +50,14 @@ REOPEN_SECONDS: Final = 1.0
 SPACE_SECONDS: Final = 1.0
 SPACE_BYTES: Final = 128 << 10
 """The free space is measured so often, and whenever so much was written."""
+PROBE_SECONDS_MAX: Final = 10.0
+"""While a probe takes longer, the state of the disk is unknown."""
 
 BYTES_PER_SECOND_MIN: Final = 200_000
 """If a commit is even slower, its size is not the cause."""
 
 _Result = TypeVar("_Result")
+_log = Logger(namespace="kvtwist.storage")
 
 
 class StoreCondition(Enum):
@@ -106,6 +111,8 @@ class Store:
         self._next_measurement: Any = None
         self.space = DiskSpace()
         self._next_space: Any = None
+        self._probe_began: float | None = None
+        self._probe_error = ""
         self._unmeasured_bytes = 0
         self._when_measured: list[Callable[[bool], None]] = []
         self._pending_batch = Batch()
@@ -254,7 +261,9 @@ class Store:
             self._sync_squares += seconds * seconds
             unexplained = seconds - self._sync_bytes / BYTES_PER_SECOND_MIN
             self.fixed_sync_seconds = max(unexplained, min(self.fixed_sync_seconds, seconds))
-        if isinstance(result, Failure):
+        if self.condition is StoreCondition.FAILED:  # it may have gone into lost files
+            self._end_writes(waiting)
+        elif isinstance(result, Failure):
             self._broken(result, waiting)
         else:
             for done in waiting:
@@ -267,8 +276,6 @@ class Store:
         error = failure.value
         trouble = error if isinstance(error, StorageError) else StoreFailed(repr(error))
         self.trouble = str(trouble)
-        refused, self._pending = self._pending, []
-        self._pending_batch, self._sync, self._pending_watermarks = Batch(), False, {}
         if isinstance(trouble, DiskFull):
             self.condition = StoreCondition.FULL
             self._retry = self._reactor.callLater(REOPEN_SECONDS, self._reopen)
@@ -276,12 +283,21 @@ class Store:
                 notify()
         else:
             self._fail(trouble)
+        self._end_writes(unknown)
+
+    def _end_writes(self, unknown: list[Deferred[None]]) -> None:
+        """Fail the writes of a commit, and refuse those that wait for the next one."""
+        refused, self._pending = self._pending, []
+        self._pending_batch, self._sync, self._pending_watermarks = Batch(), False, {}
         for done in unknown:
             done.errback(OutcomeUnknown(f"the write may or may not be on the disk: {self.trouble}"))
         for done in refused:
             done.errback(self._refusal())
 
     def _fail(self, trouble: StorageError) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
         self.condition = StoreCondition.FAILED
         self.trouble = str(trouble)
         for notify in self._when_failed:
@@ -303,7 +319,9 @@ class Store:
 
     def _reopened(self, result: Failure | None) -> None:
         self._committing = False
-        if not isinstance(result, Failure):
+        if self.condition is StoreCondition.FAILED:
+            pass  # a probe has found lost files meanwhile
+        elif not isinstance(result, Failure):
             self.condition, self.trouble = StoreCondition.OPEN, ""
             for notify in self._when_reopened:
                 notify()
@@ -340,24 +358,55 @@ class Store:
         """
         self.space = DiskSpace(free_bytes_min)
         self.space.update(*_space_of(self._engine))
+        if loss := self._engine.lost_files():  # later probes compare the files with these
+            raise StoreFailed(loss)
 
     def watch_space(self) -> None:
         """The node serves from now on, perhaps without a commit for long."""
         if not self._is_reclaiming:
             self._measure_later()
-        self._measure_space_later()
+        if self.space.capacity_bytes or self._compactor is not None:  # otherwise there is no disk
+            self._probe_later()
 
-    def _measure_space_later(self) -> None:
-        if self.space.capacity_bytes and self._closing is None:
-            self._next_space = self._reactor.callLater(SPACE_SECONDS, self._measure_space)
+    def why_unknown(self) -> str:
+        """Why the latest probe of the disk could not be made; empty if it was made."""
+        began = self._probe_began
+        if began is not None and self._reactor.seconds() - began > PROBE_SECONDS_MAX:
+            return f"the disk has not answered for over {PROBE_SECONDS_MAX:g} s"
+        return self._probe_error
 
-    def _measure_space(self) -> None:
-        self._next_space = None
-        measured = self.read(_space_of).addBoth(self._space_measured)
-        measured.addCallback(lambda _: self._measure_space_later())
+    def _probe_later(self) -> None:
+        if self._closing is None:
+            self._next_space = self._reactor.callLater(SPACE_SECONDS, self._probe)
+
+    def _probe(self) -> None:
+        self._next_space, self._probe_began = None, self._reactor.seconds()
+        self.read(_probe).addErrback(lambda failure: (failure, failure)).addCallback(self._probed)
+
+    def _probed(self, results: tuple[str | Failure, tuple[int, int] | Failure]) -> None:
+        self._probe_began = None
+        if self._closing is not None or self.condition is StoreCondition.FAILED:
+            return
+        loss, space = results
+        if isinstance(loss, str) and loss:
+            self._fail(StoreFailed(loss))
+            if not self._committing:
+                self._end_writes([])
+                self._end_if_closing()
+            return
+        error = next((_reason(each) for each in results if isinstance(each, Failure)), "")
+        if error and not self._probe_error:
+            _log.warn("the state of the disk is unknown: {error}", error=error)
+        elif self._probe_error and not error:
+            _log.info("the disk can be checked again")
+        self._probe_error = error
+        try:
+            self._space_measured(space)
+        finally:
+            self._probe_later()
 
     def _space_measured(self, result: tuple[int, int] | Failure) -> None:
-        """Trouble with the disk is for the commits and reads to report."""
+        """`_probed` reports a failure that lasts."""
         if isinstance(result, Failure) or self._closing is not None:
             return
         has_changed = self.space.update(*result)
@@ -401,7 +450,7 @@ class Store:
             self._reclaimer.compacted_everything(size_bytes, began, self._reactor.seconds())
 
     def _reclaimed(self, result: Failure | None) -> Failure | None:
-        """Trouble with the disk is for the commits and reads to report."""
+        """Trouble with the disk is for the commits, reads and probes to report."""
         if self.condition is not StoreCondition.FAILED:
             self._measure_later()
         return None if result is None or isinstance(result.value, StorageError) else result
@@ -443,6 +492,22 @@ class Store:
 
 def _space_of(engine: Engine) -> tuple[int, int]:
     return engine.free_bytes(), engine.capacity_bytes()
+
+
+def _probe(engine: Engine) -> tuple[str | Failure, tuple[int, int] | Failure]:
+    """The lost files and the space. If one check fails, the other is still made."""
+    return _attempt(engine.lost_files), _attempt(lambda: _space_of(engine))
+
+
+def _attempt(check: Callable[[], _Result]) -> _Result | Failure:
+    try:
+        return check()
+    except Exception:
+        return Failure()
+
+
+def _reason(failure: Failure) -> str:
+    return failure.getErrorMessage().removeprefix("the store failed: ") or repr(failure.value)
 
 
 def _then_stop(result: Failure | None, worker: Worker) -> Deferred[Any]:

@@ -62,6 +62,10 @@ class MemoryEngine:
     def reopen(self) -> None:
         """There is no disk that can be full."""
 
+    def lost_files(self) -> str:
+        """There are no files."""
+        return ""
+
     def size_bytes(self) -> int:
         return sum(len(key) + len(value) for key, value in self._content.items())
 

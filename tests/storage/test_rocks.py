@@ -215,6 +215,8 @@ class ReopeningTests(Directories):
         database, engine = self.engine._database, self.engine
 
         class Closing:
+            live_files, property_int_value = database.live_files, database.property_int_value
+
             def close(self) -> None:
                 told.append(engine.get_cached(b"a"))
                 database.close()

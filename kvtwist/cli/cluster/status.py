@@ -84,6 +84,8 @@ def _missing(survey: ClusterStatus) -> str:
     meta = survey.verdict_of_meta()
     if meta is not None and (meta.trouble or meta.replica_problems):
         return "the meta group is short of a replica"
+    if unchecked := survey.unchecked():
+        return str(unchecked[0])
     known = survey.partition_map
     staying = sum(each.state in (ACTIVE, JOINING) for each in known.members)
     copies = useful_voters(known.settings.replicas, staying)
@@ -324,6 +326,8 @@ def _disk(answer: Values) -> str:
     condition: str | None = answer["condition"]
     if condition != IS_OPEN:
         return condition or "-"
+    if answer.get("disk_unknown"):
+        return "unknown"
     return "low" if low_disks({"": answer}) else "slow" if answer.get("is_slow") else "ok"
 
 

@@ -55,6 +55,7 @@ from kvtwist.core.status.summary import (
     summarize,
     summarize_gateway,
 )
+from kvtwist.core.status.unchecked import Unchecked, unchecked_disks, with_unchecked
 from kvtwist.core.words import duration
 
 IS_OPEN: Final = "open"
@@ -170,6 +171,10 @@ class ClusterStatus:
     def doubts(self) -> list[Doubt]:
         """Return the transactions in doubt, by the partition that they wait for."""
         return doubts(self.by_name().values())
+
+    def unchecked(self) -> list[Unchecked]:
+        """Return the checks that could not be made, although their members answer."""
+        return unchecked_disks(self.by_name())
 
     def lacks_room(self, verdicts: Sequence[Verdict]) -> bool:
         """Whether any of these partitions refuses new values, to keep the reserves of disks."""
@@ -352,7 +357,7 @@ class ClusterStatus:
         summary = with_slow_members(summary, slow_members(self.by_name().values()))
         summary = with_low_disks(summary, verdicts, low_disks(self.by_name()))
         summary = with_layout(with_doubts(summary, self.doubts()), self.partition_map)
-        return with_skews(summary, self.skews)
+        return with_unchecked(with_skews(summary, self.skews), self.unchecked())
 
     def notes(self, verdicts: Sequence[Verdict]) -> list[str]:
         """What people should know about members that come, go or stay away, about their links, and
@@ -377,6 +382,7 @@ class ClusterStatus:
             *(f"{each.fact}: {each.advice}" for each in faults),
             *map(str, self.doubts()),
             *map(str, self.skews),
+            *map(str, self.unchecked()),
             *slow_member_notes(slow_members(self.by_name().values())),
             *low_disk_notes(low_disks(self.by_name())),
             *notes(

@@ -42,7 +42,7 @@ class DurableReports:
         self._events = events
         self._wall_seconds = wall_seconds
         self._backup_seconds = 0.0
-        self._disk_use: DiskUse | None = None
+        self._disk_use: DiskUse | Failure | None = None
         self._is_measuring_disk = False
 
     def status(self) -> Arguments:
@@ -63,6 +63,7 @@ class DurableReports:
             "in_doubt": _oldest(self.in_doubt()) or None,
             "free_bytes": space.free_bytes if space.capacity_bytes else None,
             "free_bytes_min": space.reserve_bytes or None,
+            "disk_unknown": self._store.why_unknown() or None,
             **self._host.node_status()._asdict(),
             "sync_ms": self._host.disk_speeds.own.sync_ms,
             "is_slow": self._host.disk_speeds.own.is_slow,
@@ -100,7 +101,10 @@ class DurableReports:
             "Unix time of the latest complete backup; 0 if there was none since this node started."
         )
         yield gauge("kvtwist_backup_timestamp_seconds", meaning, self._backup_seconds)
-        if self._disk_use is not None:
+        meaning = "1 while the node cannot check its files or its free disk space."
+        is_unknown = bool(self._store.why_unknown()) or isinstance(self._disk_use, Failure)
+        yield gauge("kvtwist_disk_unknown", meaning, int(is_unknown))
+        if isinstance(self._disk_use, DiskUse):
             data_bytes, free_bytes = self._disk_use
             yield gauge("kvtwist_data_bytes", "Disk space that the database uses.", data_bytes)
             yield gauge("kvtwist_free_bytes", "Disk space that is free.", free_bytes)
@@ -116,7 +120,7 @@ class DurableReports:
 
         def measured(result: DiskUse | Failure) -> None:
             self._is_measuring_disk = False
-            self._disk_use = None if isinstance(result, Failure) else result
+            self._disk_use = result
 
         self._store.disk_use().addBoth(measured)
 

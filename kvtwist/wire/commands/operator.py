@@ -107,6 +107,7 @@ class Status(amp.Command):
     * ``is_slow``: whether it gives up leadership, because that is much longer than on the others.
     * ``distant``: the members that it would hand leaderships to, were they nearer to a majority.
     * ``free_bytes`` and ``free_bytes_min``: the free space of its disk, and its reserve.
+    * ``disk_unknown``: why it cannot check its files or its free space.
     * ``syncs``: how many syncs took how long, like ``durations``; only ``with_syncs``.
     * ``rolled_back``: the evidence that its data directory is an old copy, until it is replaced.
     * ``diverged``: the members that it refuses, because each may have writes that the other lacks.
@@ -154,6 +155,7 @@ class Status(amp.Command):
         (b"syncs", Numbers(optional=True)),
         (b"not_ready", amp.Unicode(optional=True)),
         (b"distant", amp.ListOf(amp.Unicode(), optional=True)),
+        (b"disk_unknown", amp.Unicode(optional=True)),
     ]
     errors: ClassVar[Errors] = ANY_ERRORS
 
