@@ -97,6 +97,26 @@ class DeployTests(SynchronousTestCase):
         step = self.look("0 12 * * *", "01-01T11:30", "01-01T12:00:02")
         self.assertEqual(step.due, utc("01-01T12:00"))
 
+    def step(self, minutes, started, now):
+        """Returns the time of the job that a process adds, whose schedule is a function."""
+        times = checked_schedule(lambda time: time + timedelta(minutes=minutes))
+        moments = utc(f"01-01T{started}"), utc(f"01-01T{now}")
+        self.progress, due, _ = plan(times, self.progress, *moments, started == now)
+        return due
+
+    def test_a_start_takes_no_time_from_a_running_function(self):
+        for started in ("12:00:00", "12:00:01"):
+            self.progress = None
+            self.step(60, "11:00", "11:00")
+            self.start("0 3 * * *", "01-01T11:59:59")
+            self.assertIsNone(self.step(60, started, started))
+            self.assertEqual(self.step(60, "11:00", "12:00:02"), utc("01-01T12:00"))
+
+    def test_an_old_function_that_restarts_just_before_a_time(self):
+        self.step(60, "11:00", "11:00")
+        self.assertIsNone(self.step(25, "11:59", "11:59"))
+        self.assertEqual(self.step(60, "11:00", "12:00"), utc("01-01T12:00"))
+
     def test_a_retired_time_is_not_missed_while_the_new_schedule_runs(self):
         self.start("0 3 * * *", "01-01T12:00")
         self.look("0 2 * * *", "01-01T11:00", "01-01T12:01")

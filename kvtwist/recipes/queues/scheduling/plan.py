@@ -80,7 +80,7 @@ def plan(
     if due is not None:
         return Plan(Progress(due, wake, due, times.text), due, wake)
     if is_first or not now < stored.next <= wake:
-        # A function counts from `last`. Otherwise it stays, as an older process may fire `latest`.
-        last = stored.last if times.is_fixed else latest or stored.last
+        # `last` stays, as another process may fire `latest`. But a new series must count from it.
+        last = latest if latest and times.begins_anew(stored.last, latest) else stored.last
         return Plan(Progress(last, wake, stored.fired, times.text), None, wake)
     return Plan(stored, None, stored.next)  # if nobody expects that time any more, it is not missed

@@ -50,6 +50,11 @@ class Times(NamedTuple):
             following = self.after(latest)
         return latest, following
 
+    def begins_anew(self, last: datetime, now: datetime) -> bool:
+        """Whether a function has more than `STEPS_MAX` times after *last* and up to *now*."""
+        steps = range(STEPS_MAX + 1)
+        return not self.is_fixed and all((last := self.after(last)) <= now for _ in steps)
+
 
 def checked_schedule(schedule: Schedule) -> Times:
     """Return the times of *schedule*, or raise `TypeError` or `ValueError`."""
