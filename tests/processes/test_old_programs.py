@@ -68,6 +68,9 @@ class OldClientTests(SynchronousTestCase):
     def test_0_5_0(self):
         self.check_with_recipes("0.5.0")
 
+    def test_0_6_0(self):
+        self.check_with_recipes("0.6.0")
+
     def check_with_recipes(self, version):
         """Its recipes and its HTTP proxy also work beside today's."""
         processes, commit = self.check(version)
@@ -167,3 +170,7 @@ class GatewayData040Tests(GatewayData020Tests):
 
 class GatewayData050Tests(GatewayData020Tests):
     stored = Stored("0.5.0")
+
+
+class GatewayData060Tests(GatewayData020Tests):
+    stored = Stored("0.6.0")

@@ -207,6 +207,10 @@ class From050Tests(From040Tests):
     release = "0.5.0"
 
 
+class From060Tests(From040Tests):
+    release = "0.6.0"
+
+
 class From010Tests(UpgradeCase):
     release = "0.1.0"
 

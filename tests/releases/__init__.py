@@ -21,6 +21,7 @@ RELEASES = {
     "0.3.0": "e078201e",
     "0.4.0": "bcdd5f67",
     "0.5.0": "e666a6cd",
+    "0.6.0": "c766e07e",
 }
 """The commit of each."""
 REPOSITORY = Path(__file__).resolve().parents[2]

@@ -15,6 +15,8 @@ class Orders:
     def __init__(self, case, kv, expected):
         self.case, self.kv, self.jobs = case, kv, kv.queue("orders")
         self.queues = [b"mail", b"orders", *[b"reports"] * ("reports" in expected)]
+        if "tasks" in expected:
+            self.queues = [b"django:a:b", b"django:default", *self.queues, b"ticks"]
         self.listed = {
             row["id"]: (*(row | {"value": bytes.fromhex(row["value"])}).values(),)
             for row in expected["orders"]

@@ -9,6 +9,7 @@ subjects and facts, except for facts that begin with ``needs``: those it may onl
 
 from __future__ import annotations
 
+import argparse
 import ast
 import dataclasses
 import inspect
@@ -254,6 +255,12 @@ def django():
     if store := at("kvtwist.django.sessions.SessionStore"):
         yield "Django options", sorted(at("kvtwist.django.clients.OPTIONS"))
         yield "Django sessions", [f"key_prefix={store.key_prefix}", f"key_salt={store.key_salt}"]
+    if command := at("kvtwist.django.management.commands.kvworker.Command"):
+        parser = argparse.ArgumentParser()
+        command.add_arguments(None, parser)
+        yield "kvworker", re.findall(r"--[a-z-]+", parser.format_usage())
+        options = at("kvtwist.django.tasks.options.Options")._field_defaults
+        yield "Django task options", [f"{name}={value!r}" for name, value in options.items()]
 
 
 def extras():

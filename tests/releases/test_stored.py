@@ -14,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.client import Client, Delete
 from kvtwist.core.address import parse_address
+from kvtwist.errors import Unavailable
 from kvtwist.redis.config import ProxyConfig
 from kvtwist.redis.server import Proxy
 from kvtwist.service import Node, NodeConfig
@@ -25,7 +26,7 @@ from kvtwist.storage.opening import Storage
 from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.store import Store
 from kvtwist.testing.disk import SimulatedWorker
-from kvtwist.wire.commands import Increment
+from kvtwist.wire.commands import Increment, Status
 from kvtwist.wire.request_id import pack_request_id, unpack_request_id
 from tests.archives import extract
 from tests.engines.dictionary import DictionaryEngine
@@ -33,6 +34,7 @@ from tests.redis.simulated import Caller, InlineLua
 from tests.releases.holders import Holders
 from tests.releases.orders import Orders
 from tests.releases.reports import Reports
+from tests.releases.schedules import Schedules
 from tests.releases.stored import Stored
 from tests.simulated import Network
 
@@ -123,6 +125,8 @@ class StoredCase(SynchronousTestCase):
                 users.append(Orders(self, self.client, expected))
             if "reports" in expected:
                 users.append(Reports(self, self.client, expected))
+            if "schedules" in expected:
+                users.append(Schedules(self, self.client, expected))
             for step in ("at_first", "after_the_delay", "after_the_ttl"):
                 for user in users:
                     self.result(getattr(user, step)())
@@ -154,10 +158,8 @@ class StoredCase(SynchronousTestCase):
             self.assertAlmostEqual(ttl_seconds / wanted[name]["ttl"], 1, 2, name)
 
 
-class Directories:
-    """Three nodes were killed at the moment when their last write was answered."""
-
-    kind = "directories"
+class Archive:
+    """The data directories of three nodes."""
 
     def setUp(self):
         super().setUp()
@@ -172,6 +174,12 @@ class Directories:
             name, address = f"node-{number}", peers[number - 1]
             data_dir = self.folder / f"{name}.kvtwist"
             self.start(NodeConfig(name, address, founders=peers, partitions=2, data_dir=data_dir))
+
+
+class Directories(Archive):
+    """Three nodes were killed at the moment when their last write was answered."""
+
+    kind = "directories"
 
     def test_check(self):
         """``kvcli check`` finds them sound. Some entries are in a log, and not yet applied."""
@@ -440,3 +448,42 @@ class Backup050Tests(Backup040Tests):
 
 class Gateways050Tests(Gateways040Tests):
     stored = Stored("0.5.0")
+
+
+class Directories060Tests(Directories040Tests):
+    stored = Stored("0.6.0")
+
+
+class SharedLog060Tests(SharedLog040Tests):
+    stored = Stored("0.6.0")
+
+
+class Sealed060Tests(Sealed040Tests):
+    stored = Stored("0.6.0")
+
+
+class HalfSwitched060Tests(HalfSwitched040Tests):
+    stored = Stored("0.6.0")
+
+
+class Backup060Tests(Backup040Tests):
+    stored = Stored("0.6.0")
+
+
+class Gateways060Tests(Gateways040Tests):
+    stored = Stored("0.6.0")
+
+
+class Accused060Tests(Archive, StoredCase):
+    stored = Stored("0.6.0")
+    kind = "accused"
+
+    def test_the_old_copy_does_not_vote(self):
+        self.start_nodes(3, 1)
+        self.network.run(5)
+        self.assertRaises(Unavailable, self.network.result_of, self.client.get("k"))
+        status = self.network.result_of(self.client.ask(self.address, Status, {}))
+        self.assertIn(self.stored.expected(self.kind)["accusation"], repr(status))
+        self.start_nodes(2)
+        self.network.run(10)
+        self.assertEqual(self.network.result_of(self.client.get("k")).value, b"acknowledged")

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.releases import RELEASES
 from tests.releases.surface import breaches, read, surface
 
 SURFACES = Path(__file__).with_name("surfaces")
@@ -67,9 +68,7 @@ class SurfaceTests(SynchronousTestCase):
 
     def test_since_0_1_0(self):
         stored = {path.stem: read(path) for path in SURFACES.iterdir() if path.stem != "9e09182"}
-        self.assertLessEqual(
-            {"31bb5bb", "bdcecf45", "e078201e", "bcdd5f67", "e666a6cd"}, stored.keys()
-        )
+        self.assertLessEqual({*RELEASES.values()} - {"9e09182"}, stored.keys())
         today = surface({path for each in stored.values() for path in each.get("types", ())})
         for release, released in stored.items():
             self.assertEqual(breaches(released, today), CORRECTED.get(release, {}), release)

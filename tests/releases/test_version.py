@@ -45,7 +45,7 @@ class VersionTests(SynchronousTestCase):
 
     def test_each_release_is_stored(self):
         for commit in RELEASES.values():
-            self.assertTrue((FIXTURES / commit / "make.py").exists(), commit)
+            self.assertTrue((FIXTURES / commit / "directories.tar.xz").exists(), commit)
             self.assertTrue(
                 FIXTURES.with_name("surfaces").joinpath(f"{commit}.txt").exists(), commit
             )
