@@ -21,6 +21,8 @@ RUN_TESTS := $(SEEDED) $(BIN)/python -m tests.run
 GROUPS := start,quick,slow,isolated,interop,processes
 # How many of the slowest tests to print.
 SLOWEST ?= 0
+# SHORT=1 keeps only the tests of CI's short tier.
+TIER := $(if $(SHORT),--short)
 
 BENCHMARKS := $(wildcard benchmarks/*.py)
 
@@ -54,10 +56,10 @@ test-all: $(FOR_ALL) ## run `make test`, then the rest
 endif
 
 test-processes: $(FOR_ALL) ## run the tests with real processes and deadlines
-	@$(RUN_TESTS) processes --slowest $(SLOWEST)
+	@$(RUN_TESTS) processes $(TIER) --slowest $(SLOWEST)
 
 test-isolated: $(FOR_ALL) ## run the tests with real processes that can run beside others
-	@$(RUN_TESTS) isolated --slowest $(SLOWEST)
+	@$(RUN_TESTS) isolated $(TIER) --slowest $(SLOWEST)
 
 test-interop: $(FOR_ALL) ## test the HTTP proxy with Consul's clients and Patroni, and compare it with Consul; test the client in application servers
 	@$(RUN_TESTS) interop --slowest $(SLOWEST)
@@ -85,7 +87,7 @@ test-vm: $(FOR_TESTS) ## run the manual's deployments under real systemd and Doc
 
 # They have only limits against hangs, so they can yield the processor to the tests that have.
 test-slow: $(FOR_ALL) ## run the other tests that `make test` leaves out
-	@nice -n 19 $(RUN_TESTS) slow --slowest $(SLOWEST)
+	@nice -n 19 $(RUN_TESTS) slow $(TIER) --slowest $(SLOWEST)
 
 slow-list: $(FOR_ALL) ## measure which tests `make test` leaves out; needs an idle machine
 	@$(RUN_TESTS) --record

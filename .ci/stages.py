@@ -68,6 +68,11 @@ STAGES = {
         "make test-compiled GROUPS=start,isolated,interop,processes", "wheel", ("test", "processes")
     ),
 }
+SHORT = {
+    name: STAGES[name]._replace(command=f"{STAGES[name].command} SHORT=1")
+    for name in ("processes", "isolated", "slow")
+} | {name: STAGES[name] for name in ("install", "test", "django", "check", "docs")}
+"""The short tier. ``tests/tiers.py`` chooses its tests."""
 
 END_SECONDS_MAX = 10.0
 """For processes that were told to end, or whose parent has ended."""
@@ -204,7 +209,7 @@ def main(
     patience_seconds: float = END_SECONDS_MAX,
 ) -> int:
     if unknown := {*names} - {*stages}:
-        sys.exit(f"there is no stage {min(unknown)}; choose from: {' '.join(stages)}")
+        sys.exit(f"there is no stage {min(unknown)}; pass --all, or some of: {' '.join(stages)}")
     # Orphans become children of this process, so that none can escape it.
     if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         sys.exit("the kernel does not let this process adopt orphans")
@@ -231,5 +236,12 @@ def main(
     return 0 if has_passed else 1
 
 
+def chosen(arguments: Sequence[str]) -> tuple[Sequence[str], Mapping[str, Stage]]:
+    """Return the arguments of `main` for a command line. A stage that it names runs in full."""
+    if not arguments:
+        return [*SHORT], SHORT
+    return [*STAGES] if [*arguments] == ["--all"] else arguments, STAGES
+
+
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main(*chosen(sys.argv[1:])))

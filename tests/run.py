@@ -1,6 +1,6 @@
 """Runs groups of tests with trial, and prints only the failures and a summary.
 
-    python -m tests.run [GROUP[,GROUP ...] [PART ...]] [--slowest N] [--random]
+    python -m tests.run [GROUP[,GROUP ...] [PART ...]] [--slowest N] [--random] [--short]
     python -m tests.run --record
 
 A part is a path or a dotted name; without one, the groups are taken from all tests. Each test is in
@@ -37,6 +37,7 @@ from twisted.trial.reporter import Reporter
 from twisted.trial.runner import ErrorHolder, TestLoader, TestSuite, TrialRunner
 
 from tests import properties  # noqa: F401
+from tests.tiers import is_in_short_tier
 
 SLOW = Path(__file__).with_name("slow.txt")
 HEADING = "# Seconds of the tests that `make test` leaves out. `make slow-list` writes this file.\n"
@@ -218,8 +219,19 @@ def main(everything: Sequence[str] = ("tests",)) -> None:
     parser.add_argument("--slowest", type=int, default=0, help="print so many tests' times")
     parser.add_argument("--record", action="store_true", help="write slow.txt anew")
     parser.add_argument("--random", action="store_true", help="only modules with random tests")
+    parser.add_argument("--short", action="store_true", help="only the tests of CI's short tier")
     asked = parser.parse_args()
     groups, slow = {*asked.groups.split(",")}, recorded()
+
+    def is_wanted(test: unittest.TestCase) -> bool:
+        name = test.id()
+        group = group_of(name, slow)
+        return (
+            group in groups
+            and (not asked.random or is_random(test))
+            and (not asked.short or is_in_short_tier(name, group, slow.get(name)))
+        )
+
     if asked.record:
         record()
     elif not groups <= {*GROUPS}:
@@ -227,10 +239,7 @@ def main(everything: Sequence[str] = ("tests",)) -> None:
     elif missing := [each for each in asked.parts if not _exists(each)]:
         sys.exit(f"there is no test file, folder or module {missing[0]}")
     elif tests := [
-        each
-        for each in load(asked.parts)
-        if isinstance(each, ErrorHolder)
-        or (group_of(each.id(), slow) in groups and (not asked.random or is_random(each)))
+        each for each in load(asked.parts) if isinstance(each, ErrorHolder) or is_wanted(each)
     ]:
         run(*arranged(tests, slow), asked.slowest)
     else:

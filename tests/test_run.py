@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import signal
 import subprocess
 import sys
@@ -13,7 +14,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.testing.processes import Processes, Program
-from tests import run
+from tests import run, tiers
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 
@@ -57,16 +58,35 @@ class GroupTests(SynchronousTestCase):
         ):
             self.assertEqual(run.group_of(name, slow), group, name)
 
+    def test_the_short_tier(self):
+        for name, group, seconds, is_in in (
+            ("tests.client.test_a", "quick", None, True),
+            ("tests.client.test_a", "slow", 0.5, True),
+            ("tests.client.test_a", "slow", 5, False),
+            ("tests.simulation.test_a", "slow", 50, True),
+            ("tests.processes.test_chaos.A", "processes", None, True),
+            ("tests.processes.test_upgrade.From020Tests.a", "processes", None, False),
+        ):
+            self.assertEqual(tiers.is_in_short_tier(name, group, seconds), is_in, name)
+
+    def test_only_a_run_without_arguments_is_short(self):
+        ci = runpy.run_path(str(CHECKOUT / ".ci/stages.py"))
+        self.assertEqual(ci["chosen"](["--all"]), ([*ci["STAGES"]], ci["STAGES"]))
+        self.assertEqual(ci["chosen"](["slow"]), (["slow"], ci["STAGES"]))
+        names, stages = ci["chosen"]([])
+        self.assertLess({"test", "check", "slow", "isolated", "processes", "django"}, {*names})
+        self.assertEqual(stages["slow"].command, "make test-slow SHORT=1")
+
     def test_every_file_is_found(self) -> None:
         """Trial passes over a folder without ``__init__.py``."""
         files = {module_of(path) for path in (CHECKOUT / "tests").rglob("test_*.py")}
         self.assertEqual(files - {name.rsplit(".", 2)[0] for name in groups()}, set())
 
     def test_named_tests_exist(self) -> None:
-        """After a rename, change the name in ``slow.txt`` or ``run.py``."""
+        """After a rename, change the name in ``slow.txt``, ``run.py`` or ``tiers.py``."""
         self.assertEqual([each for each in groups().values() if each == "start"], ["start"])
         self.assertEqual(run.recorded().keys() - groups().keys(), set())
-        for start in (*run.ISOLATED, *run.REAL_TIME):
+        for start in (*run.ISOLATED, *run.REAL_TIME, *tiers.ALWAYS):
             self.assertTrue(any(name.startswith(start) for name in groups()), start)
 
     def test_every_package_has_quick_tests(self) -> None:
