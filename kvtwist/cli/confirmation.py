@@ -11,7 +11,7 @@ import select
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TextIO
 
 import click
 
@@ -56,9 +56,16 @@ def is_wanted(always_waits: bool = False) -> bool:
     if context is None:
         return False
     mode = _mode(always_waits)
-    if mode == "never" or context.meta.get(__name__) or not (sys.stdin and sys.stdin.isatty()):
+    if mode == "never" or context.meta.get(__name__) or not _is_terminal(sys.stdin):
         return False
-    return mode == "wait" or has_keyboard() or sys.stderr.isatty()
+    # A script that captures both streams has not left the terminal to this command.
+    return (
+        mode == "wait" or _is_terminal(sys.stderr) or (_is_terminal(sys.stdout) and has_keyboard())
+    )
+
+
+def _is_terminal(stream: TextIO | None) -> bool:
+    return stream is not None and stream.isatty()
 
 
 def confirm(action: str, always_waits: bool = False) -> None:

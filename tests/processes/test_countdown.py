@@ -68,10 +68,14 @@ class CountdownTests(SynchronousTestCase):
             f"set -m; {IMPORT}",
             "sh run",
             f"timeout --foreground 60 {IMPORT}",
-            f"{IMPORT} 2>&1 | cat >/dev/null",
+            f"{IMPORT} | cat >/dev/null",
+            f"{IMPORT} 2>/dev/null",
             f"kvcli bench --prefix=a --keys=1 --count=1 && {IMPORT} --yes",
         ):
             self.assertIn("GOES AHEAD in  1 s", self.finish(self.script(text)))
+
+    def test_a_script_that_captures_the_output_does_not_wait(self):
+        self.assertNotIn("verwrite", self.finish(self.script(f"said=$({IMPORT} 2>&1)")))
 
     def test_under_an_init_process(self):
         """The process tree of ``docker run -t --init``."""
@@ -150,6 +154,8 @@ class CountdownTests(SynchronousTestCase):
         self.assertNotIn("verwrite", self.finish(self.script(f"KVTWIST_CONFIRM=never {IMPORT}")))
         for text in (
             f"KVTWIST_CONFIRM=wait {IMPORT}",
+            f"KVTWIST_CONFIRM=wait {IMPORT} &>/dev/null",
+            "kvcli delete --prefix=a &>/dev/null",
             "KVTWIST_CONFIRM=never kvcli delete --prefix=a",
         ):
             terminal = self.script(text)
