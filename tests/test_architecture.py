@@ -334,8 +334,11 @@ class PackageTests(SynchronousTestCase):
     def test_nothing_makes_code_out_of_data(self) -> None:
         """T6: bytes from the network or the disk must never become code: whoever reaches the port
         of such a node owns the machine."""
-        # That file imports the module that the user names on the command line.
-        self.assert_holds(evaluations, "kvtwist/cli/queues/application.py")
+        self.assert_holds(
+            evaluations,
+            "kvtwist/cli/queues/application.py",  # imports the module that the command line names
+            "kvtwist/twisted_services.py",  # only undoes Twisted's changes to ``copyreg``
+        )
 
     def test_modules_and_classes_are_documented(self) -> None:
         """A newcomer learns from the docstrings what each module and each class is for."""

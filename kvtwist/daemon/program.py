@@ -23,7 +23,6 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, cast
 
-from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, Logger
 from twisted.python import log
@@ -34,6 +33,7 @@ from kvtwist.daemon.log import LogWriter
 from kvtwist.daemon.options import ProgramOptions
 from kvtwist.daemon.process import allow_more_files
 from kvtwist.errors import ConfigurationError, KvtwistError
+from kvtwist.twisted_services import IService, MultiService
 from kvtwist.wire.clock import make_monotonic
 
 YOUNG_OBJECTS_MAX = 10_000

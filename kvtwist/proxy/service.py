@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterator
 from typing import Any, ClassVar, Final
 
-from twisted.application.service import Service
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from kvtwist.client import Client
@@ -16,6 +15,7 @@ from kvtwist.core.status.metrics import GAUGE, HISTOGRAM, Labels, Metric
 from kvtwist.daemon.process import process_metrics
 from kvtwist.errors import KvtwistError
 from kvtwist.proxy.connections import Connections
+from kvtwist.twisted_services import Service
 from kvtwist.web.metrics import metrics_reply
 from kvtwist.web.server import GetResource, HttpPort, Reply, readiness
 from kvtwist.wire.listening import listen

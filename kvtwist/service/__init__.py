@@ -22,7 +22,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.task import deferLater
@@ -52,6 +51,7 @@ from kvtwist.service.shared import Environment
 from kvtwist.storage.external import ExternalEngine, OpenEngine, open_engine
 from kvtwist.storage.external.grouping import GroupedEngine
 from kvtwist.storage.opening import OpenStorage, Storage, open_storage
+from kvtwist.twisted_services import Service
 from kvtwist.wire.amp.boxes import BoxLimits
 from kvtwist.wire.connection.connection import Connection
 from kvtwist.wire.connection.limits import ConnectionLimits

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from twisted.application.internet import ClientService
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.internet.error import (
@@ -43,6 +42,7 @@ from kvtwist.core.backoff import backoff
 from kvtwist.endpoint import Dialer, endpoint, is_name
 from kvtwist.errors import HelloRefused, KvtwistError, NoAnswer, NotSent, Overloaded
 from kvtwist.names import Names, SlowLookup, Unresolved
+from kvtwist.twisted_services import ClientService
 from kvtwist.wire.amp.codec import codec_of
 from kvtwist.wire.commands import Hello, Ping
 from kvtwist.wire.connection.call import Call
