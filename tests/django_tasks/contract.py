@@ -28,6 +28,7 @@ from kvtwist.errors import JobFailed, LockLost
 from kvtwist.testing.processes import Processes
 from tests.django_tasks.settings import BACKEND, TICK
 from tests.processes import test_readme
+from tests.releases.stored import Stored
 
 SETTINGS = "tests.django_tasks.settings"
 with pytest.MonkeyPatch.context() as patch:
@@ -72,8 +73,7 @@ def sent():
     def receive(sender, signal, task_result, **_):
         assert sender is KvtwistBackend
         seen.append((names[signal], task_result.status, sys.exc_info()[0]))
-        if signal is not signals.task_enqueued:
-            raise RuntimeError("a broken receiver")
+        raise RuntimeError("a broken receiver")
 
     seen = []
     names = {getattr(signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")}
@@ -215,6 +215,28 @@ def test_what_cannot_be_enqueued(jobs):
     assert jobs.count() == 0
 
 
+def test_a_task_with_a_priority_for_another_backend():
+    task = shop.urgent.using(backend="default", priority=0)
+    result = task.enqueue()
+    drain()
+    assert (result.task, *outcome(result)) == (task, "SUCCESSFUL", 1, [])
+
+
+def test_the_tasks_that_release_0_6_0_has_stored(kvtwist_client, jobs):
+    stored = Stored("0.6.0")
+    records = stored.records("backup").items()
+    kvtwist_client.put_many({key: each[0] for key, each in records if key.startswith(b"django:")})
+    done, failed, ready = map(
+        default_task_backend.get_result, stored.expected("backup")["tasks"].values()
+    )
+    assert (*outcome(done), done.return_value) == ("SUCCESSFUL", 1, [], [["é"], {}])
+    assert outcome(failed) == ("FAILED", 1, [shop.SoldOut])
+    assert jobs.retry(job_id(failed))
+    drain()
+    assert outcome(failed) == ("SUCCESSFUL", 2, [shop.SoldOut])
+    assert (*outcome(ready), ready.return_value) == ("SUCCESSFUL", 1, [], [[], {"name": 1}])
+
+
 def test_unknown_results():
     ids = (7, "", "default:", "default:x", "}:x", "default:\ud800", "q" * 99_999 + ":x")
     for queues in ([], ["default"]):
@@ -281,7 +303,7 @@ def test_bad_schedules(entry, message):
 
 def test_the_app_leaves_the_tasks_of_other_backends_picklable():
     program = (
-        "import django, pickle; from django.conf import settings;"
+        "import django, pickle, kvtwist.blocking; from django.conf import settings;"
         "settings.configure(INSTALLED_APPS=['kvtwist.django']); django.setup();"
         "from django.tasks import task\n@task\ndef plain(): pass\n"
         "assert pickle.loads(pickle.dumps(plain)) == plain"

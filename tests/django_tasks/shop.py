@@ -30,6 +30,11 @@ async def async_echo(*args, **kwargs):
     return args, kwargs
 
 
+@task(backend="other", priority=5)
+def urgent():
+    return "done"
+
+
 @task
 def fail(path):
     raise import_string(path)("ValueError: a misleading text")

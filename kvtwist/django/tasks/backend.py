@@ -12,14 +12,13 @@ from django.core.exceptions import ImproperlyConfigured
 from kvtwist.django.tasks.framework import (
     BaseTaskBackend,
     PicklableTask,
-    find_task,
     normalize_json,
     require_tasks,
     tasks,
 )
 from kvtwist.django.tasks.options import checked_options, scheduled_tasks
 from kvtwist.django.tasks.queues import TaskQueue, split_result_id
-from kvtwist.django.tasks.records import Call, History, encoded
+from kvtwist.django.tasks.records import Call
 
 
 class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
@@ -38,16 +37,11 @@ class KvtwistBackend(BaseTaskBackend):  # type: ignore[misc]
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         self.validate_task(task)
-        find_task(task.module_path)  # fail here if no worker could find it
         # Without USE_TZ the time may be naive, and Django has made TIME_ZONE the local zone.
         due_at = task.run_after and task.run_after.astimezone()
         call = Call(task.module_path, normalize_json(args), normalize_json(kwargs), time.time())
         call.run_after = due_at and due_at.timestamp()
-        queue = TaskQueue(self, task.queue_name, self._options)
-        job_id = queue.jobs.put(encoded(call), due_at=due_at)
-        result = queue.task_result(job_id, call, History(), "READY")
-        tasks.signals.task_enqueued.send(type(self), task_result=result)
-        return result
+        return TaskQueue(self, task.queue_name, self._options).add(call, due_at)
 
     def get_result(self, result_id: str) -> Any:
         try:

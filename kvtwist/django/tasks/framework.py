@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any
 
 import django
@@ -11,7 +12,7 @@ from django.utils.module_loading import import_string
 __all__ = [
     "BaseTaskBackend",
     "PicklableTask",
-    "find_task",
+    "find_task_for",
     "normalize_json",
     "require_tasks",
     "tasks",
@@ -28,7 +29,10 @@ else:
 
 
 class PicklableTask(Task):  # type: ignore[misc]
-    """Django pickles a task by a class method, which cannot be loaded once Twisted is imported."""
+    """A task that can be unpickled even in a program that imports Twisted's services itself.
+
+    Django pickles a task by a class method, which those break (`kvtwist.twisted_services`).
+    """
 
     def __reduce__(self) -> tuple[Any, ...]:
         names = ("backend", "priority", "queue_name", "run_after")
@@ -60,3 +64,12 @@ def find_task(path: str) -> Any:
     if not isinstance(found, Task):
         raise tasks.exceptions.InvalidTask(f"{path!r} is not a task: decorate it with @task")
     return found
+
+
+def find_task_for(
+    path: str, backend: str, queue_name: str | None, run_after: datetime | None = None
+) -> Any:
+    """Import a ``Task`` as *backend* runs it: without a priority that it has for another one."""
+    return find_task(path).using(
+        backend=backend, queue_name=queue_name, run_after=run_after, priority=0
+    )

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 
 from kvtwist.api.operations import Duration
-from kvtwist.django.tasks.framework import find_task, normalize_json, tasks
+from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.records import Call, encoded
 from kvtwist.recipes.queues.jobs import RESULT_TTL_SECONDS
 from kvtwist.recipes.queues.model.policy import checked_delay
@@ -74,7 +74,7 @@ def _scheduled_task(alias: str, name: str, given: object) -> ScheduledTask:
         _check_type("args", args, (list, tuple), "a list")
         _check_type("kwargs", kwargs, Mapping, "a dictionary")
         checked_schedule(entry["schedule"])
-        task = find_task(path).using(backend=alias, queue_name=entry.get("queue_name"))
+        task = find_task_for(path, alias, entry.get("queue_name"))
         context = [None] if task.takes_context else []
         signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
         value = encoded(Call(path, normalize_json(args), normalize_json(kwargs)))

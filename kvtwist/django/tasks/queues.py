@@ -20,7 +20,7 @@ from django.conf import settings
 from kvtwist.api.operations import Delete
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
-from kvtwist.django.tasks.framework import find_task, normalize_json, tasks
+from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.errors import DiskFull, KvtwistError, LockLost
@@ -66,6 +66,13 @@ class TaskQueue:
             strict_attempts=options.strict_attempts,
         )
 
+    def add(self, call: Call, due_at: datetime | None) -> Any:
+        """Store a job, and return its ``TaskResult``. Nothing can fail once the job is stored."""
+        result = self.task_result("", call, History(), "READY")
+        result = replace(result, id=result.id + self.jobs.put(encoded(call), due_at=due_at))
+        self._send(tasks.signals.task_enqueued, result)
+        return result
+
     def read(self, job_id: str) -> Any:
         """Return the ``TaskResult`` of a job, or ``None``."""
         # In this order, so that the history is not older than the job's state, and a job that
@@ -106,9 +113,7 @@ class TaskQueue:
         due_seconds = scheduled.timestamp() if scheduled else call.run_after
         alias, runs = self._backend.alias, history.runs
         result = tasks.TaskResult(
-            task=find_task(call.task).using(
-                backend=alias, queue_name=self._name, run_after=_time(due_seconds)
-            ),
+            task=find_task_for(call.task, alias, self._name, _time(due_seconds)),
             id=f"{quote(self._name, safe='')}:{job_id}",
             backend=alias,
             status=tasks.TaskResultStatus(status),
