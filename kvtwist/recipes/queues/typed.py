@@ -103,9 +103,9 @@ class HasTypedJobs:
         :param value_type: the type of the jobs' values: a type that pydantic supports, or a pair of
             functions, ``(encode, decode)``.
         :param result_type: the type of their results, in the same form, if they have results.
-        :param check_round_trip: if true, a write raises `ValueError` if its object has the wrong
-            class, or would change each time that it is read and written again. See
-            docs/guides/typed.md#what-a-write-checks.
+        :param check_round_trip: if true, a write raises `ValueError` if its object would lose a
+            field to another class, be read as another member of a union, or change further with
+            each update. See docs/guides/typed.md#what-a-write-checks.
         """
         return TypedQueue(self._form, self, value_type, result_type, check_round_trip)
 

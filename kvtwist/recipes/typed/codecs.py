@@ -13,6 +13,7 @@ from kvtwist.api.operations import checked_bytes, checked_function
 from kvtwist.api.records import Change, Item
 from kvtwist.core.text import quoted
 from kvtwist.errors import InvalidValue
+from kvtwist.recipes.typed import comparing, evidence
 from kvtwist.recipes.typed.comparing import Difference
 from kvtwist.recipes.typed.conversion import Conversion
 from kvtwist.recipes.typed.merging import Merge
@@ -50,7 +51,7 @@ class Codec(Generic[T]):
     :param value_type: a type that pydantic supports, or `Functions`.
     :param describe: names the value under a key, for errors.
     :param check_round_trip: whether to refuse a value that would keep changing when it is read and
-        written again, or that has the wrong class.
+        written again, or that would lose a part because it has another class.
     """
 
     def __init__(
@@ -88,16 +89,22 @@ class Codec(Generic[T]):
         self, earlier: Mapping[str, tuple[bytes, bytes]], changes: Mapping[str, T | None]
     ) -> dict[str, bytes | None]:
         texts = self.encode_all(changes)
-        afters = {key: before for key, (_, before) in earlier.items()} | texts
+        befores = {key: before for key, (_, before) in earlier.items()}
+        afters = befores | texts
         with self._refusing(next(iter(texts), "")):
             merge = Merge(earlier, {key: text for key, text in afters.items() if text is not None})
-        return {key: text and self._merged(key, merge, text) for key, text in texts.items()}
+        return {
+            key: text and self._merged(key, merge, befores.get(key, text), text)
+            for key, text in texts.items()
+        }
 
-    def _merged(self, key: str, merge: Merge, after: bytes) -> bytes:
+    def _merged(self, key: str, merge: Merge, before: bytes, after: bytes) -> bytes:
         with self._refusing(key):
             text = merge.text(key)
             read = self._decode(text)
-            if self._checks_round_trip and (change := self._change(self._decode(after), read)):
+            if self._checks_round_trip and (
+                change := self._lost_by_merge(before, after, text, read)
+            ):
                 raise ValueError(
                     f"{change.field} would not be read as it was changed, because the stored "
                     "value has it under another name or in another form: replace it with put"
@@ -135,9 +142,12 @@ class Codec(Generic[T]):
             again = self._text(read)
             if again == stored:
                 return
-            change = self._change(read, self._decode(again))
+            second = self._decode(again)
+            is_stable = self._text(second) == again
         except Exception:  # an update would fail
             change = self._conversion.one_way_change(value, read)
+        else:
+            change = None if is_stable else self._drift(value, read, again, second)
         json.loads(stored, object_pairs_hook=_refuse_duplicates)
         if change:
             raise ValueError(
@@ -145,12 +155,68 @@ class Codec(Generic[T]):
                 "its validator or serializer, or pass check_round_trip=False to typed"
             )
 
-    def _change(self, one: T, other: T) -> Difference | None:
-        """Equal objects can have different texts, as sets do. Equal texts can come from different
-        objects, if a field is not stored."""
-        if self._text(one) == self._text(other):
+    def _round_trip(self, value: T) -> T:
+        read: T = self._decode(self._text(value))
+        return read
+
+    def _updates(self, value: T) -> Iterator[T]:
+        while True:
+            yield value
+            value = self._round_trip(value)
+
+    def _drift(self, value: T, first: T, again: bytes, second: T) -> Difference | None:
+        """What is lost between the *first* and the *second* round trip of *value*."""
+
+        def trial() -> tuple[T, T]:
+            return (read := self._round_trip(value)), self._round_trip(read)
+
+        found = comparing.changes(first, second)
+        shown = evidence.without_set_order(
+            found, again, lambda text: self._text(self._decode(text))
+        )
+        shown = evidence.reproducible(shown, trial, 1)  # so that a clock is not followed as a drift
+        shown = evidence.reproducible(
+            evidence.without_rounding(shown, self._updates(second)), trial
+        )
+        # Only the stored form shows the numbers inside an object such as an array.
+        lost = evidence.without_rounding(
+            self._stored_changes(first, second, found, shown),
+            map(self._conversion.stored_parts, self._updates(second)),
+        )
+        return next(iter(lost.values()), None)
+
+    def _lost_by_merge(
+        self, before: bytes, after: bytes, merged: bytes, read: T
+    ) -> Difference | None:
+        """Even a slight change is a loss where the update has written it."""
+        wanted = self._decode(after)
+        if self._text(wanted) == self._text(read) or not (found := comparing.changes(wanted, read)):
             return None
-        return self._conversion.change(one, other)
+        old, new, stored = map(json.loads, (before, after, merged))
+        written = comparing.changes(new, old).keys() - comparing.changes(new, stored).keys()
+        suspects = {
+            at: each for at, each in found.items() if not evidence.is_slight(each) or at in written
+        }
+        shown = evidence.reproducible(suspects, lambda: (self._decode(after), self._decode(merged)))
+        lost = self._stored_changes(wanted, read, found, shown).values()
+        return next(
+            (each for each in lost if not evidence.is_rounding(each, evidence.DOUBLE_PRECISION)),
+            None,
+        )
+
+    def _stored_changes(
+        self, one: T, other: T, found: evidence.Changes, shown: evidence.Changes
+    ) -> evidence.Changes:
+        """The stored parts that differ, without those that were *found*, and not *shown* lost."""
+        if not shown:
+            return {}
+        stored_parts = self._conversion.stored_parts
+        stored = comparing.changes(stored_parts(one), stored_parts(other))
+        lost = {at: each for at, each in stored.items() if at in shown or at not in found}
+        # A serializer may read a clock. It may also encrypt, so only the paths must recur.
+        return evidence.reproducible(
+            lost, lambda: (stored_parts(one), stored_parts(other)), by_path=True
+        )
 
     @contextmanager
     def _refusing(self, key: str) -> Iterator[None]:

@@ -1,93 +1,37 @@
-"""Compares an object with the one that is read from its JSON, and names the field that differs."""
+"""Pairs the parts of two objects, and names those that differ."""
 
 from __future__ import annotations
 
 import dataclasses
-import math
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
-from uuid import UUID
 
 MISSING: Final = object()
 """In the place of a part that only the other object has."""
-_Seen = dict[tuple[int, int], object]
+Path = tuple[object, ...]
 
 
 class Difference(NamedTuple):
-    """Two unequal parts at the same *path* of two objects."""
+    """Two parts at the same *path* of two objects."""
 
-    path: tuple[object, ...]
-    one: object
-    other: object
+    path: Path
+    one: Any
+    other: Any
+    is_reordering: bool = False
+    """Whether they have the same distinct elements in another order."""
+    siblings: Iterable[object] = ()
+    """The parts of the object that contains *one*."""
 
     @property
     def field(self) -> str:
         return field_name(self.path)
 
 
-def field_name(path: tuple[object, ...]) -> str:
+def field_name(path: Path) -> str:
     """For example ``the field lines.0.price``."""
     return f"the field {'.'.join(map(str, path))}" if path else "the value"
-
-
-def _differences(
-    one: object, other: object, path: tuple[object, ...], seen: _Seen
-) -> Iterator[Difference]:
-    """The unequal parts of *one*, each before its own parts. A missing part has no parts."""
-    if are_equal(one, other) or not _is_new(one, other, seen):
-        return
-    yield Difference(path, one, other)
-    others = _parts(other) or {}
-    for name, part in (_parts(one) or {}).items():
-        yield from _differences(part, others.get(name, MISSING), (*path, name), seen)
-
-
-def first_change(one: object, other: object) -> Difference | None:
-    """The first innermost part that differs. A record's own ``__eq__`` may ignore fields, or be
-    missing, so its fields are compared instead."""
-    return next(_changes(one, other, (), {}), None)
-
-
-def _changes(
-    one: object, other: object, path: tuple[object, ...], seen: _Seen
-) -> Iterator[Difference]:
-    if one is other or not _is_new(one, other, seen):
-        return
-    ones, others = _parts(one), _parts(other)
-    if ones is None or others is None or isinstance(one, set | frozenset):
-        if not are_equal(one, other):
-            yield Difference(path, one, other)
-    elif not (_is_reordered_by_set(one, other) or _is_reordered_by_set(other, one)):
-        for name in {**ones, **others}:
-            parts = ones.get(name, MISSING), others.get(name, MISSING)
-            yield from _changes(*parts, (*path, name), seen)
-
-
-def wrong_class(written: object, read: object) -> str:
-    """Describe an object that is read as a record of an unrelated class; empty if there is none."""
-    for each in _differences(written, read, (), {}):
-        given, wanted = _record_class(each.one) or _plain_class(each.one), _record_class(each.other)
-        if given and wanted and not _are_related(given, wanted):
-            moved = map(_record_class, _at_any_position(read, each.path))
-            if not any(cls and _are_related(given, cls) for cls in moved):
-                return f"{each.field} has the class {given.__name__}, not {wanted.__name__}"
-    return ""
-
-
-def lost_value(written: object, read: object) -> str:
-    """Describe a secret or a number that the JSON has replaced; empty if there is none."""
-    for each in _differences(written, read, (), {}):
-        part = each.one
-        if isinstance(part, float) and not math.isfinite(part) and each.other in (None, MISSING):
-            return f"JSON has no {part}, so {each.field} would be lost"
-        if hasattr(part, "get_secret_value") and part.get_secret_value() != _revealed(each.other):
-            return (
-                f"{each.field} is a {type(part).__name__}, and would become asterisks or another "
-                "mask: give it a serializer"
-            )
-    return ""
 
 
 def are_equal(one: object, other: object) -> bool:
@@ -98,41 +42,78 @@ def are_equal(one: object, other: object) -> bool:
         return False
 
 
-def _is_new(one: object, other: object, seen: _Seen) -> bool:
-    """Add a pair to *seen*. A field that is not stored can lead back to a parent."""
-    is_new = (id(one), id(other)) not in seen
-    seen[id(one), id(other)] = one, other  # so that no other object gets their ids
-    return is_new
+def differences(
+    one: object, other: object, are_same: Callable[[Any, Any], bool] = are_equal
+) -> Iterator[Difference]:
+    """Yield the parts that are not the same, each before its own parts."""
+    pending: list[Any] = [] if are_same(one, other) else [((), one, other, ())]
+    seen: dict[tuple[int, int], object] = {}  # an unstored field can lead back to a parent
+    while pending:
+        path, one, other, siblings = pending.pop()
+        if (id(one), id(other)) in seen:
+            continue
+        reordered = _in_order_of(one, other)
+        yield Difference(path, one, other, bool(reordered), siblings)
+        if (ones := parts(one)) is not None:
+            seen[id(one), id(other)] = one, other  # so that no other object gets their ids
+            others = parts(reordered or other) or {}
+            for name in reversed({**ones, **others}):
+                pair = ones.get(name, MISSING), others.get(name, MISSING)
+                if not are_same(*pair):
+                    pending.append(((*path, name), *pair, ones.values()))
 
 
-def _is_reordered_by_set(one: object, other: object) -> bool:
-    """Whether *other* is ``list(set(one))``, which can have another order at each read."""
-    if not isinstance(one, list | tuple) or not isinstance(other, list | tuple):
-        return False
-    is_plain = all(isinstance(each, str | int | UUID | Enum) for each in one)
-    return is_plain and len(one) == len(other) and are_equal([*set(one)], [*other])
+def changes(one: object, other: object) -> dict[Path, Difference]:
+    """Return the parts that differ themselves, and not only in their own parts."""
+    return {each.path: each for each in differences(one, other, _are_same) if _is_change(each)}
 
 
-def _at_any_position(value: object, path: tuple[object, ...]) -> Iterator[object]:
-    """The parts at *path*, whatever their positions in lists and sets, which a read may reorder."""
-    if not path:
-        yield value
-        return
-    parts = _parts(value) or {}
-    for name in parts if isinstance(value, list | set | frozenset) else parts.keys() & path[:1]:
-        yield from _at_any_position(parts[name], path[1:])
+def _are_same(one: object, other: object) -> bool:
+    """A record's own ``__eq__`` may ignore fields, so its fields are compared instead."""
+    return one is other or (
+        isinstance(one, str | float | int | set | frozenset) and are_equal(one, other)
+    )
 
 
-def _revealed(value: Any) -> object:
-    return value.get_secret_value() if hasattr(value, "get_secret_value") else value
+def _is_change(each: Difference) -> bool:
+    ones, others = parts(each.one), parts(each.other)
+    if ones is None or others is None:
+        return not are_equal(each.one, each.other)
+    return each.is_reordering or len(ones) != len(others)
 
 
-def _parts(value: Any) -> Mapping[Any, object] | None:
+def _in_order_of(one: object, other: object) -> list[object]:
+    """Return the elements of *other* in the order of *one*, if it is a reordering."""
+    if (
+        isinstance(one, list | tuple)
+        and isinstance(other, list | tuple)
+        and not are_equal(one, other)
+    ):
+        ones, others = _distinct(one), _distinct(other)
+        if (
+            len(one) == len(ones) == len(other)
+            and ones.keys() == others.keys()
+            and [*ones] != [*others]
+        ):
+            return [others[key] for key in ones]
+    return []
+
+
+def _distinct(elements: Iterable[object]) -> dict[object, object]:
+    try:
+        return {each: each for each in elements}
+    except TypeError:
+        return {repr(each): each for each in elements}
+
+
+def parts(value: Any) -> Mapping[Any, object] | None:
     """Return the fields or elements by name or position; ``None`` for a value without parts."""
     if isinstance(value, Mapping):
         return value
-    if isinstance(value, list | tuple | deque | set | frozenset):
+    if isinstance(value, list | tuple | deque):
         return dict(enumerate(value))
+    if isinstance(value, set | frozenset):
+        return dict(enumerate(sorted(value, key=repr)))
     if dataclasses.is_dataclass(value):
         return {each.name: getattr(value, each.name, MISSING) for each in dataclasses.fields(value)}
     if hasattr(value, "__pydantic_extra__"):
@@ -140,22 +121,3 @@ def _parts(value: Any) -> Mapping[Any, object] | None:
     cls: Any = type(value)
     lacks_equality = cls.__eq__ is object.__eq__ and not isinstance(value, Enum)
     return vars(value) if lacks_equality and hasattr(value, "__dict__") else None
-
-
-def _record_class(value: object) -> type | None:
-    """Return the class of a dataclass or a model, without generic parameters."""
-    cls = type(value)
-    if hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__pydantic_fields__"):
-        return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
-    return None
-
-
-def _plain_class(value: object) -> type | None:
-    """Return the class of an object with attributes. pydantic takes any such object for a model."""
-    return type(value) if hasattr(value, "__dict__") and not isinstance(value, Mapping) else None
-
-
-def _are_related(one: type, other: type) -> bool:
-    """A class that was defined again, as in a notebook, counts as the same."""
-    is_same = (one.__module__, one.__qualname__) == (other.__module__, other.__qualname__)
-    return is_same or issubclass(one, other) or issubclass(other, one)

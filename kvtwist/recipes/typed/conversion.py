@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from kvtwist.recipes.typed.comparing import Difference, first_change
+from kvtwist.recipes.typed.comparing import Difference
 
 
 class Conversion:
@@ -22,9 +22,9 @@ class Conversion:
         """
         return self.decode(text)
 
-    def change(self, one: object, other: object) -> Difference | None:
-        """The first stored part in which two decoded objects differ."""
-        return first_change(one, other)
+    def stored_parts(self, value: object) -> object:
+        """Return *value* without the parts that are known not to be stored."""
+        return value
 
     def one_way_change(self, value: object, read: object) -> Difference | None:
         """What is wrong if *read* cannot be written again. Functions may decode to another type."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import UnionType
@@ -22,15 +23,10 @@ from typing import (
 import pydantic
 import typing_extensions
 
-from kvtwist.recipes.typed.comparing import (
-    MISSING,
-    Difference,
-    are_equal,
-    first_change,
-    lost_value,
-    wrong_class,
-)
+from kvtwist.recipes.typed.comparing import MISSING, Difference, are_equal, changes
 from kvtwist.recipes.typed.conversion import Conversion
+from kvtwist.recipes.typed.evidence import is_slight, reproducible
+from kvtwist.recipes.typed.losses import lost_by_class, lost_value
 
 _VERSION = [int(each) for each in pydantic.VERSION.split(".")[:2]]
 if _VERSION < [2, 11]:
@@ -39,6 +35,7 @@ if _VERSION < [2, 11]:
 _UNEXPECTED = re.compile(r"(Expected `.*?`)(?:[^\[\n]*\[field_name=('\w+'))?")
 """Finds the type and the field in a long message that also quotes the value."""
 _GIVEN = re.compile(r"input_type=([\w.<>]+)\]|but got `(.*?)`")
+_INNER_SCHEMAS = ("schema", "definitions", "fields", "choices", "steps")
 
 
 class PydanticConversion(Conversion):
@@ -48,6 +45,7 @@ class PydanticConversion(Conversion):
         super().__init__(self._encode, self._decode)
         self._adapter = _adapter(value_type)
         self._has_aliases = _has_in_schema(self._adapter, "'(validation|serialization)_alias'")
+        self._union_members = _union_members(self._adapter)
         # `round_trip` leaves out computed fields too, but hides the parts of a ``Json`` field.
         self._stored_only: dict[str, Any] = (
             {"exclude_computed_fields": True}
@@ -60,10 +58,10 @@ class PydanticConversion(Conversion):
             read = self._decode(text)
         except ValueError as error:
             may_be_replaced = b"null" in text or b"****" in text
-            loss = may_be_replaced and lost_value(self._plain(value), MISSING)
+            loss = may_be_replaced and lost_value(self.stored_parts(value), MISSING, text)
             raise ValueError(loss or error) from None
-        loss = wrong_class(value, read) if checks_class else ""
-        if loss := loss or lost_value(self._plain(value), self._plain(read)):
+        loss = lost_by_class(value, read, self._union_members) if checks_class else ""
+        if loss := loss or lost_value(self.stored_parts(value), self.stored_parts(read), text):
             raise ValueError(loss)
         if self._has_aliases and (change := self._change_by_aliases(value, read)):
             raise ValueError(
@@ -72,12 +70,8 @@ class PydanticConversion(Conversion):
             )
         return read
 
-    def change(self, one: object, other: object) -> Difference | None:
-        """A serializer may give another result each time, as one that encrypts does."""
-        return first_change(one, other) and first_change(self._plain(one), self._plain(other))
-
     def one_way_change(self, value: object, read: object) -> Difference | None:
-        return first_change(value, read) or Difference((), value, read)
+        return next(iter(changes(value, read).values()), Difference((), value, read))
 
     def _encode(self, value: object) -> bytes:
         """pydantic does not validate defaults, so ``total: Decimal = 0`` is an ordinary field."""
@@ -101,7 +95,7 @@ class PydanticConversion(Conversion):
             ]
             raise ValueError("; ".join(reasons)) from None
 
-    def _plain(self, value: object) -> object:
+    def stored_parts(self, value: object) -> object:
         """Return the stored fields as dicts and lists, which still have secrets and infinity."""
         try:
             return self._adapter.dump_python(
@@ -114,12 +108,27 @@ class PydanticConversion(Conversion):
         """Such a loss happens only once, so the later round trips do not show it."""
         if are_equal(value, read):
             return None
-        by_name = self._adapter.dump_json(value, round_trip=True, by_alias=False, warnings=False)
         try:
-            without_aliases = self._adapter.validate_json(by_name, by_name=True, by_alias=False)
+            by_name = self._without_aliases(value)
         except Exception:  # its validators need the aliases
             return None
-        return first_change(value, read) if are_equal(without_aliases, value) else None
+        if are_equal(by_name, read):
+            return None
+        lost = reproducible(
+            changes(by_name, read),
+            lambda: (self._without_aliases(value), self._decode(self._encode(value))),
+        )
+        if lost and not are_equal(by_name, value):
+            converted = reproducible(
+                changes(value, by_name), lambda: (value, self._without_aliases(value))
+            )
+            if not all(map(is_slight, converted.values())):  # its validators may use the aliases
+                return None
+        return next(iter(lost.values()), None)
+
+    def _without_aliases(self, value: object) -> object:
+        text = self._adapter.dump_json(value, round_trip=True, by_alias=False, warnings=False)
+        return self._adapter.validate_json(text, by_name=True, by_alias=False)
 
 
 def _mismatch(message: str) -> str:
@@ -159,6 +168,28 @@ def _new_adapter(value_type: Any) -> pydantic.TypeAdapter[Any]:
 @lru_cache(maxsize=256)
 def _has_in_schema(adapter: pydantic.TypeAdapter[Any], pattern: str) -> bool:
     return bool(re.search(pattern, repr(adapter.core_schema)))
+
+
+@lru_cache(maxsize=256)
+def _union_members(adapter: pydantic.TypeAdapter[Any]) -> frozenset[type]:
+    """Return the classes between which the type's unions choose."""
+    schemas = [*_schemas(adapter.core_schema, {}, enters_classes=True)]
+    definitions = {each["ref"]: each for each in schemas if "ref" in each}
+    choices = _schemas([each.get("choices") for each in schemas], definitions, enters_classes=False)
+    return frozenset(each["cls"] for each in choices if "cls" in each)
+
+
+def _schemas(node: Any, definitions: dict[str, Any], enters_classes: bool) -> Iterator[Any]:
+    """Yield the schemas in a part of a core schema. It removes each definition that it follows."""
+    if isinstance(node, dict) and isinstance(node.get("type"), str):
+        yield node
+        if "cls" in node and not enters_classes:
+            return
+        inner = [each for name, each in node.items() if name.endswith(_INNER_SCHEMAS)]
+        node = [*inner, definitions.pop(node.get("schema_ref", ""), None)]
+    if isinstance(node, dict | list | tuple):
+        for each in node.values() if isinstance(node, dict) else node:
+            yield from _schemas(each, definitions, enters_classes)
 
 
 def _with_backported_dicts(hint: Any, outer: tuple[object, ...]) -> Any:

@@ -69,9 +69,9 @@ class HasTypedViews:
         :param keep_unknown: if true, updates keep the stored parts that their function has not
             changed, such as the fields of a later version of the type. See
             docs/guides/typed.md#change-a-type.
-        :param check_round_trip: if true, a write raises `ValueError` if its object has the wrong
-            class, or would change each time that it is read and written again. See
-            docs/guides/typed.md#what-a-write-checks.
+        :param check_round_trip: if true, a write raises `ValueError` if its object would lose a
+            field to another class, be read as another member of a union, or change further with
+            each update. See docs/guides/typed.md#what-a-write-checks.
         """
         prefix = checked_text("prefix", prefix)
         return TypedView(self._form, self, prefix, value_type, keep_unknown, check_round_trip)

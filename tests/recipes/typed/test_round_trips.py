@@ -188,9 +188,9 @@ class RoundTripTests(SynchronousTestCase):
 
     def test_wrong_classes(self):
         self.assert_refused("has the class Article, not Settings", (Settings, Article(title="t")))
-        self.assert_refused("the value has the class Product", (Customer, Product("fig")))
+        self.assert_refused("class Member.* since would be lost", (Product, Member("fig")))
         self.assert_refused(
-            "the field a.0 has the class Product", (dict[str, list[Customer]], {"a": [Product("")]})
+            "the field a.0 has the class Member", (dict[str, list[Product]], {"a": [Member("")]})
         )
         self.assert_refused("the value has the class Product", (Customer | Product, Product("fig")))
 
@@ -206,9 +206,9 @@ class RoundTripTests(SynchronousTestCase):
         read = self.read(by_text, [Point(1), Customer("a")])
         self.assertEqual(read, [Customer("a"), Point(1)])
         self.assert_refused(
-            "the field [01] has the class Product",
+            "the field [01] has the class (Product|Member)",
             (list[Customer | Product], [Customer("b"), Product("a")]),
-            (tuple[Customer, Product], (Product("a"), Customer("b"))),
+            (tuple[Customer, Product], (Product("a"), Member("b"))),
         )
 
     def test_a_validator_that_removes_duplicates(self):
@@ -253,7 +253,7 @@ class RoundTripTests(SynchronousTestCase):
     def test_the_keyword(self):
         self.assertEqual(self.read(Price, Price(5), check_round_trip=False).cents, 50_000)
         self.assertEqual(
-            self.read(Customer, Product("a"), check_round_trip=False), Customer("a", 5)
+            self.read(Customer | Product, Product("a"), check_round_trip=False), Customer("a", 5)
         )
         self.assertRaises(TypeError, codec, Price, check_round_trip="no")
 
