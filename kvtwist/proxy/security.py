@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -28,7 +27,7 @@ from kvtwist.wire.tls import (
 )
 
 if TYPE_CHECKING:
-    from kvtwist.wire.certificate_chain import Chain
+    from kvtwist.wire.certificate_chain import Chain, UnreadableChain
 
 SECRET_BYTES_MAX: Final = 1024
 _FILE_BYTES_MAX: Final = 1 << 20
@@ -70,13 +69,15 @@ class ServerTls:
         prefixes: Sequence[bytes],
         refusal: Callable[[str], bytes],
     ) -> None:
+        from kvtwist.wire.certificate_chain import start_warning
+
         self._path, self._client_ca = path, client_ca
         self._prefixes, self._refusal = prefixes, refusal
         self._files = CertificateFiles([path, client_ca] if client_ca else [path], _log)
         context, self._pem, self._chain = self._read_own()
         self._use(context)
-        if self._chain and (fault := self._chain.date_fault()):
-            _log.warn("--tls-cert={path}: {fault}: clients will refuse it", path=path, fault=fault)
+        if warning := start_warning(self._chain):
+            _log.warn("--tls-cert={path}: {warning}", path=path, warning=warning)
 
     def wrap(self, protocol: Any, on_failed: Callable[[HelloRefused | None], None]) -> TlsTransport:
         """What TCP is to talk to. It connects *protocol* after the handshake."""
@@ -88,7 +89,7 @@ class ServerTls:
     def end_seconds(self) -> float | None:
         """Return the Unix time at which the certificate in use expires, if that is known."""
         self._files.reload_if_due(self._reload)
-        return self._chain.end_seconds if self._chain else None
+        return self._chain.end_seconds
 
     def _reload(self) -> None:
         from kvtwist.wire.certificate_chain import renewal_fault
@@ -97,18 +98,23 @@ class ServerTls:
             context, pem, chain = self._read_own()
             if fault := renewal_fault(self._chain, chain, lambda: _is_public(context)):
                 raise ConfigurationError(f"cannot use --tls-cert={self._path}: {fault}")
-        except ConfigurationError:
+        except ConfigurationError as refusal:
             if self._client_ca is not None:  # a CA that is withdrawn there must not stay trusted
-                with suppress(OSError, ValueError):
+                try:
                     load_from_memory(earlier := _new_context(), self._pem)
                     self._use(earlier)
+                except (OSError, ValueError) as error:
+                    raise ConfigurationError(
+                        f"{refusal}; it is unknown whether --tls-client-ca has changed ({error}), "
+                        "so the earlier CAs stay trusted"
+                    ) from error
             raise
         self._use(context)
         if pem != self._pem:
             _log.info("{path} is new: the proxy uses it from now on", path=self._path)
         self._pem, self._chain = pem, chain
 
-    def _read_own(self) -> tuple[ssl.SSLContext, bytes, Chain | None]:
+    def _read_own(self) -> tuple[ssl.SSLContext, bytes, Chain | UnreadableChain]:
         from kvtwist.wire.certificate_chain import read_chain
 
         context, data = _new_context(), _read("--tls-cert", self._path)

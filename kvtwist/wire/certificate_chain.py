@@ -19,6 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 _UNREADABLE: Final = (
     ValueError,
     TypeError,
+    KeyError,
     UnsupportedAlgorithm,
     x509.InvalidVersion,
     x509.DuplicateExtension,
@@ -96,29 +97,50 @@ class Chain:
         return name in self._names or f"*.{name.partition('.')[2]}" in self._names
 
 
-def read_chain(pem: bytes) -> Chain | None:
-    """Return ``None`` if *pem* cannot be parsed. Then OpenSSL, which accepts more, decides."""
+class UnreadableChain(NamedTuple):
+    """A file that cannot be checked. OpenSSL, which accepts more, may still serve with it."""
+
+    why: str
+    end_seconds: None = None
+
+    def date_fault(self) -> str:
+        return f"it cannot be checked, so its validity is unknown ({self.why})"
+
+
+def read_chain(pem: bytes) -> Chain | UnreadableChain:
     try:
-        return Chain(x509.load_pem_x509_certificates(pem))
-    except _UNREADABLE:
-        return None
+        chain = Chain(x509.load_pem_x509_certificates(pem))
+        chain.date_fault()  # dates are parsed at their first use
+    except _UNREADABLE as error:
+        return UnreadableChain(" ".join(str(error).split()))
+    return chain
+
+
+def start_warning(chain: Chain | UnreadableChain) -> str | None:
+    """Say what is wrong with the file that a process starts with. It has no better one."""
+    fault = chain.date_fault()
+    if isinstance(chain, UnreadableChain):
+        return f"{fault}: a renewal will not be compared with it"
+    return fault and f"{fault}: clients will refuse it"
 
 
 def renewal_fault(
-    old: Chain | None,
-    new: Chain | None,
+    old: Chain | UnreadableChain | None,
+    new: Chain | UnreadableChain,
     is_public: Callable[[], bool] = lambda: False,
     is_node: bool = False,
 ) -> str | None:
-    """Say why clients that accept *old* would refuse *new*. The text does not change with time.
+    """Say why clients that accept *old* may refuse *new*. The text does not change with time.
 
     :param is_public: returns whether clients can be expected to trust the CA of *new* anyway.
     """
-    if new is None:
-        return None
+    if isinstance(new, UnreadableChain):
+        return f"{new.date_fault()}: only a restart accepts such a file"
     if fault := new.date_fault():
         return fault
-    if old is None or old.date_fault():  # no client is left to lose
+    if not isinstance(old, Chain):  # `start_warning` has said so
+        return None
+    if old.date_fault():  # no client is left to lose
         return None
     fault = new._change_fault(old, is_public, is_node)
     return fault and fault + _FORCE
@@ -130,7 +152,7 @@ def key_fault(pem: bytes) -> str | None:
         # Only its public part is used, and the validation would block the reactor.
         key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True).public_key()
         fits = [each.public_key() == key for each in x509.load_pem_x509_certificates(pem)]
-    except _UNREADABLE:
+    except _UNREADABLE:  # this only explains: OpenSSL refuses a key that does not fit
         return None
     if not any(fits):
         return "its private key belongs to another certificate"
@@ -152,11 +174,12 @@ def _date_fault(certificate: x509.Certificate) -> str | None:
 
 def _host_names(certificate: x509.Certificate) -> set[str]:
     """Without DNS names, OpenSSL's clients compare the host with the common name."""
-    names = _extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = _extension(certificate, x509.SubjectAlternativeName) or ()
     common = (str(each.value) for each in certificate.subject if each.oid == NameOID.COMMON_NAME)
-    hosts = names.get_values_for_type(x509.DNSName)
+    hosts = [each.value for each in names if isinstance(each, x509.DNSName)]
     hosts = hosts or [each for each in common if re.fullmatch(r"[\w*.-]+", each)]
-    return {*map(str.lower, hosts), *map(str, names.get_values_for_type(x509.IPAddress))}
+    addresses = (str(each.value) for each in names if isinstance(each, x509.IPAddress))
+    return {*map(str.lower, hosts), *addresses}
 
 
 def _as_authority(certificate: x509.Certificate) -> _Authority:

@@ -26,7 +26,7 @@ from kvtwist.tls_transport import explain
 from kvtwist.wire.certificate_files import CertificateFiles
 
 if TYPE_CHECKING:
-    from kvtwist.wire.certificate_chain import Chain
+    from kvtwist.wire.certificate_chain import Chain, UnreadableChain
 
 NODE_HOST: Final = "node.kvtwist"
 """The host name in the certificate of each node. A client expects it at every address."""
@@ -68,11 +68,13 @@ class Tls:
         self._files = CertificateFiles([path], _log)
         data = _read(path)
         self._credentials = _credentials_in(path, data)
-        self._chain: Chain | None = None
+        self._chain: Chain | UnreadableChain | None = None
         if self.own.principal.kind is Kind.NODE:
-            from kvtwist.wire.certificate_chain import read_chain
+            from kvtwist.wire.certificate_chain import read_chain, start_warning
 
             self._chain = read_chain(plain_pem(data))
+            if warning := start_warning(self._chain):
+                _log.warn("{path}: {warning}", path=path, warning=warning)
 
     def credentials(self) -> Credentials:
         """What is in the file now. Ask again for each new connection.

@@ -74,6 +74,11 @@ def server(issuer, *extensions, hosts=("a.example",), **options):
     return issue("CN=a", issuer, x509.SubjectAlternativeName(names), *extensions, **options)
 
 
+def unreadable(issuer, **options):
+    """OpenSSL ignores this malformed extension, and ``cryptography`` does not."""
+    return server(issuer, x509.UnrecognizedExtension(x509.TLSFeature.oid, b"junk"), **options)
+
+
 class SharedChecks:
     def setUp(self):
         self.path, self.root = Path(self.mktemp()), authority("root")
@@ -111,6 +116,19 @@ class SharedChecks:
         ):
             self.assertIn(says, self.replace(data))
         self.assertEqual(self.replace(server(root, hosts=["*.EXAMPLE"]).file(root)), "")
+
+    def test_a_file_that_cannot_be_checked_is_refused(self):
+        self.start(server(self.root).file(self.root))
+        other = authority("other")
+        self.assertIn("validity is unknown", self.replace(unreadable(other).file(other)))
+
+    def test_start_with_a_file_that_cannot_be_checked(self):
+        with capturedLogs() as events:
+            self.start(unreadable(self.root).file(self.root))
+        self.assertEqual([each["log_level"] for each in events], [LogLevel.warn])
+        self.assertIn("validity is unknown", formatEvent(events[0]))
+        self.assertIn("expired", self.replace(server(self.root, days=(-9, -1)).file(self.root)))
+        self.assertEqual(self.replace(server(self.root).file(self.root)), "")
 
     def test_messages_at_the_start(self):
         good = server(self.root)
@@ -173,6 +191,24 @@ class ProxyTests(SharedChecks, SynchronousTestCase):
         self.assertIn("no CA in common", self.replace(server(third).file(third)))
         store.load_verify_locations(cadata=new_root.pem.decode())
         self.assertEqual(self.replace(server(third).file(third)), "")
+
+    def test_only_a_common_name(self):
+        self.start(issue("CN=a.example", self.root).file())
+        expired = issue("CN=a.example", self.root, days=(-9, -1))
+        self.assertIn("has expired", self.replace(expired.file()))
+        self.assertIn("lacks names", self.replace(issue("CN=b.example", self.root).file()))
+        good = issue("CN=a.example", self.root)
+        self.assertEqual(self.replace(good.file()), "")
+        self.assertEqual(self.tls.end_seconds(), good.certificate.not_valid_after_utc.timestamp())
+
+    def test_client_ca_cannot_be_reloaded_beside_a_refused_certificate(self):
+        client_ca = Path(self.mktemp())
+        client_ca.write_bytes(self.root.pem)
+        self.start(server(self.root).file())
+        self.tls = self.open(client_ca)
+        self.patch(security, "load_from_memory", Mock(side_effect=OSError("no pipe")))
+        error = self.replace(server(self.root, days=(-9, -1)).file())
+        self.assertRegex(error, "has expired.*no pipe.*earlier CAs stay trusted")
 
     def test_lost_name(self):
         self.start(server(self.root).file())
