@@ -221,6 +221,23 @@ tests:
               description: "Make room. A node with a full disk gives its partitions to others, and continues by itself when there is room."
               runbook: "docs/operations/runbooks.md#a-disk-is-full"
 
+  - name: A disk that cannot be checked is an alert. One failed check is none.
+    interval: 15s
+    input_series:
+      - series: 'kvtwist_disk_unknown{job="kvtwist", instance="a"}'
+        values: "1x40"
+      - series: 'kvtwist_disk_unknown{job="kvtwist", instance="b"}'
+        values: "0x19 1 0x20"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DiskUnknown
+        exp_alerts:
+          - exp_labels: {job: kvtwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot check its disk."
+              description: "It may not notice lost files or a low disk. Run kvcli status for the reason."
+              runbook: "docs/operations/runbooks.md#a-disk-cannot-be-checked"
+
   - name: A disk under its reserve is an alert. A dip during a compaction is none.
     interval: 15s
     input_series:

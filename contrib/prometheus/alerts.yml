@@ -117,6 +117,16 @@ groups:
           description: "Writes wait for it if another node fails. It leads again by itself when its syncs are fast."
           runbook: "docs/operations/runbooks.md#a-disk-is-slow"
 
+      - alert: DiskUnknown
+        expr: kvtwist_disk_unknown == 1
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot check its disk."
+          description: "It may not notice lost files or a low disk. Run kvcli status for the reason."
+          runbook: "docs/operations/runbooks.md#a-disk-cannot-be-checked"
+
       # The maximum, because compactions move a low disk across the threshold and back.
       - alert: DiskLow
         expr: max_over_time((kvtwist_free_bytes < bool kvtwist_reserve_bytes)[2m:]) == 1

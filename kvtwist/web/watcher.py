@@ -59,6 +59,7 @@ class Watcher:
         self._stop_following: Callable[[], None] | None = None
         self._sending: Any = None
         self._feed = self._new_feed()
+        self._view = ClusterView()
 
     def _new_feed(self) -> Feed:
         return Feed(self._reactor.seconds(), LATE_SECONDS)
@@ -80,7 +81,7 @@ class Watcher:
 
     def _on_watched(self, is_watched: bool) -> None:
         if is_watched:
-            self._feed = self._new_feed()
+            self._feed, self._view = self._new_feed(), ClusterView()
             self._start_looking()
             self._stop_following = self._source.follow(self._on_event)
         else:
@@ -117,12 +118,15 @@ class Watcher:
 
     def _seen(self, view: ClusterView) -> None:
         if self._looking is not None:
+            self._view = view
             self._feed.see(self._reactor.seconds(), view)
             self._send()
 
     def _not_seen(self, failure: Failure) -> None:
         """No node has answered everything. The next look may succeed."""
         failure.trap(KvtwistError)
+        summary = "warn", "The state of the cluster is unknown.", f"{failure.value}."
+        self._seen(ClusterView(nodes=self._view.nodes, cuts=self._view.cuts, summary=summary))
 
     def _on_event(self, event: Event) -> None:
         """Send *event* soon. An event can be explained by the next one."""

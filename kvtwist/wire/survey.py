@@ -23,7 +23,7 @@ from kvtwist.core.status.clocks import skews
 from kvtwist.core.status.conflicts import duplicates, refusers
 from kvtwist.core.status.replica_status import ReplicaStatus
 from kvtwist.core.status.status import ClusterStatus
-from kvtwist.errors import Forbidden, KvtwistError, Refused, Unavailable
+from kvtwist.errors import Forbidden, KvtwistError, Refused, Unavailable, UnknownCommand
 from kvtwist.wire import commands
 from kvtwist.wire.amp.codec import Values
 from kvtwist.wire.codecs.replica_status import read_replicas
@@ -149,12 +149,21 @@ class Survey(ClusterStatus):
     async def _read_clocks(self) -> dict[str, float]:
         """The Unix time of each node that tells it, by name. Those of release 0.3.0 do not."""
         asked = {
-            each["name"]: self._ask(address, commands.ReadClock, {}, ASK_SECONDS).addErrback(_why)
+            each["name"]: Deferred.fromCoroutine(self._read_clock(each["name"], address))
             for address, each in self._of_cluster().items()
             if each["name"] not in self.undescribed
         }
         answers = zip(asked, await all_of(asked.values()), strict=True)
-        return {name: each["wall_ms"] / 1000 for name, each in answers if isinstance(each, dict)}
+        return {name: each for name, each in answers if each is not None}
+
+    async def _read_clock(self, name: str, address: Address) -> float | None:
+        try:
+            answer = await self._ask(address, commands.ReadClock, {}, ASK_SECONDS)
+        except KvtwistError as error:
+            if not isinstance(error, UnknownCommand):
+                self.unread_clocks[name] = brief(error)
+            return None
+        return float(answer["wall_ms"] / 1000)
 
     async def _describe(self, name: str, address: Address, first: int, count: int | None) -> None:
         """Ask one node for its replicas. If *count* is ``None``, continue until there are no

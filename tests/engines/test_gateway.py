@@ -140,6 +140,20 @@ class StatusTests(SynchronousTestCase):
         self.assertIn("takes too long", failing)
         self.assertIn("deleted again", working)
 
+    def test_count_fails(self):
+        async def count():
+            raise EngineUnavailable("the statement takes too long")
+
+        records = partitions_of(self.gateways.nodes[1])._upkeep._records
+        patch = self.patch(records, "count", count)
+        with capturedLogs() as events:
+            self.gateways.network.run(15)
+            patch.restore()
+            self.gateways.network.run(15)
+        failing, working = (line for line in map(formatEvent, events) if "count" in line)
+        self.assertRegex(failing, "unknown.*takes too long")
+        self.assertIn("counted again", working)
+
     def test_other_gateway(self) -> None:
         """`kvcli status` shows each gateway that it has asked."""
         self.gateways.network.run(2)

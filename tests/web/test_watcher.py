@@ -100,6 +100,18 @@ class WatcherTests(SynchronousTestCase):
         self.clock.advance(LOOK_SECONDS)
         self.assertEqual(self.messages(page), [])
 
+    def test_a_failed_look_is_unknown(self) -> None:
+        self.source.view = view(verdict(term=1), summary=("good", "Everything works.", ""))
+        page = self.open()
+        self.messages(page)
+        for error, summary in (
+            (Unavailable("no map"), ["warn", "The state of the cluster is unknown.", "no map."]),
+            (None, ["good", "Everything works.", ""]),
+        ):
+            self.source.error = error
+            self.clock.advance(LOOK_SECONDS)
+            self.assertEqual([each["summary"] for each in self.messages(page)], [summary])
+
     def test_elections(self) -> None:
         """An election is shown at once, with its votes and its sentence. Times never go back."""
         page = self.open()
@@ -148,7 +160,7 @@ class WatcherTests(SynchronousTestCase):
         self.source.error = None
         self.source.view = view(verdict(term=1), nodes={"node-2": NodeView("down")})
         self.clock.advance(LOOK_SECONDS)
-        self.assertEqual(self.messages(page)[0]["nodes"], {"node-2": ["down", 0, 0]})
+        self.assertEqual(self.messages(page)[-1]["nodes"], {"node-2": ["down", 0, 0]})
 
     def test_acts(self) -> None:
         """What a person does is part of the story, and the ring shows it at once."""

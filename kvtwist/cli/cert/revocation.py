@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -46,8 +45,13 @@ async def revoke(
         issued.mark(serials)
     except ConfigurationError as error:
         printer.error(f"the revocation is not marked: {error}")
-    with suppress(KvtwistError):  # a node may have joined meanwhile
+    try:
         members = (await client.topology()).members
+    except KvtwistError as error:
+        printer.error(
+            "it is unknown whether a node has joined meanwhile, and lacks the revocation "
+            f"({brief(error)}): check with kvcli cert revoked"
+        )
     excluded = _excluded(issued, serials).intersection(each.name for each in members)
     members = [each for each in members if each.name not in excluded]
     waits = (
@@ -87,9 +91,10 @@ async def list_revoked(client: Client, printer: Printer, issued: Issued) -> int:
         lines = table(("NAME", "SERIAL", "NOT CONFIRMED BY"), sorted(rows), printer.columns_max)
         for line in lines if rows else ["no certificate is revoked"]:
             printer.line(line)
-        for node, answer in answers.items():
-            if rows and isinstance(answer, KvtwistError):
-                printer.error(f"{node} cannot be asked, and may know them all: {brief(answer)}")
+    for node, answer in answers.items():
+        if isinstance(answer, KvtwistError) and not (rows and printer.as_json):  # rows name it
+            what = "them all" if rows else "revocations"
+            printer.error(f"{node} cannot be asked, and may know {what}: {brief(answer)}")
     if lacking := issued.revoked.difference(revoked):
         printer.error(
             f"this cluster lacks {counted(len(lacking), 'revocation')} of {ISSUED}: run kvcli cert "

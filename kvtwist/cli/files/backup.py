@@ -155,6 +155,7 @@ def _report(client: Client, table: PartitionMap, keys: int) -> Deferred[Any]:
         client.ask(member.address, commands.BackupDone, {"key_count": keys}, REPORT_SECONDS)
         for member in table.members
     ]
+    # A member that misses this keeps an earlier time, so alerts err on the safe side.
     return DeferredList(asked, consumeErrors=True)
 
 

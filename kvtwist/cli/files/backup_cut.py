@@ -201,7 +201,7 @@ class Cut:
                     answer = await self._client.ask(
                         node.address, commands.PinBackup, more, FOLLOWER_SECONDS
                     )
-                except KvtwistError:
+                except KvtwistError:  # it leads nothing, so the leaders' pins suffice
                     return
             self._pins[node] = answer["pin"]
             self._unread[node] = {*led.get(node, ()), *(answer["followed"] or ())}

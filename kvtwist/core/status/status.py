@@ -106,6 +106,7 @@ class ClusterStatus:
     :ivar undescribed: why other members did not describe their replicas.
     :ivar out_of_reach: the silent members that other members hear. Only the asker is cut off.
     :ivar skews: the members whose wall clocks differ from the others.
+    :ivar unread_clocks: why members that answer did not tell their time.
     :ivar foreign: the nodes without an answer whose handshake shows another cluster.
     """
 
@@ -116,6 +117,7 @@ class ClusterStatus:
         self.undescribed: dict[str, str] = {}
         self.out_of_reach: set[str] = set()
         self.skews: list[Skew] = []
+        self.unread_clocks: dict[str, str] = {}
         self.foreign: dict[Address, Vote] = {}
 
     def answered(self) -> dict[Address, Answer]:
@@ -174,7 +176,8 @@ class ClusterStatus:
 
     def unchecked(self) -> list[Unchecked]:
         """Return the checks that could not be made, although their members answer."""
-        return unchecked_disks(self.by_name())
+        clocks = (Unchecked(name, "clock", why) for name, why in self.unread_clocks.items())
+        return [*unchecked_disks(self.by_name()), *sorted(clocks)]
 
     def lacks_room(self, verdicts: Sequence[Verdict]) -> bool:
         """Whether any of these partitions refuses new values, to keep the reserves of disks."""

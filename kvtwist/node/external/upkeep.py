@@ -3,7 +3,6 @@ deletes what has expired, and counts the keys."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, TimeoutError
@@ -40,7 +39,7 @@ class Upkeep:
         self._engine = engine
         self._records = records
         self._loops = [*map(LoopingCall, (self._check, self._count, self._sweep))]
-        self._is_running = self._has_logged_bug = False
+        self._is_running = self._has_logged_bug = self._is_count_stale = False
         self._next_count_seconds = 0.0
         self._sweep_failures = 0
         self.trouble = self._untried = f"{name} has not written to {engine.name} yet"
@@ -100,7 +99,18 @@ class Upkeep:
     async def _count(self) -> None:
         began = self._reactor.seconds()
         if began >= self._next_count_seconds:
-            with suppress(KvtwistError):
+            try:
                 self.key_count = await self._records.count()
+            except KvtwistError as error:
+                if self._is_running and not (self.trouble or self._is_count_stale):
+                    self._is_count_stale = True
+                    _log.warn(
+                        "the number of keys is unknown, and status shows the last count: {error}",
+                        error=error,
+                    )
+            else:
+                if self._is_count_stale:
+                    _log.info("the keys are counted again")
+                self._is_count_stale = False
             now = self._reactor.seconds()
             self._next_count_seconds = now + (now - began) / COUNT_PART

@@ -312,7 +312,7 @@ def _boundaries(view: EngineView) -> list[bytes]:
     group."""
     groups: set[int] = set()
     for kind in (layout.HARD, layout.BASE, layout.STATE):
-        with suppress(StorageError):
+        with suppress(StorageError):  # the scan of all keys reports it
             groups.update(group_of(key) for key, _ in view.scan(*layout.groups_range(kind)))
     keys = [layout.group_key(kind, group) for kind in _NAMES for group in groups]
     return sorted([*_NAMES, *keys])

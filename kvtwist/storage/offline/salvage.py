@@ -27,7 +27,7 @@ an ordinary backup, one after the other.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from itertools import combinations
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, TypeAlias
@@ -186,7 +186,7 @@ def _read_revoked(path: Path, warn: Warn) -> frozenset[str]:
 def _read_marks(path: Path) -> Mapping[int, Watermark] | None:
     try:
         return read_watermarks(path / "marks")
-    except (OSError, StorageError):
+    except (OSError, StorageError):  # then this disk never shows that a partition is complete
         return None
 
 
@@ -250,14 +250,20 @@ def _as_heir(survivor: Survivor, disk: Disk, partition: int, latest: Topology) -
 # -- the backup -----------------------------------------------------------------------------------
 
 
-def _policy(disks: Sequence[Disk]) -> Policy:
+def _policy(disks: Sequence[Disk], warn: Warn) -> Policy:
     """The log of the meta group can have a later map than any node has saved."""
     maps = [disk.topology for disk in disks]
     for disk in disks:
-        with suppress(*_DAMAGE):  # also if it has no replica of that group
+        try:
             for _, record in last_states(disk.engine, range(META, META + 1))[0].records.items():
                 stored = StateRecord._make(record)
                 maps.append(decode(stored.value, stored.version))
+        except _DAMAGE as error:
+            if disk.topology.groups[META].replica_of(disk.name) is not None:
+                warn(
+                    f"{disk.path}: it is unknown whether its replica of the meta group has later "
+                    f"settings or revocations: {error}"
+                )
     latest = max(maps, key=lambda each: each.epoch)
     return Policy.of(latest).revoking(serial for disk in disks for serial in disk.revoked)
 
@@ -343,7 +349,7 @@ class Salvage:
 
     def write(self, stream: BinaryIO, created_ms: int, without_missing: bool) -> Salvaged:
         """Write the backup. The parameters and errors are those of `salvage`."""
-        settings, policy = self._topology.settings, _policy(self._disks)
+        settings, policy = self._topology.settings, _policy(self._disks, self._warn)
         header = BackupHeader(
             self._topology.cluster_id,
             settings.partitions,

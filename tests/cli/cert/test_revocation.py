@@ -4,7 +4,7 @@ import json
 from io import BytesIO
 from pathlib import Path
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail
 
 from kvtwist.cli.cert.issued import Issued, append
 from kvtwist.cli.cert.revocation import list_revoked, revoke
@@ -134,6 +134,18 @@ class EnforcementTests(RevocationCase):
         control._gossip._follow = control._meta_group._follow = lambda _: None
         self.assert_never_writes(lambda: setattr(network, "cuts", frozenset()))
         self.assertEqual(self.listed()[0]["unconfirmed"], {})
+
+    def test_an_empty_list_names_silent_members(self):
+        self.assertEqual((self.listed(), self.console.err), ([], ""))
+        self.cluster.crash(3)
+        self.assertEqual(self.listed(), [])
+        self.assertIn("node-3 cannot be asked, and may know revocations", self.console.err)
+
+    def test_the_members_cannot_be_listed_again(self):
+        answers = [fail(Unavailable("no map")), self.operator.topology()]
+        self.patch(self.operator, "topology", answers.pop)
+        self.revoke("web")
+        self.assertIn("unknown whether a node has joined meanwhile", self.console.err)
 
     def test_restart_with_an_old_map(self):
         self.cluster.crash(3)

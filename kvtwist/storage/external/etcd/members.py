@@ -9,13 +9,13 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from math import inf
 from typing import Any, Final, TypeVar
 
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
 from twisted.internet.protocol import Factory
+from twisted.logger import Logger
 
 from kvtwist.concurrency.semaphore import Semaphore
 from kvtwist.core.address import Address
@@ -49,6 +49,7 @@ FILES_SECONDS: Final = 10.0
 """The files of TLS are read again after so long."""
 
 _Result = TypeVar("_Result")
+_log = Logger(namespace="kvtwist.storage")
 
 
 class NewContact(Exception):
@@ -68,6 +69,8 @@ class Members:
         self._connections: list[HttpConnection] = []
         self._tls = settings.tls() if settings.is_secure else None
         self._tls_seconds = reactor.seconds()
+        self._tls_error = ""
+        self._has_logged_date = False
         self._token = ""
         self._logins = self._doubted = 0
         self._logging_in = Semaphore(1)
@@ -138,6 +141,12 @@ class Members:
         try:
             return parsedate_to_datetime(self._date.decode()).timestamp()
         except ValueError:
+            if not self._has_logged_date:
+                self._has_logged_date = True
+                _log.warn(
+                    "etcd's clock is unknown, because its answers have no Date header: only this "
+                    "gateway's clock decides when expired keys are deleted"
+                )
             return float("inf")
 
     def close(self) -> None:
@@ -281,6 +290,10 @@ class Members:
     def _context(self) -> ssl.SSLContext | None:
         if self._tls is not None and self._reactor.seconds() > self._tls_seconds + FILES_SECONDS:
             self._tls_seconds = self._reactor.seconds()
-            with suppress(ConfigurationError):  # they may be half written
-                self._tls = self._settings.tls()
+            try:
+                self._tls, self._tls_error = self._settings.tls(), ""
+            except ConfigurationError as error:  # they may be half written
+                if str(error) != self._tls_error:
+                    _log.warn("{error}: the earlier TLS files for etcd stay in use", error=error)
+                self._tls_error = str(error)
         return self._tls
