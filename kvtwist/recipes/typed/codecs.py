@@ -171,8 +171,9 @@ class Codec(Generic[T]):
             return (read := self._round_trip(value)), self._round_trip(read)
 
         found = comparing.changes(first, second)
+        shown = evidence.without_conversion_error(found, comparing.changes(value, first))
         shown = evidence.without_set_order(
-            found, again, lambda text: self._text(self._decode(text))
+            shown, again, lambda text: self._text(self._decode(text))
         )
         shown = evidence.reproducible(shown, trial, 1)  # so that a clock is not followed as a drift
         shown = evidence.reproducible(
@@ -197,6 +198,7 @@ class Codec(Generic[T]):
         suspects = {
             at: each for at, each in found.items() if not evidence.is_slight(each) or at in written
         }
+        suspects = evidence.without_conversion_error(suspects, comparing.changes(stored, new))
         shown = evidence.reproducible(suspects, lambda: (self._decode(after), self._decode(merged)))
         lost = self._stored_changes(wanted, read, found, shown).values()
         return next(

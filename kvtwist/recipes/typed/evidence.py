@@ -32,8 +32,10 @@ UPDATES: Final = 100
 """A number that moves the same way in so many updates in a row is drifting."""
 SINGLE_PRECISION: Final = 1e-6
 DOUBLE_PRECISION: Final = 1e-13
-_PASSWORD_HASH: Final = re.compile(r"\$[\w./+=-]{20}")
-"""As bcrypt, Argon2, Django and Werkzeug write it."""
+_PASSWORD_HASH: Final = re.compile(
+    r"\$[\w./+=-]{20}|\{S[A-Z\d]+\}[\w/+]{20}|[\da-f]{8}:[\da-f]{40}|[\da-f]{40}:[\da-f]{8}"
+)
+"""As bcrypt, Argon2, Django, Werkzeug and LDAP write it, or a salt and a hash in hexadecimal."""
 
 
 def reproducible(
@@ -65,6 +67,24 @@ def without_rounding(found: Changes, later_values: Iterator[object]) -> Changes:
             at: each for at, each in small.items() if at in later and _goes_on(each, later[at])
         }
     return {at: each for at, each in found.items() if at in small or not is_rounding(each)}
+
+
+def without_conversion_error(found: Changes, converted: Changes) -> Changes:
+    """Leave out the changes that correct the rounding of what the first read has *converted*.
+
+    Subtracting a mean of 1000 leaves the rounding error of 1000 in a result near zero.
+    """
+    return {
+        at: each
+        for at, each in found.items()
+        if not (at in converted and _distance(each) < _distance(converted[at]) * DOUBLE_PRECISION)
+    }
+
+
+def _distance(change: Difference) -> float:
+    """Return how far a number has moved, or NaN for other changes."""
+    are_numbers = isinstance(change.one, float | int) and isinstance(change.other, float)
+    return abs(change.other - change.one) if are_numbers else math.nan
 
 
 def without_set_order(found: Changes, text: bytes, rewrite: Callable[[bytes], bytes]) -> Changes:
@@ -111,8 +131,9 @@ def is_rounding(change: Difference, precision: float = SINGLE_PRECISION) -> bool
         return False
     # A number near zero can be the difference of larger ones, and then has their error.
     scales = (abs(each) for each in change.siblings if isinstance(each, float))
+    is_element = bool(change.path) and isinstance(change.path[-1], int)  # fields differ in scale
     return math.isclose(*pair, rel_tol=precision) or (
-        math.isclose(*pair, abs_tol=precision)
+        (is_element or math.isclose(*pair, abs_tol=precision))
         and any(math.isclose(*pair, rel_tol=0, abs_tol=each * DOUBLE_PRECISION) for each in scales)
     )
 
@@ -123,10 +144,15 @@ def _goes_on(first: Difference, later: Difference) -> bool:
 
 
 def _recurs(first: Difference, again: Difference) -> bool:
-    """A part that grows by a timestamp has other contents in each trial, but the same growth."""
-    if _growth(first) and _growth(first) == _growth(again):
+    """A part that grows by a timestamp has other contents in each trial, but always grows."""
+    if _growth(first) and (_growth(first) == _growth(again) or _is_extended(again)):
         return True
     return not (_varies(first.one, again.one) or _varies(first.other, again.other))
+
+
+def _is_extended(change: Difference) -> bool:
+    one, other = change.one, change.other
+    return isinstance(one, str) and isinstance(other, str) and one in other
 
 
 def _growth(change: Difference) -> int:

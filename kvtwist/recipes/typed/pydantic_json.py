@@ -118,13 +118,12 @@ class PydanticConversion(Conversion):
             changes(by_name, read),
             lambda: (self._without_aliases(value), self._decode(self._encode(value))),
         )
-        if lost and not are_equal(by_name, value):
-            converted = reproducible(
-                changes(value, by_name), lambda: (value, self._without_aliases(value))
-            )
-            if not all(map(is_slight, converted.values())):  # its validators may use the aliases
-                return None
-        return next(iter(lost.values()), None)
+        # A part that also changes without aliases may have a validator that needs them.
+        converted = {at for at, each in changes(value, by_name).items() if not is_slight(each)}
+        for at, each in lost.items():
+            if converted.isdisjoint(at[:length] for length in range(len(at) + 1)):
+                return each
+        return None
 
     def _without_aliases(self, value: object) -> object:
         text = self._adapter.dump_json(value, round_trip=True, by_alias=False, warnings=False)

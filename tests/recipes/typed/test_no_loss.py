@@ -72,6 +72,10 @@ def weights(values):
     return [each / sum(values) for each in values]
 
 
+def centered(values):
+    return [each - sum(values) / len(values) for each in values]
+
+
 def single(number):
     return struct.unpack("f", struct.pack("f", number))[0]
 
@@ -99,6 +103,9 @@ IDEMPOTENT = {
     "single": (float, number, lambda v: [single(each / single(sum(v))) for each in v]),
     "weights": (float, number, weights),
     "decimals": (Decimal, lambda rng: Decimal(rng.randint(1, 99)), weights),
+    "centered": (float, number, centered),
+    "centered close": (float, lambda rng: 1000 + rng.randint(1, 5) / 10, centered),
+    "centered large": (float, lambda rng: 1e12 * rng.randint(1, 5) / 7, centered),
     "sorted": (float, number, lambda v: sorted(weights(v))),
 }
 
@@ -186,8 +193,15 @@ class IdempotentTests(SynchronousTestCase):
             self.assertEqual(put_and_update(validated(list[hint], function), values), 2)
 
     def test_rounding_near_zero(self):
-        centered = validated(list[float], lambda v: [each - sum(v) / len(v) for each in v])
-        self.assertEqual(put_and_update(centered, [0.1, 0.2, 0.3]), 2)
+        for values in (
+            [0.1, 0.2, 0.3],
+            [0.1, 0.1, 0.1],
+            [1000.5, 1000.1, 1000.3],
+            [5e12 / 7, 1e12 / 7, 3e12 / 7],
+        ):
+            self.assertEqual(put_and_update(validated(list[float], centered), values), 2)
+        drifting = validated(list[float], lambda v: [v[0], v[1] + 1e-3])
+        self.assertRaisesRegex(ValueError, "would change", read, drifting, [1e12, 0.0])
 
     def test_an_object_that_cannot_be_compared(self):
         class Array:
@@ -236,6 +250,7 @@ class ClockTests(SynchronousTestCase):
             self.assertEqual(result(jobs.count()), 1)
 
     def test_a_drift_beside_a_clock(self):
+        lengths = itertools.count(1)
         for hint, value, function in (
             (int, 0, lambda v: v + 1),
             (float, 1.0, lambda v: v + 1e-9),
@@ -248,6 +263,10 @@ class ClockTests(SynchronousTestCase):
             (str, "abcd", lambda v: v[1:]),
             (str, "", lambda v: v + str(uuid4())),
             (str, "key", lambda v: "$2b$12$" + hashed(secrets.token_hex() + v)[1:]),
+            (str, "a", lambda v: v + "x" * next(lengths)),
+            (str, "key", lambda v: f"{secrets.token_hex(8)}:{hashed(v)[1:]}"),
+            (str, "key", lambda v: f"{hashed(v)[1:]}:{secrets.token_hex(8)}"),
+            (str, "key", lambda v: "{SSHA}" + hashed(secrets.token_hex() + v)[1:]),
             (list[UUID], [], lambda v: [*v, uuid4()]),
             (list[int], [1, 1, 2], lambda v: v[::-1]),
             (list[int], [1], lambda v: list({each + 1 for each in v})),
@@ -270,6 +289,22 @@ class ClockTests(SynchronousTestCase):
         self.assertRaisesRegex(
             ValueError, "aliases would change the field x", read, model, model(x=1)
         )
+
+    def test_a_loss_by_aliases_beside_a_conversion(self):
+        model = create_model(
+            "M",
+            name=(validated(str, str.lower), "A"),
+            x=(int, Field(0, serialization_alias="X")),
+            __config__={"serialize_by_alias": True},
+        )
+        self.assertEqual(read(model, model()).name, "a")
+        self.assertRaisesRegex(
+            ValueError, "aliases would change the field x", read, model, model(x=1)
+        )
+
+    def test_random_ids(self):
+        for make in (secrets.token_hex, secrets.token_urlsafe, lambda: f"order:{uuid4().hex}"):
+            self.assertEqual(put_and_update(validated(str, lambda _, new=make: new()), ""), 2)
 
 
 class ClassTests(SynchronousTestCase):
