@@ -32,6 +32,7 @@ ALWAYS = (
     "tests.processes.test_attacks.",
     "tests.processes.test_backup.",
     "tests.processes.test_chaos.",
+    "tests.processes.test_lost_directory.",
     "tests.processes.test_rollback.",
     "tests.processes.test_work_command.",
     "tests.processes.test_workers.",
