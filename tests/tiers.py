@@ -23,9 +23,12 @@ ALWAYS = (
     "tests.test_run.",
     # the manual
     "tests.processes.test_readme.DocumentTests.",
-    "tests.processes.test_quick_start.QuickStartTests.",
+    "tests.processes.test_quick_start.",
+    "tests.test_examples.",
     # stored data, old programs, and the upgrade from the last release
     "tests.releases.",
+    "tests.processes.test_global_state.",
+    "tests.processes.test_promises.",
     f"tests.processes.test_old_programs.OldClientTests.test_{LAST_RELEASE.replace('.', '_')}",
     f"tests.processes.test_upgrade.From{LAST_RELEASE.replace('.', '')}Tests.",
     # real processes under faults

@@ -58,7 +58,7 @@ def is_wanted(always_waits: bool = False) -> bool:
     mode = _mode(always_waits)
     if mode == "never" or context.meta.get(__name__) or not _is_terminal(sys.stdin):
         return False
-    # A script that captures both streams has not left the terminal to this command.
+    # A script that captures both streams expects no question.
     return (
         mode == "wait" or _is_terminal(sys.stderr) or (_is_terminal(sys.stdout) and has_keyboard())
     )
