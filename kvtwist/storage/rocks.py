@@ -79,10 +79,6 @@ _FIRST_LOG = "rocksdb.min-log-number-to-keep"
 _STALLS_BEFORE_CHECK = 25
 _BUFFER_BYTES_MIN = 1 << 20
 
-_abandoned: list[Any] = []
-"""The databases that have lost files. They stay open until the process ends: closing writes and
-deletes files by name, which would damage whatever is in the directory now."""
-
 
 class RocksView:
     """Iterators of RocksDB, which show the content from the moment of their creation.
@@ -359,8 +355,7 @@ class RocksEngine:
                     f"the data directory was deleted, moved or replaced while in use ({loss}): "
                     "move it back, or replace this node"
                 )
-                _abandoned.append(self._database)
-                self._database.cancel_all_background(False)
+                _abandon(self._database)
         return self._loss
 
     def _needed(self) -> Needed:
@@ -443,6 +438,18 @@ class RocksEngine:
         self._files.is_appending = not read_only
         with _translated(self._directory):
             return rocksdict.Rdict(str(self._directory), options, families, access)
+
+
+def _abandon(database: Any) -> None:
+    """Stop a database that has lost files, and keep it from ever being closed.
+
+    Closing writes and deletes files by name, which would damage whatever is in the directory now.
+    A global variable would not prevent that, because Python frees those when it exits.
+    """
+    import ctypes  # some builds of Python lack it
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(database))
+    database.cancel_all_background(False)
 
 
 def _is_writable(directory: Path) -> bool:

@@ -485,6 +485,7 @@ class Store:
         reading.chainDeferred(closing)
 
     def _close(self) -> None:
+        _attempt(self._engine.lost_files)  # an engine that knows of a loss changes no more files
         self._engine.close()
         if self._watermarks is not None:
             self._watermarks.close()

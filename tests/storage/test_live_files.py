@@ -3,6 +3,8 @@
 import errno
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
 import threading
 from pathlib import Path
@@ -17,9 +19,25 @@ from kvtwist.storage.rocks import RocksEngine
 from kvtwist.storage.store import SPACE_SECONDS, Store, StoreCondition
 from tests.storage.test_store import Slow, put
 
+REPLACING_PROGRAM = """
+import pathlib, shutil, sys
+from kvtwist.storage.rocks import RocksEngine
+path, other = map(pathlib.Path, sys.argv[1:])
+shutil.copytree(path, other)
+engine = RocksEngine(path)
+shutil.rmtree(path)
+shutil.copytree(other, path)
+assert engine.lost_files()
+engine.close()
+"""
+
 
 def failing(function, number=errno.EMFILE):
     return mock.patch.object(os, function, side_effect=OSError(number, os.strerror(number)))
+
+
+def files_in(directory):
+    return {each.name: each.read_bytes() for each in directory.iterdir()}
 
 
 class FilesCase(SynchronousTestCase):
@@ -94,10 +112,26 @@ class LossTests(FilesCase):
         self.flush()
         shutil.rmtree(self.path)
         self.other.rename(self.path)
-        before = {each: each.read_bytes() for each in self.path.iterdir()}
+        before = files_in(self.path)
         self.assert_fails("lock was replaced")
         self.engine.close()
-        self.assertEqual({each: each.read_bytes() for each in self.path.iterdir()}, before)
+        self.assertEqual(files_in(self.path), before)
+
+    def test_a_replacement_just_before_the_stop_is_left_as_it_is(self):
+        shutil.copytree(self.path, self.other)
+        self.flush()
+        shutil.rmtree(self.path)
+        shutil.copytree(self.other, self.path)
+        closed = self.store.close()
+        self.writer.work()
+        self.assertEqual(files_in(self.path), files_in(self.other))
+        self.successResultOf(closed)
+
+    def test_a_replacement_is_left_as_it_is_when_python_exits(self):
+        self.engine.close()
+        command = [sys.executable, "-c", REPLACING_PROGRAM, self.path, self.other]
+        subprocess.run(command, check=True, timeout=60)
+        self.assertEqual(files_in(self.path), files_in(self.other))
 
     def test_overwritten_by_an_old_copy(self):
         shutil.copytree(self.path, self.other)
