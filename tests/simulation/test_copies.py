@@ -8,8 +8,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.seeds import seeds
 from tests.simulation.copies import (
+    ALL,
     CLONED,
     INTACT,
+    POWER_CUT,
+    RESTARTS,
     ROLLED_BACK,
     WITNESS_STOPS,
     WRITE,
@@ -17,18 +20,22 @@ from tests.simulation.copies import (
     Past,
     Run,
     cases,
+    forget_disks,
 )
 
 OLD_MAJORITY = Past((ROLLED_BACK, ROLLED_BACK, INTACT), stopped=(1, 2))
 
 
 class CopiesTests(SynchronousTestCase):
+    def setUp(self):
+        self.addCleanup(forget_disks)
+
     def end_of(self, case):
         self.assertIn(case, cases())
         try:
-            return Run(case).run()
+            return Run(case).finish(case)
         except AssertionError as error:
-            raise self.failureException(str(error)) from None
+            raise self.failureException(f"{error}: {case}") from None
 
     def test_a_moved_witness(self):
         """node-3 has missed the write, so it and the old copy would be a majority without it."""
@@ -57,6 +64,24 @@ class CopiesTests(SynchronousTestCase):
         for third, rehearsal in ((ROLLED_BACK, (1, 2)), (CLONED, (2, 3))):
             past = Past((INTACT, CLONED, third), stopped=(), away=2, rehearsal=rehearsal)
             self.assertEqual(self.end_of(Case(past, moved=(), between=WITNESS_STOPS)), "waits")
+
+    def test_a_power_cut_keeps_the_evidence(self):
+        """The old copy runs with a member that has missed the write, until the witness returns."""
+        past = Past((ROLLED_BACK, INTACT, INTACT), stopped=(), away=2, after_write=POWER_CUT)
+        self.assertEqual(self.end_of(Case(past, moved=())), "waits")
+
+    def assert_clone_is_refused(self, stopped, after_write):
+        past = Past((CLONED, INTACT, INTACT), stopped, 0, ALL, True, after_write)
+        self.assertEqual(self.end_of(Case(past, moved=(1,))), "serves")
+
+    def test_a_power_cut_keeps_the_record_of_a_write(self):
+        self.assert_clone_is_refused(ALL, POWER_CUT)
+
+    def test_restarts_keep_the_record_of_a_write(self):
+        self.assert_clone_is_refused(ALL, RESTARTS)
+
+    def test_restarts_after_a_copy_of_running_nodes(self):
+        self.assert_clone_is_refused((), RESTARTS)
 
     def test_a_sample(self):
         for seed in seeds(8):

@@ -14,8 +14,9 @@ Lineages travel and are stored as a *table*: for each directory its identity (16
 of its runs (1 byte), and the runs, oldest first. A run is three numbers of 8 bytes, big-endian.
 
 Under `served_id`, a table also has the runs in which a directory has *served*: it has applied a
-write that a client made during that run. Releases up to 0.5.0 store such an entry and pass it on,
-as the lineage of a former member.
+write that a client made during that run. Such a run has only its first sync, until the next process
+enters its end. Releases up to 0.5.0 store the entry and pass it on, as the lineage of a former
+member.
 """
 
 from __future__ import annotations
@@ -84,8 +85,11 @@ def is_known(run: Run, lineage: Lineage) -> bool:
 
 def has_worked_since_fork(own: Lineage, served: Lineage, other: Lineage) -> bool:
     """Whether a directory has served since *other* began to contradict it, or whether *other* comes
-    from a copy that was made while this directory's process ran on."""
-    fork = next((run for run in own if contradicts((run,), other)), None)
+    from a copy that was made while this directory's process ran on.
+
+    Restarts without a write push the fork out of *own*, but not out of *served*.
+    """
+    fork = next((run for run in (*served, *own) if contradicts((run,), other)), None)
     if fork is None:
         return False
     return is_known(fork, other) or last_sync(served) >= fork.first

@@ -113,6 +113,10 @@ class Witness:
         self.diverged = {identity: Divergence(0, why) for identity, why in stored.items()}
         self._unsaved_verdicts: dict[str, None] = {}
         self.has_urgent_news = False
+        # The ends of the served runs show a fork in them, even after the lineage has dropped them.
+        served = self._others.get(served_id(self._me), ())
+        ended = tuple(each for each in self._earlier_runs if lineage.is_known(each, served))
+        self._adopt(served_id(self._me), ended)
 
     # -- the disk -------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from kvtwist.core.cluster.lineage import (
     contradicts,
     decode,
     encode,
+    has_worked_since_fork,
     is_behind,
     last_sync,
     merged,
@@ -59,6 +60,22 @@ class LineageTests(SynchronousTestCase):
         self.assertTrue(is_behind(forked, seen))
         self.assertTrue(contradicts(forked, seen))
         self.assertFalse(is_behind(forked, until(whole, copied)))
+
+    def test_work_outlasts_the_latest_runs(self) -> None:
+        common = continued((), [5], 100)
+        whole = continued(common, [2] * (RUNS_MAX + 2), 200)
+        own = whole[-RUNS_MAX:]
+        for lengths in ([50], [2, 50]):
+            clone = continued(common, lengths, 300)
+            self.assertTrue(has_worked_since_fork(own, whole[:2], clone))
+            self.assertFalse(has_worked_since_fork(own, common, clone))
+
+    def test_a_copy_inherits_no_work(self) -> None:
+        """It was made during a run that had served, and has restarted often."""
+        original = continued((), [50], 100)
+        copied = until(original, 5)
+        own = continued(copied, [2] * (RUNS_MAX + 2), 200)[-RUNS_MAX:]
+        self.assertFalse(has_worked_since_fork(own, copied, original))
 
     def test_only_the_latest_runs(self) -> None:
         whole = continued((), [1] * (RUNS_MAX + 2), 100)

@@ -269,6 +269,25 @@ class CloneTests(CloneCase):
         self.assertIn(str(at(13)), str(self.assertRaises(Unavailable, self.result, checking)))
 
 
+class SyncTests(CloneCase):
+    """What it costs to keep the lineages durable."""
+
+    def syncs(self):
+        return sum(each.counts["syncs"] for each in self.cluster.disks.values())
+
+    def test_an_idle_cluster_makes_no_syncs(self):
+        before = self.syncs()
+        self.cluster.run(3.0)
+        self.assertEqual(self.syncs(), before)
+
+    def test_a_busy_cluster_syncs_only_its_logs(self):
+        before = self.syncs()
+        for _ in range(40):
+            self.put("k", "busy")
+            self.cluster.run(0.02)
+        self.assertEqual(self.syncs() - before, 40 * len(ALL))
+
+
 class RealRollbackTests(CloneCase):
     """Witnesses that resemble clones are still believed."""
 

@@ -9,6 +9,7 @@ from kvtwist.kv.sending.links import Links
 from kvtwist.node.membership import clones
 from kvtwist.node.membership.bootstrap import Bootstrap
 from kvtwist.node.membership.clones import CloneCheck
+from kvtwist.node.replication.driving.multiraft import MultiRaft
 from tests.simulation.nodes.layout_mutants import MUTANTS
 from tests.simulation.planting import Patch, instead
 
@@ -32,6 +33,7 @@ FOUND_BY = {
     "accusation_is_forgotten": f"{_COPIES}.test_an_old_majority",
     "own_syncs_are_work": f"{_COPIES}.test_an_old_majority",
     "refusal_is_no_evidence": f"{_COPIES}.test_old_copies_that_have_moved",
+    "lineages_are_not_synced": f"{_COPIES}.test_a_power_cut_keeps_the_evidence",
     "join_address_decides": f"{_CLONES}.JoinLineTests.test_it_returns_as_a_cluster_of_its_own",
 }
 
@@ -116,6 +118,12 @@ def own_syncs_are_work(patch: Patch) -> None:
 def refusal_is_no_evidence(patch: Patch) -> None:
     """Old copies at new addresses learn nothing from the witness that refuses them."""
     patch.replace(CloneCheck, "link_changed", _NEVER)
+
+
+@mutant
+def lineages_are_not_synced(patch: Patch) -> None:
+    """A power cut in a quiet cluster erases what the members know of each other."""
+    patch.replace(MultiRaft, "_sync_lineages", _NEVER)
 
 
 @mutant

@@ -32,6 +32,8 @@ leader answers the confirmed reads, without a turn (`step`).
   never has a later batch without the earlier ones.
 * A new commit index is written only with the next entry, term or vote. After a crash the next
   leader finds it again.
+* What the node learns of lineages is written at the next tick, and becomes durable with the next
+  sync of a log. If there is none within a tick, it gets a sync of its own (`_sync_lineages`).
 
 **Snapshots.** The data of an incoming snapshot is in the store before the core accepts it. The
 batch of that turn makes the data the state of the group. The replica applies and reads nothing
@@ -176,6 +178,7 @@ class MultiRaft:
         self._prefetcher = Prefetcher(store)
         self._turn_is_due = False
         self._is_save_due = False
+        self._has_unsynced_lineages = False
         self._is_committing = False
         self._commit_tick = 0
         self._delayed: dict[int, Replica] = {}
@@ -323,9 +326,24 @@ class MultiRaft:
                 or replica.applier.unsaved_bytes > UNSAVED_BYTES_MAX
             ]
         )
-        self._lineages.collect(self._batch)
+        self._sync_lineages()
+        self._collect_lineages()
         self._commit()
         self._on_tick(self._ticks)
+
+    def _collect_lineages(self) -> None:
+        size_bytes = self._batch.size_bytes
+        self._lineages.collect(self._batch)
+        self._has_unsynced_lineages |= self._batch.size_bytes > size_bytes
+
+    def _sync_lineages(self) -> None:
+        """Make the written lineages durable, so that a power cut erases no evidence of a rollback.
+
+        This sync has no number. Other members would store that, and make each other sync for ever.
+        """
+        if self._has_unsynced_lineages and not self._is_committing:
+            self._has_unsynced_lineages = False
+            self._store.write(Batch()).addErrback(lambda failure: failure.trap(KvtwistError))
 
     def _due_watermarks(self) -> dict[int, Watermark]:
         """The watermarks of newly committed entries, at most once a second (S7)."""
@@ -394,7 +412,7 @@ class MultiRaft:
         if self._is_save_due:
             self._is_save_due = False
             self._collect_changes([*self._unsaved])
-            self._lineages.collect(self._batch)
+            self._collect_lineages()
         if not self._batch:
             return
         batch, self._batch = self._batch, Batch()
@@ -406,7 +424,9 @@ class MultiRaft:
                 marks[replica.group] = receipt.watermark
         if sync and not self._is_committing:
             self._is_committing, self._commit_tick = True, self._ticks
-        number = self._lineages.number_sync(batch) if sync else 0
+        number = 0
+        if sync:
+            number, self._has_unsynced_lineages = self._lineages.number_sync(batch), False
         committed = self._store.write(batch, sync=sync, watermarks=marks, at_once=True)
         committed.addCallbacks(
             self._written, self._not_written, (written, number), errbackArgs=(written, sync)
