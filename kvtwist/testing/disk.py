@@ -39,11 +39,15 @@ class DiskQuality:
     :ivar sync_seconds: the typical time for a commit.
     :ivar read_seconds: the typical time to read data that is not in memory.
     :ivar cold: the share of such lookups.
+    :ivar late: the share of reads whose result arrives late, so that commits can overtake it.
+    :ivar late_seconds: the longest such delay.
     """
 
     sync_seconds: float = 0.002
     read_seconds: float = 0.001
     cold: float = 0.0
+    late: float = 0.0
+    late_seconds: float = 0.4
 
 
 class PowerLost(Exception):
@@ -128,6 +132,17 @@ class Disk:
         seconds = self.quality.sync_seconds * (0.5 + self._random.random())
         return max(seconds + self.slow_seconds, self.stalled_until - now)
 
+    def read_seconds(self) -> float:
+        """The time for the next read."""
+        return self.quality.read_seconds * (0.5 + self._random.random())
+
+    def late_seconds(self) -> float:
+        """The time from the end of a read until its result arrives."""
+        if not self.quality.late or self._random.random() >= self.quality.late:
+            return 0.0
+        self.counts["late reads"] += 1
+        return self.quality.late_seconds * self._random.random()
+
     def is_cold(self) -> bool:
         """Whether the next lookup needs the disk."""
         return self.cold > 0 and self._random.random() < self.cold
@@ -190,9 +205,7 @@ class Disk:
         """`kvtwist.storage.opening.OpenStorage` for this disk."""
         directory = self.open_directory(name, new_identity)
         self._writer = SimulatedWorker(host, lambda: self.sync_seconds(host.network.clock.now))
-        reader = SimulatedWorker(
-            host, lambda: self.quality.read_seconds * (0.5 + self._random.random())
-        )
+        reader = SimulatedWorker(host, self.read_seconds, self.late_seconds)
         store = Store(host, directory.engine, self._writer, reader, directory.watermarks)
         side_worker = SimulatedWorker(host, self._writer.takes_seconds)
         return Storage(directory, store, side_worker)
@@ -284,12 +297,20 @@ class SimulatedWorker:
     A job has its effect when it ends. A host that is frozen or dead starts no more jobs, and gets
     no results.
 
+    :param late_seconds: returns how long the thread stands still between a job and its result.
+
     :ivar takes_seconds: returns the time for the next job.
     :ivar under_way: the present job.
     """
 
-    def __init__(self, host: Host, takes_seconds: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        takes_seconds: Callable[[], float],
+        late_seconds: Callable[[], float] = lambda: 0.0,
+    ) -> None:
         self._host = host
+        self._late_seconds = late_seconds
         self.takes_seconds = takes_seconds
         self._waiting: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         self.under_way: Callable[[], Any] | None = None
@@ -320,9 +341,15 @@ class SimulatedWorker:
             result = job()
         except Exception:
             result = Failure()
+        if seconds := self._late_seconds():
+            self._host.network.clock.after(seconds, self._deliver, (done, result))
+        else:
+            self._deliver((done, result))
+
+    def _deliver(self, outcome: tuple[Deferred[Any], Any]) -> None:
         self.under_way = None
         # The data is on disk even if the host dies. The reactor gets the result later.
-        self._host.run(lambda: self._tell(done, result))
+        self._host.run(lambda: self._tell(*outcome))
 
     def _tell(self, done: Deferred[Any], result: Any) -> None:
         done.callback(result)  # a `Failure` calls the errback

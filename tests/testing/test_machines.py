@@ -325,6 +325,14 @@ class DiskTests(WorldCase):
             self.assertEqual(seen is not None, bool(self.disk.unsynced))
             self.assertEqual(engine.get(b"k"), seen)
 
+    def test_late_results(self) -> None:
+        """A result is that of the job's end, and the next job waits until it has arrived."""
+        worker = SimulatedWorker(self.host, lambda: 1.0, lambda: 2.0)
+        for until in (1.5, 9.0):
+            worker.do(lambda: f"read at {self.clock.now}").addCallback(self.note)
+            self.clock.run_until(until)
+        self.assertEqual(self.happened, [("read at 1.0", 3.0), ("read at 4.0", 6.0)])
+
     def test_worker(self) -> None:
         """Jobs run one after the other. A dead host gets no results, and a frozen one gets them
         later."""

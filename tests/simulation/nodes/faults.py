@@ -762,6 +762,7 @@ class Nemesis:
         for machine in self._machines:
             disk = machine.disk
             disk.stalled_until = disk.slow_seconds = 0.0
+            disk.quality = replace(disk.quality, late=0.0)
             has_failed = isinstance(disk.trouble, StoreFailed) and machine.is_up
             if not has_failed and machine is not self.still_full:
                 disk.trouble = None

@@ -376,6 +376,23 @@ def state_ahead_of_its_log(patch: Patch) -> None:
 
 
 @mutant
+def applied_during_a_fetch(patch: Patch) -> None:
+    """A replica applies entries while a fetch is under way, whose result may then be out of date.
+    Only a disk that delivers reads late shows it."""
+
+    def made(before: Any) -> Any:
+        def _apply(self: MultiRaft, replica: Replica) -> None:
+            if replica in self._fetching and self._replicas.get(replica.group) is replica:
+                replica.applier.apply()
+                self._unsaved[replica.group] = replica
+            before(self, replica)
+
+        return _apply
+
+    patch.replace(MultiRaft, "_apply", made)
+
+
+@mutant
 def fetched_is_never_out_of_date(patch: Patch) -> None:
     """A record that was fetched and then changed is still read in its old form."""
 

@@ -154,6 +154,8 @@ def draw(seed: int) -> Plan:
     plan, random = _draw(seed), Random(f"layout {seed}")
     drawn = [each for each in SECOND_CLUSTERS if Random(f"{each}? {seed}").random() < 0.2]
     plan = replace(plan, once=(*plan.once, *drawn))
+    late = Random(f"late reads {seed}").choice((0.0, 0.0, 0.01, 0.05))
+    plan = replace(plan, disks=replace(plan.disks, late=late))
     if random.random() < 0.5:
         return plan
     return replace(

@@ -88,6 +88,7 @@ MINIMUM_PER_RUN = {
     "starts of nodes": 4.0,
     "snapshots installed": 0.3,
     "disk: commits under a crash": 0.1,
+    "disk: late reads": 0.5,
     "disk: unsynced writes lost": 0.3,
     "network: packets held up": 1.0,
     "network: late packets": 1.0,

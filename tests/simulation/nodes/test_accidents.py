@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvtwist.testing.disk import DiskQuality
 from kvtwist.testing.garbage import uncollected
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.plan import Plan
@@ -12,7 +13,9 @@ from tests.simulation.results import Failure
 
 class AccidentTests(RunCase):
     def counts(self, seed, fault, **more):
-        plan = Plan(seed, faults=(fault,), clients=1, think_seconds=0.5, **more)
+        return self.counts_of(Plan(seed, faults=(fault,), clients=1, think_seconds=0.5, **more))
+
+    def counts_of(self, plan):
         with uncollected():
             try:
                 return Simulation(plan).run().counts
@@ -44,13 +47,20 @@ class AccidentTests(RunCase):
         for seed in range(4):  # a forgotten proposal passes about one seed in six
             self.assertEqual(self.counts(seed, "client_crash", **plan)["fault: reelection"], 1)
 
+    def test_late_reads(self):
+        disks = DiskQuality(cold=0.5, late=0.5, late_seconds=1.0)
+        load = {"keys": 8, "counters": 4, "lanes": 3, "chaos_seconds": 4.0}
+        for seed in range(4, 7):  # a stale fetch passes about one seed in eight
+            plan = Plan(seed, partitions=1, disks=disks, recent_bytes=0, **load)
+            self.assertGreater(self.counts_of(plan)["disk: late reads"], 0)
+
     def test_a_clone(self):
         counts = self.counts(0, "client_crash", once=("clone",), partitions=1, chaos_seconds=6.0)
         self.assertGreater(counts["fault: clone: call"], 0)
 
     def test_a_lone_host(self):
         plan = {"once": ("lone_host",), "partitions": 1, "chaos_seconds": 5.0}
-        for seed in range(3):  # the lone host is not always the nearest
+        for seed in range(6):  # the lone host is the nearest in under half of all seeds
             counts = self.counts(seed, "client_crash", **plan)
             self.assertGreater(counts["fault: lone_host: choice"], 0)
 
@@ -65,8 +75,9 @@ class AccidentTests(RunCase):
         self.assertEqual(counts["fault: lasting: cut_link"], 1)
 
     def test_a_name_server_that_lags(self):
-        counts = self.counts(0, "new_ips", has_names=True, chaos_seconds=4.0, fault_seconds=0.5)
-        self.assertGreater(counts["network: stale lookups"], 0)
+        plan = {"has_names": True, "chaos_seconds": 4.0, "fault_seconds": 0.5}
+        for seed in range(3):  # a stale name passes about one seed in three
+            self.assertGreater(self.counts(seed, "new_ips", **plan)["network: stale lookups"], 0)
 
     def test_one_way(self):
         for seed in range(8):  # a blind status passes about half of all seeds

@@ -26,6 +26,7 @@ FOUND_BY = {
     "answered_by_index_alone": (
         "node.replication.test_multiraft.OrderTests.test_another_entry_at_the_same_index"
     ),
+    "applied_during_a_fetch": "simulation.nodes.test_accidents.AccidentTests.test_late_reads",
     "applied_index_in_another_batch": (
         "node.replication.test_raft_partitions.RestartTests.test_a_killed_node_has_everything"
     ),

@@ -124,6 +124,7 @@ def aim(seed: int, mutant: str) -> Plan:
     plan = replace(
         draw(seed), backups="backup" in mutant, slow_reads=False, actions=ACTIONS.get(mutant, ())
     )
+    plan = replace(plan, disks=replace(plan.disks, late=0.0))
     if plan.switch_seconds:  # these mutants are in two-phase commit
         plan = replace(plan, groups="each", switch_seconds=0, chaos_seconds=plan.chaos_seconds - 2)
     if mutant in RACES:
