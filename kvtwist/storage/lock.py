@@ -98,6 +98,11 @@ def _check_is_ours(directory: Path) -> None:
     """Refuse a directory with foreign files. A killed first start left the lock file and any number
     of RocksDB's files; that is no error."""
     names = names_in(directory)
+    if "CURRENT" in names and NAME not in names:
+        raise ConfigurationError(
+            f"{directory} has files in it from RocksDB, but no lock file: if it is this node's "
+            f"data directory, run: touch {directory / NAME}"
+        )
     if names and NAME not in names:
         raise ConfigurationError(
             f"{directory} has files in it, but no node's data: use an empty directory, or a new one"

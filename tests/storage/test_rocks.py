@@ -452,6 +452,16 @@ class DirectoryTests(Directories):
         self.assertIn(f"{directory} has files in it", str(caught.exception))
         self.assertEqual([path.name for path in directory.iterdir()], ["notes.txt"])
 
+    def test_a_store_without_its_lock_file(self) -> None:
+        """The error must not invite an operator to wipe the data."""
+        directory = self.new_directory()
+        RocksEngine(directory).close()
+        (directory / "lock").unlink()
+        error = self.assertRaises(ConfigurationError, RocksEngine, directory)
+        self.assertIn(f"touch {directory}/lock", str(error))
+        (directory / "lock").touch()
+        self.opened(directory)
+
     def test_a_first_start_that_was_killed(self) -> None:
         """After a killed first start, the next start works."""
         directory = self.new_directory()
