@@ -116,7 +116,8 @@ class Witness:
         # The ends of the served runs show a fork in them, even after the lineage has dropped them.
         served = self._others.get(served_id(self._me), ())
         ended = tuple(each for each in self._earlier_runs if lineage.is_known(each, served))
-        self._adopt(served_id(self._me), ended)
+        if not lineage.contradicts(served, ended):  # a member may have passed on the run of a clone
+            self._adopt(served_id(self._me), ended)
 
     # -- the disk -------------------------------------------------------------------------------
 

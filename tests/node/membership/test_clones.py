@@ -10,9 +10,11 @@ from twisted.logger import LogLevel
 from kvtwist.api.operations import Put
 from kvtwist.cli.files.backup_source import require_one_cluster
 from kvtwist.core.address import Address
+from kvtwist.core.cluster import lineage
 from kvtwist.core.status.status import status_object
 from kvtwist.errors import ConfigurationError, Unavailable, VersionMismatch
-from kvtwist.storage.directory import read_accusers, read_rolled_back
+from kvtwist.storage.directory import put_lineage, read_accusers, read_lineages, read_rolled_back
+from kvtwist.storage.engine import Batch
 from kvtwist.storage.offline.check import check_view
 from kvtwist.wire.survey import Survey
 from tests.cluster import PORT, ip_of
@@ -286,6 +288,23 @@ class SyncTests(CloneCase):
             self.put("k", "busy")
             self.cluster.run(0.02)
         self.assertEqual(self.syncs() - before, 40 * len(ALL))
+
+
+class ServedRunTests(CloneCase):
+    def test_a_served_run_of_a_clone_leaves_the_directory_readable(self):
+        """A member has passed that run on, and this node's own run has then grown past it."""
+        me = self.cluster.nodes[1].cluster.me.identity
+        for number in ALL:
+            self.cluster.crash(number, kept=1000)
+        disk, batch = self.cluster.disks[1], Batch()
+        key, stored = lineage.served_id(me), read_lineages(disk.synced)
+        last = lineage.last_sync(stored[me])
+        served = (*stored[key], lineage.Run(7, last, last))
+        put_lineage(batch, key, lineage.encode({key: served}))
+        disk.synced.commit(batch, sync=True)
+        self.cluster.start_node(1)
+        self.cluster.run(0.5)
+        self.assertEqual(read_lineages(disk.synced)[key], served)
 
 
 class RealRollbackTests(CloneCase):
