@@ -209,7 +209,9 @@ def main(
     patience_seconds: float = END_SECONDS_MAX,
 ) -> int:
     if unknown := {*names} - {*stages}:
-        sys.exit(f"there is no stage {min(unknown)}; pass only --all, or some of: {' '.join(stages)}")
+        sys.exit(
+            f"there is no stage {min(unknown)}; pass only --all, or some of: {' '.join(stages)}"
+        )
     # Orphans become children of this process, so that none can escape it.
     if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         sys.exit("the kernel does not let this process adopt orphans")

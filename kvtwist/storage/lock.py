@@ -98,7 +98,9 @@ def _check_is_ours(directory: Path) -> None:
     """Refuse a directory with foreign files. A killed first start left the lock file and any number
     of RocksDB's files; that is no error."""
     names = names_in(directory)
-    if "CURRENT" in names and NAME not in names:
+    # An unfinished restore has a subdirectory, and lacks the lock file so that no node starts.
+    has_only_files = all((directory / name).is_file() for name in names)
+    if "CURRENT" in names and NAME not in names and has_only_files:
         raise ConfigurationError(
             f"{directory} has files in it from RocksDB, but no lock file: if it is this node's "
             f"data directory, run: touch {directory / NAME}"

@@ -446,10 +446,10 @@ def _abandon(database: Any) -> None:
     Closing writes and deletes files by name, which would damage whatever is in the directory now.
     A global variable would not prevent that, because Python frees those when it exits.
     """
-    import ctypes  # some builds of Python lack it
+    database.cancel_all_background(False)
+    import ctypes  # only now, because some builds of Python lack it
 
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(database))
-    database.cancel_all_background(False)
 
 
 def _is_writable(directory: Path) -> bool:

@@ -485,7 +485,9 @@ class Store:
         reading.chainDeferred(closing)
 
     def _close(self) -> None:
-        _attempt(self._engine.lost_files)  # an engine that knows of a loss changes no more files
+        # An engine that knows of a loss changes no more files.
+        if isinstance(loss := _attempt(self._engine.lost_files), Failure):
+            _log.warn("the store closes without a check of its files: {error}", error=loss.value)
         self._engine.close()
         if self._watermarks is not None:
             self._watermarks.close()

@@ -11,6 +11,7 @@ from pathlib import Path
 from unittest import mock
 
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvtwist.errors import DiskFull, OutcomeUnknown, StoreFailed
@@ -222,6 +223,13 @@ class SoundTests(FilesCase):
         self.assertIs(self.store.condition, StoreCondition.FULL)
         self.assert_sound()
         self.assert_sound()
+
+    def test_a_last_check_that_cannot_be_made_is_logged(self):
+        closed = self.store.close()
+        with failing("listdir"), capturedLogs() as events:
+            self.writer.work()
+        self.successResultOf(closed)
+        self.assertIn("without a check", " ".join(map(formatEvent, events)))
 
     def test_a_size_that_cannot_be_measured(self):
         with failing("scandir"):
