@@ -68,10 +68,13 @@ STAGES = {
         "make test-compiled GROUPS=start,isolated,interop,processes", "wheel", ("test", "processes")
     ),
 }
-SHORT = {
-    name: STAGES[name]._replace(command=f"{STAGES[name].command} SHORT=1")
-    for name in ("processes", "isolated", "slow")
-} | {name: STAGES[name] for name in ("install", "test", "django", "check", "docs")}
+SHORT = {name: STAGES[name] for name in ("install", "test", "check", "docs")} | {
+    # The manual's examples take longest here, so the other stages run beside them, in turn.
+    "isolated": Stage("make test-isolated SHORT=1", after=("test",)),
+    "processes": Stage("make test-processes SHORT=1", after=("test",)),
+    "django": STAGES["django"]._replace(after=("processes",)),
+    "slow": Stage("make test-slow SHORT=1", after=("django",), is_batch=True),
+}
 """The short tier. ``tests/tiers.py`` chooses its tests."""
 
 END_SECONDS_MAX = 10.0

@@ -229,7 +229,7 @@ def main(everything: Sequence[str] = ("tests",)) -> None:
         return (
             group in groups
             and (not asked.random or is_random(test))
-            and (not asked.short or is_in_short_tier(name, group, slow.get(name)))
+            and (not asked.short or is_in_short_tier(name, group))
         )
 
     if asked.record:

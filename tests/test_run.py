@@ -59,15 +59,15 @@ class GroupTests(SynchronousTestCase):
             self.assertEqual(run.group_of(name, slow), group, name)
 
     def test_the_short_tier(self):
-        for name, group, seconds, is_in in (
-            ("tests.client.test_a", "quick", None, True),
-            ("tests.client.test_a", "slow", 0.5, True),
-            ("tests.client.test_a", "slow", 5, False),
-            ("tests.simulation.test_a", "slow", 50, True),
-            ("tests.processes.test_chaos.A", "processes", None, True),
-            ("tests.processes.test_upgrade.From020Tests.a", "processes", None, False),
+        for name, group, is_in in (
+            ("tests.client.test_a", "quick", True),
+            ("tests.client.test_a", "slow", False),
+            ("tests.simulation.test_a", "slow", True),
+            ("tests.simulation.nodes.test_mutants", "slow", False),
+            ("tests.processes.test_chaos.A", "processes", True),
+            ("tests.processes.test_upgrade.From020Tests.a", "processes", False),
         ):
-            self.assertEqual(tiers.is_in_short_tier(name, group, seconds), is_in, name)
+            self.assertEqual(tiers.is_in_short_tier(name, group), is_in, name)
 
     def test_only_a_run_without_arguments_is_short(self):
         ci = runpy.run_path(str(CHECKOUT / ".ci/stages.py"))
@@ -86,8 +86,10 @@ class GroupTests(SynchronousTestCase):
         """After a rename, change the name in ``slow.txt``, ``run.py`` or ``tiers.py``."""
         self.assertEqual([each for each in groups().values() if each == "start"], ["start"])
         self.assertEqual(run.recorded().keys() - groups().keys(), set())
-        for start in (*run.ISOLATED, *run.REAL_TIME, *tiers.ALWAYS):
+        for start in (*run.ISOLATED, *run.REAL_TIME):
             self.assertTrue(any(name.startswith(start) for name in groups()), start)
+        for pattern in tiers.PATTERNS:
+            self.assertTrue(any(tiers.matches(pattern, name) for name in groups()), pattern)
 
     def test_every_package_has_quick_tests(self) -> None:
         """Each package of tests has some, and their modules import from each package of kvtwist."""

@@ -2,47 +2,39 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.releases import RELEASES
 
-SLOW_SECONDS_MAX = 0.9
-"""For a test in ``slow.txt`` that `ALWAYS` does not name."""
-LAST_RELEASE = [*RELEASES][-1]
-ALWAYS = (
-    # the simulators, their checkers, and the code that keeps data safe
-    "tests.simulation.",
-    "tests.linearizability.",
-    "tests.serializability.",
-    "tests.core.",
-    "tests.node.membership.",
-    "tests.node.replication.",
-    "tests.node.snapshots.",
-    "tests.node.transactions.",
-    "tests.storage.",
+_LAST = [*RELEASES][-1].split(".")
+PATTERNS = (
+    # the simulators; `make campaign` hunts their mutants
+    r"simulation\.(?!.*(mutants|Determinism))",
     # the rules of the project
-    "tests.test_architecture.",
-    "tests.test_run.",
+    r"test_architecture\.",
+    r"test_run\.",
     # the manual
-    "tests.processes.test_readme.DocumentTests.",
-    "tests.processes.test_quick_start.",
-    "tests.test_examples.",
-    # stored data, old programs, and the upgrade from the last release
-    "tests.releases.",
-    "tests.processes.test_global_state.",
-    "tests.processes.test_promises.",
-    f"tests.processes.test_old_programs.OldClientTests.test_{LAST_RELEASE.replace('.', '_')}",
-    f"tests.processes.test_upgrade.From{LAST_RELEASE.replace('.', '')}Tests.",
+    r"processes\.test_readme\.DocumentTests",
+    r"processes\.test_quick_start\.ExampleTests",
+    r"test_examples\.",
+    # old programs, and the last release's data; `make test` opens that of each release
+    r"releases\.(?!test_stored)",
+    rf"releases\.test_stored\.\w+{''.join(_LAST)}Tests",
+    rf"processes\.test_old_programs\.OldClientTests\.test_{'_'.join(_LAST)}",
+    rf"processes\.test_upgrade\.From{''.join(_LAST)}Tests",
     # real processes under faults
-    "tests.processes.test_attacks.",
-    "tests.processes.test_backup.",
-    "tests.processes.test_chaos.",
-    "tests.processes.test_lost_directory.",
-    "tests.processes.test_rollback.",
-    "tests.processes.test_work_command.",
-    "tests.processes.test_workers.",
+    r"processes\.test_backup\.BackupTests\.test_there_and_back",
+    r"processes\.test_chaos\.(?!.*interrupted)",
+    r"processes\.test_lost_directory\.OwnLogsTests",
+    r"processes\.test_rollback\.",
+    r"processes\.test_work_command\.",
 )
+"""How the names of its tests go on after ``tests.``. It also has all of ``make test``."""
 
 
-def is_in_short_tier(name: str, group: str, seconds: float | None) -> bool:
-    """:param seconds: the test's time in ``slow.txt``, if it is there."""
-    is_brief = seconds is not None and seconds <= SLOW_SECONDS_MAX
-    return group in ("start", "quick") or is_brief or name.startswith(ALWAYS)
+def matches(pattern: str, name: str) -> bool:
+    return bool(re.match(rf"tests\.{pattern}", name))
+
+
+def is_in_short_tier(name: str, group: str) -> bool:
+    return group in ("start", "quick") or any(matches(each, name) for each in PATTERNS)
