@@ -3,6 +3,7 @@
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvtwist.client import Client
 from kvtwist.errors import Unavailable
 from kvtwist.kv.sending.cluster_clock import combine
 from kvtwist.service import parts
@@ -80,6 +81,19 @@ class ReplicaTests(Case):
         self.start()
         self.cut_off(1)
         self.assert_right(0.1)
+
+    def test_a_client_drifts_while_it_waits_for_a_silent_node(self):
+        """Seed 322482150 of the simulator ``recipes`` ran a job 9 ms early."""
+        self.start()
+        self.cut_off(1)
+        for number, (rate, error) in enumerate(((1.05, 60), (0.95, -60))):
+            host = self.network.boot(f"127.0.9.{number + 1}", rate)
+            self.kv = Client(host, map(str, self.kv._kv.links.named), insecure=True)
+            self.network.result_of(self.kv.topology())
+            self.cluster.wall_errors = {2: error}
+            with self.network.cut(ip_of(1), host.ip):
+                (low, high), _ = self.read()
+            self.assertTrue(low <= 0 <= high, (low, high))
 
     def test_no_agreement(self):
         self.start()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import combinations, count
+from math import inf
 from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred, DeferredQueue
@@ -27,6 +28,8 @@ from kvtwist.wire import commands
 
 AGREEMENT_SECONDS: Final = 0.1
 """Two clocks agree if their bounds are at most so far apart."""
+DRIFT: Final = 0.1
+"""By so much may the client's clock run too fast or too slowly, as for a lease."""
 
 Bounds: TypeAlias = tuple[float, float]
 
@@ -58,6 +61,8 @@ class ClockReader:
         self, runner: RequestRunner, calls: NodeCalls, seconds: Callable[[], float]
     ) -> None:
         self._runner, self._calls, self._seconds = runner, calls, seconds
+        self._oldest_seconds = inf
+        """When the oldest reading of this attempt was requested."""
 
     async def read(self, trace: Trace, key: bytes, timeout_seconds: float) -> Bounds | None:
         runner = self._runner
@@ -73,12 +78,15 @@ class ClockReader:
             # While a replica moves, the row has the old and the new one.
             needed = majority(min(len(asks), known.replicas_in_force or len(asks)))
             seconds = attempt_seconds(failures, deadline - runner.seconds())
+            self._oldest_seconds = inf
             asking = [Deferred.fromCoroutine(ask(seconds)) for ask in asks]
             readings, errors = await _collect(asking, needed)
             trace.note(failures + 1, partition.number, None)
             if len(readings) >= needed:
                 (low, high), now = combine(readings, needed)[0], self._seconds()
-                return now + low, now + high
+                # A reading has aged if the call has waited for a silent node.
+                drift = DRIFT * (now - self._oldest_seconds)
+                return now + low - drift, now + high + drift
             if any(isinstance(each, UnknownCommand) for each in errors):
                 return None
             trace.note_failure(failures + 1, partition.number, None, errors[-1])
@@ -104,6 +112,7 @@ class ClockReader:
     async def _ask(self, route: Route, seconds: float) -> Bounds:
         sent = self._seconds()
         answer = await self._calls.send(route, commands.ReadClock, {}, seconds, ())
+        self._oldest_seconds = min(self._oldest_seconds, sent)
         wall_ms = answer["wall_ms"]
         return wall_ms / 1000 - self._seconds(), (wall_ms + 1) / 1000 - sent
 

@@ -15,13 +15,12 @@ from typing import Final
 from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.errors import Unavailable
 from kvtwist.kv.kv import KV
+from kvtwist.kv.sending.cluster_clock import DRIFT
 from kvtwist.recipes.queues.model.layout import NOTE_SECONDS, TIMED, Entry, due_seconds
 
 AGE_SECONDS: Final = 60.0
 DELAY_AGE_SECONDS: Final = 1.0
 """A reading is used for so long; for a new delay, so long."""
-DRIFT: Final = 0.1
-"""By so much may the client's clock run too fast or too slowly, as for a lease."""
 ERROR_SECONDS: Final = 0.25
 """A client whose wall clock is that close keeps to it, which orders the jobs of one machine."""
 STEP_SECONDS: Final = 30.0
