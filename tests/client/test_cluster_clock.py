@@ -107,7 +107,10 @@ class ReplicaTests(Case):
         for number in (2, 3):
             self.enterContext(self.network.cut(CLIENT_IP, ip_of(number)))
         self.kv = self.cluster.client(1)
-        self.assert_right(5)
+        (low, high), seconds = self.read()  # the reading of node-1 ages while a tunnel opens
+        self.assertLess(seconds, 5)
+        self.assertTrue(-0.03 < low <= 0 <= high < 0.03, (low, high))
+        self.assert_right(0.1)
 
     def test_one_old_node(self):
         self.start(old=["node-1"])
