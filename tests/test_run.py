@@ -103,8 +103,9 @@ class GroupTests(SynchronousTestCase):
         self.assertEqual(packages - {*re.findall(r"(?m)^from kvtwist\.(\w+)", text)}, set())
 
     def test_no_group_is_left_out(self) -> None:
-        """``make test-all`` runs each once. So does CI, also with the compiled wheel."""
-        stages = re.findall(r'make (test[^"]*)"', (CHECKOUT / ".ci/stages.py").read_text())
+        """``make test-all`` runs each once. So does ``.ci/run --all``, also with the wheel."""
+        full = runpy.run_path(str(CHECKOUT / ".ci/stages.py"))["STAGES"].values()
+        stages = re.findall(r"make (test.*)", "\n".join(each.command for each in full))
         for targets, program in (["test-all"], "run"), (stages, "run"), (stages, "compiled"):
             script = "unset MAKEFLAGS; " + "; ".join(f"make --dry-run {each}" for each in targets)
             commands = subprocess.check_output(script, shell=True, cwd=CHECKOUT, text=True)
