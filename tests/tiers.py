@@ -8,7 +8,7 @@ from tests.releases import RELEASES
 
 _LAST = [*RELEASES][-1].split(".")
 PATTERNS = (
-    # the simulators; `make campaign` hunts their mutants
+    # the simulators, without their mutants and their check of determinism
     r"simulation\.(?!.*(mutants|Determinism))",
     # the rules of the project
     r"test_architecture\.",
@@ -17,9 +17,8 @@ PATTERNS = (
     r"processes\.test_readme\.DocumentTests",
     r"processes\.test_quick_start\.ExampleTests",
     r"test_examples\.",
-    # old programs, and the last release's data; `make test` opens that of each release
-    r"releases\.(?!test_stored)",
-    rf"releases\.test_stored\.\w+{''.join(_LAST)}Tests",
+    # stored data, old programs, and the upgrade from the last release
+    r"releases\.",
     rf"processes\.test_old_programs\.OldClientTests\.test_{'_'.join(_LAST)}",
     rf"processes\.test_upgrade\.From{''.join(_LAST)}Tests",
     # real processes under faults
@@ -29,7 +28,7 @@ PATTERNS = (
     r"processes\.test_rollback\.",
     r"processes\.test_work_command\.",
 )
-"""How the names of its tests go on after ``tests.``. It also has all of ``make test``."""
+"""Regular expressions for test names, without ``tests.``. The tier also has ``make test``."""
 
 
 def matches(pattern: str, name: str) -> bool:
