@@ -29,8 +29,8 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 # An installation of its own: in .venv the sources are what runs, and none of them is compiled.
 COMPILED := .venv-compiled
 
-# What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, and Lua.
-UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/(job|job_guard)|redis/lua/(process|worker)
+# What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, the process pool, and Lua.
+UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pool/.*)|redis/lua/(process|worker)
 
 .PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 

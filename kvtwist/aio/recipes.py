@@ -32,8 +32,13 @@ from kvtwist.recipes.queues.queue import NamedQueue
 from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_series
 from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.queues.typed import HasTypedJobs
+from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.worker import (
+    GRACE_SECONDS,
+    checked_options,
+    local_worker,
+)
 from kvtwist.recipes.typed.forms import Asyncio
 
 _Held = TypeVar("_Held")
@@ -356,6 +361,7 @@ class Queue(NamedQueue, HasTypedJobs):
         grace_seconds: Duration = GRACE_SECONDS,
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
+        job_scope: Callable[[Job], object] | None = None,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -374,6 +380,8 @@ class Queue(NamedQueue, HasTypedJobs):
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
             have blocked all slots for this long. With ``None``, the worker logs an error, and waits
             for them.
+        :param job_scope: a function from the untyped job to a context manager that surrounds
+            `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param stop: an event that stops the worker when you set it. Cancelling this call stops the
             worker too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -386,9 +394,12 @@ class Queue(NamedQueue, HasTypedJobs):
             until_empty,
             hang_seconds,
         )
+        handle = scoped(handle, job_scope, is_async=True)
         _check_stop(stop)
         source, variables = self._twisted()._source, copy_context()
-        worker = Worker(source, options, lambda job: start(lambda: handle(Job(job)), variables))
+        worker = local_worker(
+            source, options, lambda job: start(lambda: handle(Job(job)), variables)
+        )
         await work_until_stopped(worker, stop)
 
     def repeat(

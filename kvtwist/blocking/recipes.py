@@ -32,8 +32,14 @@ from kvtwist.recipes.queues.scheduling.scheduler import Scheduler, checked_serie
 from kvtwist.recipes.queues.scheduling.times import Schedule
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.handlers import Running
+from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
-from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.worker import (
+    GRACE_SECONDS,
+    Worker,
+    checked_options,
+    local_worker,
+)
 from kvtwist.recipes.typed.forms import Blocking
 
 _Held = TypeVar("_Held")
@@ -250,6 +256,7 @@ class Queue(NamedQueue, HasTypedJobs):
         grace_seconds: Duration = GRACE_SECONDS,
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
+        job_scope: Callable[[Job], object] | None = None,
         stop: threading.Event | None = None,
     ) -> None:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
@@ -268,6 +275,8 @@ class Queue(NamedQueue, HasTypedJobs):
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
             have blocked all slots for this long. With ``None``, the worker logs an error, and waits
             for them.
+        :param job_scope: a function from the untyped job to a context manager that surrounds
+            `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param stop: an event that stops the worker when you set it. On the main thread, SIGTERM and
             Ctrl-C stop it too. The worker logs to the ``logging`` logger ``kvtwist``.
         """
@@ -281,13 +290,14 @@ class Queue(NamedQueue, HasTypedJobs):
             hang_seconds,
         )
         checked_function("handle", handle)
+        handle = scoped(handle, job_scope, is_async=False)
         _check_stop(stop)
 
         def make(threads: Threads) -> Worker:
             def start(job: twisted_client.Job) -> Running:
                 return threads.start(partial(handle, Job(job)))
 
-            return Worker(self._twisted()._source, options, start)
+            return local_worker(self._twisted()._source, options, start)
 
         work_until_stopped(make, stop)
 

@@ -9,12 +9,14 @@ import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from kvtwist.blocking import calls
+from kvtwist.blocking.django_caches import call_with_caches
 from kvtwist.blocking.log import thread_log
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
@@ -51,7 +53,7 @@ class Threads:
 
     def _run(self) -> None:
         for call, result in iter(self._calls.get, None):
-            self._loop.call_soon_threadsafe(self._returned, result, _outcome_of(call))
+            self._loop.call_soon_threadsafe(self._returned, result, outcome_of(call))
         django_connections.close_all()
 
     def _returned(self, result: Deferred[object], outcome: object) -> None:
@@ -59,10 +61,11 @@ class Threads:
         result.callback(outcome)  # of a failure, its errback
 
 
-def _outcome_of(call: Callable[[], object]) -> object:
+def outcome_of(call: Callable[[], object]) -> object:
+    """Return the result or the `Failure` of *call*, which begins without context variables."""
     django_connections.close_old()
     try:
-        return check_result(call())
+        return check_result(Context().run(call_with_caches, call))
     except BaseException:
         return Failure()
     finally:

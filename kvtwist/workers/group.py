@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
@@ -23,10 +23,12 @@ class Group:
         workers: Sequence[tuple[str, Stoppable]],
         schedules: Sequence[tuple[str, Stoppable]],
         log: Log,
+        on_end: Callable[[], None] = lambda: None,
     ) -> None:
         self._workers = workers
         self._schedules = schedules
         self._log = log
+        self._on_end = on_end
         self._is_stopping = False
         self._error: WorkerFailed | None = None
 
@@ -50,6 +52,7 @@ class Group:
         for _, schedule in self._schedules:
             schedule.stop()
         await DeferredList(ends[len(self._workers) :])
+        self._on_end()
         if self._error is not None:
             raise self._error
 

@@ -2,28 +2,75 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from math import inf
+from typing import TypeVar
 
 from kvtwist.core.text import excerpt
 from kvtwist.core.units import parse_duration
 from kvtwist.recipes.queues.model.policy import checked_delay
 from kvtwist.recipes.queues.working.worker import CONCURRENCY_MAX
+from kvtwist.workers.plan import PoolOptions
+
+_T = TypeVar("_T")
 
 
 def parse_concurrency(texts: Iterable[str], queues: Iterable[str]) -> dict[str, int]:
     """Return the slots of each queue. ``QUEUE=N`` overrides ``N``, and the default is 1."""
-    slots, default = dict.fromkeys(queues, 0), 1
+    parse = partial(_count, most=CONCURRENCY_MAX, usage="--concurrency is N or QUEUE=N")
+    return _by_queue("--concurrency", texts, queues, parse, 1)
+
+
+def parse_timeouts(texts: Iterable[str], queues: Iterable[str]) -> dict[str, float]:
+    """Return the time limit of each queue. ``QUEUE=TIME`` overrides ``TIME``."""
+    return _by_queue("--job-timeout", texts, queues, _timeout_seconds, inf)
+
+
+def parse_pool(pool: str, jobs_per_process: str | None, owns_process: bool) -> PoolOptions:
+    """:param owns_process: whether the command line of this process has started the worker."""
+    if pool != "process":
+        if jobs_per_process is not None:
+            raise ValueError("--jobs-per-process needs --pool process")
+        return PoolOptions(0, owns_process)
+    if os.name != "posix":
+        raise ValueError("--pool process needs Unix's signals and sessions, which Windows lacks")
+    if not owns_process:
+        raise ValueError(
+            "--pool process repeats the worker's command line for each child, so it does not work "
+            "under call_command or from within a program"
+        )
+    if jobs_per_process is None:
+        return PoolOptions(inf, True)
+    return PoolOptions(_count(jobs_per_process, 10**9, "--jobs-per-process is N"), True)
+
+
+def _timeout_seconds(text: str) -> float:
+    with suppress(ValueError):
+        if seconds := parse_duration(text):
+            return seconds
+    raise ValueError(f"--job-timeout is TIME or QUEUE=TIME, such as 5m, not {excerpt(text)}")
+
+
+def _by_queue(
+    option: str,
+    texts: Iterable[str],
+    queues: Iterable[str],
+    parse: Callable[[str], _T],
+    default: _T,
+) -> dict[str, _T]:
+    names, named = [*queues], {}
     for text in texts:
-        queue, has_queue, number = text.rpartition("=")
-        count = _count(number, CONCURRENCY_MAX, "--concurrency is N or QUEUE=N")
+        queue, has_queue, value = text.rpartition("=")
         if not has_queue:
-            default = count
-        elif queue in slots:
-            slots[queue] = count
+            default = parse(value)
+        elif queue in names:
+            named[queue] = parse(value)
         else:
-            raise ValueError(f"--concurrency names {excerpt(queue)}, which is not among the queues")
-    return {queue: count or default for queue, count in slots.items()}
+            raise ValueError(f"{option} names {excerpt(queue)}, which is not among the queues")
+    return {queue: named.get(queue, default) for queue in names}
 
 
 def parse_backoff(text: str) -> tuple[float, ...]:

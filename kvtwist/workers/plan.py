@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from kvtwist import aio, blocking
 from kvtwist.recipes.queues.scheduling.scheduler import Series, checked_series
 from kvtwist.recipes.queues.typed import TypedQueue
+from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Options, checked_options
 
@@ -21,6 +22,17 @@ AnyQueue: TypeAlias = Queue | TypedQueue[Any, Any, Any]
 Handler: TypeAlias = Callable[[Any], object]
 
 
+class PoolOptions(NamedTuple):
+    """Where handlers run.
+
+    :ivar jobs_per_process: a child is replaced after so many jobs; 0 for threads or tasks.
+    :ivar owns_process: whether the worker may end its process, unlike under ``call_command``.
+    """
+
+    jobs_per_process: float = 0
+    owns_process: bool = False
+
+
 class Consumer(NamedTuple):
     """A queue with its handler. *policy* overrides fields of the queue's `Policy`."""
 
@@ -28,6 +40,7 @@ class Consumer(NamedTuple):
     handle: Handler
     options: Options
     policy: Mapping[str, Any]
+    pool: PoolOptions
 
 
 class QueueSchedule(NamedTuple):
@@ -47,6 +60,8 @@ def checked_consumer(
     grace_seconds: float = GRACE_SECONDS,
     until_empty: bool = False,
     policy: Mapping[str, Any] | None = None,
+    pool: PoolOptions | None = None,
+    job_scope: Any = None,
 ) -> Consumer:
     """Takes the arguments of ``work``, and raises `TypeError` or `ValueError` as that does."""
     options = checked_options(
@@ -57,7 +72,9 @@ def checked_consumer(
         raise TypeError(f"{untyped(queue)} has {kind} handler, so it must be from kvtwist.{client}")
     if isinstance(queue, TypedQueue):
         handle = queue._decoding(handle)
-    return Consumer(untyped(queue), handle, replace(options, logs_jobs=True), policy or {})
+    handle = scoped(handle, job_scope, is_async=isinstance(untyped(queue), aio.Queue))
+    options = replace(options, logs_jobs=True)
+    return Consumer(untyped(queue), handle, options, policy or {}, pool or PoolOptions())
 
 
 def checked_schedules(given: object, queue_of: Callable[[Any], AnyQueue]) -> list[QueueSchedule]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import os
 import signal
@@ -10,24 +11,18 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from contextvars import copy_context
 from functools import partial
-from math import inf
-from typing import Any, Final
-
-from twisted.internet.defer import Deferred, maybeDeferred
+from typing import Final
 
 from kvtwist import aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking import work as blocking_work
-from kvtwist.core.text import quoted
 from kvtwist.errors import ConfigurationError
-from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
-from kvtwist.recipes.queues.working.handlers import Running
-from kvtwist.recipes.queues.working.worker import Worker
+from kvtwist.workers import command_line
+from kvtwist.workers.assembly import assemble
 from kvtwist.workers.group import Group
-from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
+from kvtwist.workers.plan import Consumer, QueueSchedule
+from kvtwist.workers.pool.child import Child
 
 CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
@@ -42,9 +37,14 @@ def serve(consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule] = ()
     :raises ConfigurationError: if blocking and asyncio queues are mixed, or a client cannot start.
     :raises WorkerFailed: after a queue or schedule has failed, and the other jobs had their grace.
     """
+    if command_line.CHILD:
+        if isinstance(sys.stdout, io.TextIOWrapper):  # a kill would lose the buffer
+            sys.stdout.reconfigure(line_buffering=True)
+        Child(consumers).serve()
+        return
     queues = [each.queue for each in consumers] + [each.queue for each in schedules]
     is_brief = all(each.options.until_empty for each in consumers)
-    make = partial(_group, consumers, () if is_brief else schedules)
+    make = partial(assemble, consumers, () if is_brief else schedules)
     if all(isinstance(each, blocking.Queue) for each in queues):
         blocking_work.work_until_stopped(make, None)
     elif all(isinstance(each, aio.Queue) for each in queues):
@@ -90,9 +90,17 @@ def limit_exit(code: int) -> None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()
-    timer = threading.Timer(EXIT_SECONDS, os._exit, [code])
+    timer = threading.Timer(EXIT_SECONDS, _exit_now, [code])
     timer.daemon = True
     timer.start()
+
+
+def _exit_now(code: int) -> None:
+    """This avoids ``logging``, whose lock the hanging code may hold."""
+    text = f"kvtwist: the exit cuts off threads or atexit hooks after {EXIT_SECONDS:g} s\n"
+    with suppress(OSError):
+        os.write(2, text.encode())
+    os._exit(code)
 
 
 async def _serve_tasks(make: Callable[[None], Group]) -> None:
@@ -111,34 +119,5 @@ async def _serve_tasks(make: Callable[[None], Group]) -> None:
                     if not task.cancelling():
                         task.cancel()
                 await asyncio.wait(others, timeout=CANCEL_SECONDS)
-
-
-def _group(
-    consumers: Sequence[Consumer],
-    schedules: Sequence[QueueSchedule],
-    threads: blocking_work.Threads | None,
-) -> Group:
-    """Call this on the clients' event loop. Without *threads*, handlers run as tasks."""
-    variables = copy_context()
-
-    def start(handle: Handler, job: Job) -> Running:
-        if threads is None:
-            return aio_work.start(partial(handle, aio.Job(job)), variables)
-        return threads.start(partial(handle, blocking.Job(job)))
-
-    def call(function: Callable[[], Any]) -> Deferred[Any]:
-        return maybeDeferred(function) if threads is None else threads.start(function).result
-
-    log, workers, repeats = consumers[0].queue._twisted()._source.kv.links.log, [], []
-    for queue, handle, options, policy in consumers:
-        source = queue._twisted()._source
-        source = source._replace(policy=source.policy._replace(**policy))
-        what, most = f"the queue {quoted(source.whole.name)}", source.policy.attempts_max
-        attempts = "unlimited" if most == inf else most
-        log.info(f"working on {what}:", f"concurrency {options.concurrency}, attempts {attempts}")
-        workers.append((what, Worker(source, options, partial(start, handle))))
-    for queue, series in schedules:
-        what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
-        log.info("running", what)
-        repeats.append((what, Scheduler(queue._twisted()._source, series, call)))
-    return Group(workers, repeats, log)
+            closing = loop.create_task(loop.shutdown_asyncgens())
+            await asyncio.wait([closing], timeout=CANCEL_SECONDS)

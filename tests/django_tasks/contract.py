@@ -167,6 +167,19 @@ def test_a_crash_in_the_last_attempt(start_worker, jobs):
     assert result.started_at < result.finished_at
 
 
+def test_the_process_pool(start_worker):
+    result = shop.act.using(backend="retrying").enqueue("hang", "crash", "raise")
+    other = shop.async_echo.using(backend="retrying").enqueue()
+    worker = start_worker(
+        "--backend=retrying", "--pool=process", "--job-timeout=2", "--until-empty"
+    )
+    assert worker.wait() == 0, worker.output
+    assert outcome(result) == ("FAILED", 3, [TimeoutError, JobFailed, shop.SoldOut])
+    assert outcome(other) == ("SUCCESSFUL", 1, [])
+    with pytest.raises(CommandError, match="call_command"):
+        drain("--pool=process")
+
+
 def test_sigterm_gives_a_task_back(start_worker):
     result = shop.act.enqueue("hang")
     worker = start_worker("--grace=0")

@@ -246,7 +246,7 @@ class Reader:
             path.write_text(block.code)
             module = name.removesuffix(".py").replace("/", ".")
             use = re.compile(
-                rf"\b({re.escape(name)}|from {module} import|{module}:app|work {module})\b"
+                rf"\b({re.escape(name)}|from {module} import|{module}:app|(work|scope) {module})\b"
             )
             if not any(use.search(each.code) for each in self._blocks if each is not block):
                 yield Example(f"python {name}", is_silent=False)

@@ -14,7 +14,7 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvtwist.cli.data import job_guard
+from kvtwist.workers import job_guard
 from tests.processes.databases import until
 from tests.processes.nodes import KVCLI, SECONDS_MAX, Processes, Program, environment
 

@@ -1,6 +1,6 @@
 """A command and all processes that it starts, as ``kvcli lock`` and ``register`` see them.
 
-`kvtwist.cli.data.job_guard` runs them, and describes the orders that are sent from here.
+`kvtwist.workers.job_guard` runs them, and describes the orders that are sent from here.
 """
 
 from __future__ import annotations
@@ -8,17 +8,15 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from twisted.internet import threads
 
-from kvtwist.cli.data import job_guard
 from kvtwist.cli.signals import end_by, pass_on
 from kvtwist.errors import ConfigurationError
+from kvtwist.workers import job_guard
 
 
 class Ending(NamedTuple):
@@ -63,13 +61,13 @@ class Job:
         self._orders = open(orders, "wb", buffering=0)  # noqa: SIM115 (`close` does it)
         self.renew()
         job_guard.adopt_orphans(True)
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        arguments = (str(their_orders), str(their_report), json.dumps([*mask]), *command)
         os.set_inheritable(their_orders, True)
         os.set_inheritable(their_report, True)
         try:
-            self._guard = subprocess.Popen(
-                (sys.executable, "-I", "-S", job_guard.__file__, *arguments),
+            self._guard = job_guard.launch(
+                their_orders,
+                their_report,
+                *command,
                 env=environment,
                 close_fds=False,  # what Python opens is not inheritable, but the shell's 7>FILE is
             )
@@ -78,7 +76,6 @@ class Job:
             self.close()
             raise self._cannot_run(error.strerror) from error
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             os.close(their_orders)
             os.close(their_report)
 

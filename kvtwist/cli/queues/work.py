@@ -27,7 +27,25 @@ EXIT_FAILED: Final = 1
     metavar="[QUEUE=]N",
     help="Run N jobs of each queue at once, or of this QUEUE. Can be repeated.  [default: 1]",
 )
-@click.option("--job-timeout", "timeout_seconds", type=DURATION, help="Fail a job after this time.")
+@click.option(
+    "--job-timeout",
+    multiple=True,
+    metavar="[QUEUE=]TIME",
+    help="Fail a job of each queue, or of this QUEUE, after this time. Can be repeated.",
+)
+@click.option(
+    "--pool",
+    type=click.Choice(["thread", "process"]),
+    default="thread",
+    show_default=True,
+    help="With process, each slot is a child process, which the worker can kill.",
+)
+@click.option("--jobs-per-process", metavar="N", help="Replace a child process after N jobs.")
+@click.option(
+    "--job-scope",
+    metavar="MODULE:NAME",
+    help="A function from a job to a context manager that surrounds its handler.",
+)
 @click.option(
     "--attempts",
     metavar="N",
@@ -70,6 +88,10 @@ def work(
     handler: str,
     names: tuple[str, ...],
     concurrency: tuple[str, ...],
+    job_timeout: tuple[str, ...],
+    pool: str,
+    jobs_per_process: str | None,
+    job_scope: str | None,
     attempts: str | None,
     backoff: str | None,
     strict_attempts: bool,
@@ -91,7 +113,7 @@ def work(
     """
     from kvtwist.cli.queues.application import Application, load
     from kvtwist.cli.run import report
-    from kvtwist.workers import options, plan, process
+    from kvtwist.workers import command_line, options, plan, process
     from kvtwist.workers.group import WorkerFailed
 
     end_imports()
@@ -101,11 +123,19 @@ def work(
         with process.starting():
             try:
                 given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
+                owns_process = {"queue", "work"} <= {*command_line.COMMAND}
+                given["pool"] = options.parse_pool(pool, jobs_per_process, owns_process)
                 application = Application(invocation, handler, names, prefix)
                 slots = options.parse_concurrency(concurrency, application.handlers)
+                limits = options.parse_timeouts(job_timeout, application.handlers)
+                given["job_scope"] = None if job_scope is None else load(job_scope)
                 consumers = [
                     plan.checked_consumer(
-                        application.queue(name), handle, concurrency=slots[name], **given
+                        application.queue(name),
+                        handle,
+                        concurrency=slots[name],
+                        timeout_seconds=limits[name],
+                        **given,
                     )
                     for name, handle in application.handlers.items()
                 ]
@@ -113,7 +143,8 @@ def work(
                 repeated = plan.checked_schedules(entries, application.queue)
             except (TypeError, ValueError) as error:
                 raise click.UsageError(str(error)) from error
-            application.check_prefixes()
+            if not command_line.CHILD:
+                application.check_prefixes()
         process.configure_logging()
         process.serve(consumers, repeated)
     except KvtwistError as error:
@@ -128,10 +159,10 @@ def work(
 def _exit_code(cause: BaseException | None) -> int:
     """Also prints the traceback of an error in the application's code."""
     from kvtwist.cli.run import exit_code_of
-    from kvtwist.recipes.queues.working.worker import HandlersHang
+    from kvtwist.recipes.queues.working.pools import HandlersHang
 
     if isinstance(cause, KvtwistError):
         return exit_code_of(cause)
-    if not isinstance(cause, HandlersHang):
+    if not isinstance(cause, HandlersHang | ChildProcessError):
         traceback.print_exception(cause)
     return EXIT_FAILED

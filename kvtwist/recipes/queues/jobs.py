@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from functools import cached_property
 from typing import Final
 
 from twisted.internet.defer import Deferred
@@ -44,6 +45,11 @@ class ClaimedJob(HeldLock):
         self.value = attempt.value
         self.attempt = attempt.note.attempt
         self._attempt = attempt
+
+    @cached_property
+    def queue(self) -> str:
+        """The name of the job's queue, with its client's prefix."""
+        return self._attempt.source.whole.name.decode(errors="backslashreplace")
 
     @property
     def due_at(self) -> datetime:

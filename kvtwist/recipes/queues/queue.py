@@ -43,8 +43,13 @@ from kvtwist.recipes.queues.scheduling.times import Schedule, checked_name
 from kvtwist.recipes.queues.source import Source, known_queue
 from kvtwist.recipes.queues.typed import HasTypedJobs
 from kvtwist.recipes.queues.working.handlers import twisted_start
+from kvtwist.recipes.queues.working.scopes import scoped
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS, Taking
-from kvtwist.recipes.queues.working.worker import GRACE_SECONDS, Worker, checked_options
+from kvtwist.recipes.queues.working.worker import (
+    GRACE_SECONDS,
+    checked_options,
+    local_worker,
+)
 from kvtwist.recipes.typed.forms import Twisted
 
 
@@ -205,6 +210,7 @@ class Queue(NamedQueue, HasTypedJobs):
         grace_seconds: Duration = GRACE_SECONDS,
         until_empty: bool = False,
         hang_seconds: Duration | None = None,
+        job_scope: Callable[[Job], object] | None = None,
     ) -> Deferred[None]:
         """Call ``handle(job)`` for each `Job`, until the worker is stopped.
 
@@ -222,6 +228,8 @@ class Queue(NamedQueue, HasTypedJobs):
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
             have blocked all slots for this long. With ``None``, the worker logs an error, and waits
             for them.
+        :param job_scope: a function from the untyped job to a context manager that surrounds
+            `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         """
         options = checked_options(
             handle,
@@ -232,7 +240,8 @@ class Queue(NamedQueue, HasTypedJobs):
             until_empty,
             hang_seconds,
         )
-        return Worker(self._source, options, partial(twisted_start, handle)).run()
+        handle = scoped(handle, job_scope, is_async=True)
+        return local_worker(self._source, options, partial(twisted_start, handle)).run()
 
     def repeat(self, name: str, schedule: Schedule, value: bytes | str = b"") -> Deferred[None]:
         """Add a job with `value` for each time of a schedule, until this call is stopped.

@@ -40,6 +40,7 @@ class WorkOptions(TypedDict, total=False):
     grace_seconds: Duration
     until_empty: bool
     hang_seconds: Duration | None
+    job_scope: Callable[[Any], object] | None
     stop: StopEvent | None
 
 
@@ -211,6 +212,8 @@ class TypedQueue(Generic[F, T, R]):
         :param hang_seconds: raise `TimeoutError` if handlers that have exceeded `timeout_seconds`
             have blocked all slots for this long. With ``None``, the worker logs an error, and waits
             for them.
+        :param job_scope: a function from the untyped job to a context manager that surrounds
+            `handle`. See docs/guides/workers.md#report-errors-and-tag-logs.
         :param stop: an event that stops the worker when you set it. The Twisted client lacks this.
         """
         if isinstance(self._form, Blocking) or not callable(handle):
@@ -360,6 +363,11 @@ class TypedJob(HeldLock, Generic[F, T, R]):
 
     def __repr__(self) -> str:
         return repr(self._untyped)
+
+    @cached_property
+    def queue(self) -> str:
+        """The name of the job's queue, with its client's prefix."""
+        return self._untyped.queue
 
     @property
     def due_at(self) -> datetime:

@@ -51,6 +51,17 @@ class HangingTests(QueueCase):
             self.pass_seconds(2)
             self.failureResultOf(working, TimeoutError)
 
+    def test_cancelled_jobs_hang_only_after_their_time_limit(self):
+        working = self.jobs.work(print, ttl_seconds=2, timeout_seconds=6, hang_seconds=1)
+        for _ in range(2):
+            job = self.result(self.jobs.put(""))
+            self.pass_seconds(0.5)
+            self.result(self.jobs.cancel(job))
+            self.pass_seconds(3)
+        self.assertNoResult(working)
+        self.pass_seconds(5)
+        self.failureResultOf(working, TimeoutError)
+
     def test_a_stop_is_no_failure(self):
         self.result(self.stop(self.hang(2, hang_seconds=2)))
         self.pass_seconds(2)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentParser
+from argparse import ArgumentParser, ArgumentTypeError
+from pkgutil import resolve_name
 from typing import Any
 
 from django.conf import settings
@@ -17,9 +18,16 @@ from kvtwist.django.tasks.queues import TaskQueue
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.working.taking import CLAIM_TTL_SECONDS
 from kvtwist.recipes.queues.working.worker import GRACE_SECONDS
+from kvtwist.workers import command_line
 from kvtwist.workers.group import WorkerFailed
-from kvtwist.workers.options import parse_concurrency
-from kvtwist.workers.plan import Consumer, QueueSchedule, checked_consumer, checked_schedules
+from kvtwist.workers.options import parse_concurrency, parse_pool, parse_timeouts
+from kvtwist.workers.plan import (
+    Consumer,
+    PoolOptions,
+    QueueSchedule,
+    checked_consumer,
+    checked_schedules,
+)
 from kvtwist.workers.process import configure_logging, limit_exit, serve
 
 
@@ -27,6 +35,7 @@ class Command(BaseCommand):  # type: ignore[misc]
     """Retries and schedules have no flags, because they are in the backend's ``OPTIONS``."""
 
     help = "Run the tasks and schedules of a kvtwist task backend, until SIGTERM or Ctrl-C."
+    _has_served = False
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         add = parser.add_argument
@@ -39,7 +48,25 @@ class Command(BaseCommand):  # type: ignore[misc]
             metavar="[QUEUE=]N",
             help="How many tasks of each queue, or of QUEUE, run at once. Default: 1.",
         )
-        add("--job-timeout", type=duration, help="Fail an attempt after this time, such as 5m.")
+        add(
+            "--job-timeout",
+            action="append",
+            type=timeout,
+            metavar="[QUEUE=]TIME",
+            help="Fail an attempt of each queue, or of QUEUE, after this time, such as 5m.",
+        )
+        add(
+            "--pool",
+            choices=["thread", "process"],
+            default="thread",
+            help="With process, each slot is a child that the worker can kill. Default: thread.",
+        )
+        add("--jobs-per-process", metavar="N", help="Replace a child process after N tasks.")
+        add(
+            "--job-scope",
+            metavar="MODULE:NAME",
+            help="A function from a job to a context manager that surrounds its task.",
+        )
         add(
             "--grace",
             type=duration,
@@ -56,12 +83,13 @@ class Command(BaseCommand):  # type: ignore[misc]
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Unlike with ``call_command``, the process is ours to end."""
+        code = 1
         try:
             super().run_from_argv(argv)
-        except BaseException:
-            limit_exit(1)
-            raise
-        limit_exit(0)
+            code = 0
+        finally:
+            if self._has_served:  # only then can a task's thread hold up the exit
+                limit_exit(code)
 
     def execute(self, *args: Any, **options: Any) -> None:
         try:
@@ -71,12 +99,15 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(str(error)) from error
 
     def handle(self, *args: Any, **options: Any) -> None:
+        owns_process = self._called_from_command_line and "kvworker" in command_line.COMMAND
         try:
-            consumers, schedules = _plan(options)
+            pool = parse_pool(options["pool"], options["jobs_per_process"], owns_process)
+            consumers, schedules = _plan(options, pool)
         except (TypeError, ValueError) as error:
             raise CommandError(str(error)) from error
         if options["verbosity"] and self._called_from_command_line:
             configure_logging()
+        self._has_served = True
         serve(consumers, schedules)
 
 
@@ -85,7 +116,23 @@ def duration(text: str) -> float:
     return parse_duration(text)
 
 
-def _plan(options: dict[str, Any]) -> tuple[list[Consumer], list[QueueSchedule]]:
+def timeout(text: str) -> str:
+    """Let argparse refuse an invalid time in ``[QUEUE=]TIME``."""
+    try:
+        parse_duration(text.rpartition("=")[2])
+    except ValueError:
+        raise ArgumentTypeError(f"invalid duration value: {text!r}") from None
+    return text
+
+
+def _scope(target: str | None) -> object:
+    try:
+        return None if target is None else resolve_name(target)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ValueError(f"--job-scope cannot import {target!r}: {error}") from error
+
+
+def _plan(options: dict[str, Any], pool: PoolOptions) -> tuple[list[Consumer], list[QueueSchedule]]:
     alias = options["backend"]
     backend = tasks.task_backends[alias] if alias in settings.TASKS else None
     if not isinstance(backend, KvtwistBackend):
@@ -95,13 +142,20 @@ def _plan(options: dict[str, Any]) -> tuple[list[Consumer], list[QueueSchedule]]
     queues = {name: TaskQueue(backend, name, backend._options) for name in names}
     given = options["concurrency"]  # call_command passes a number on as it is
     slots = parse_concurrency(given if isinstance(given, list) else [str(given)], names)
+    given = options["job_timeout"]
+    limits = (
+        parse_timeouts(given, names) if isinstance(given, list) else dict.fromkeys(names, given)
+    )
+    scope = _scope(options["job_scope"])
     consumers = [
         checked_consumer(
             queue.jobs,
             queue.run,
             concurrency=slots[name],
             ttl_seconds=options["claim_ttl"],
-            timeout_seconds=options["job_timeout"],
+            timeout_seconds=limits[name],
+            pool=pool,
+            job_scope=scope,
             grace_seconds=options["grace"],
             until_empty=options["until_empty"],
         )

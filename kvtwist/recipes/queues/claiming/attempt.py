@@ -42,6 +42,7 @@ class Attempt:
     """One attempt of one job. Only `fire` changes its state.
 
     :ivar note: as the claim stores it.
+    :ivar is_dead: whether this attempt has made the job a dead letter.
     :ivar end_handler: is called with the event that ends a handler of ``work``.
     """
 
@@ -56,6 +57,7 @@ class Attempt:
         self.id = shown(id_of(place))
         self.note = note
         self.state = State.CLAIMING
+        self.is_dead = False
         self.end_handler: Callable[[Event], None] = lambda _: None
         self.is_worker_stopping: Callable[[], bool] = lambda: False
         self._on_lost: Callable[[], None] = unheard
@@ -170,6 +172,7 @@ class Attempt:
 
     def _write(self, write: Removal | Move, limit_seconds: float) -> Deferred[tuple[Any, ...]]:
         def written(results: tuple[Any, ...]) -> tuple[Any, ...]:
+            self.is_dead = isinstance(write, Move) and write.is_dead
             self.written(IS_DONE if isinstance(write, Removal) else GIVEN_BACK)
             return results
 

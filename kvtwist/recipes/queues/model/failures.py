@@ -25,11 +25,30 @@ TRACEBACK_BYTES_MAX: Final = 4000
 """As JSON."""
 
 
+class ChildError(Exception):
+    """A handler's exception, as the child process that ran the handler has described it."""
+
+    def __init__(self, text: str, traceback: str, event: Event) -> None:
+        super().__init__(text)
+        self.traceback, self.event = traceback, event
+
+
+def as_failure(error: BaseException) -> BaseException:
+    """Turn a handler's request to exit into an error, because only the worker decides on a stop."""
+    if not is_exit(error):
+        return error
+    failure = RuntimeError(f"the handler has raised {error!r}")
+    failure.__cause__ = error
+    return failure
+
+
 def event_of(error: BaseException, is_foreign: Callable[[BaseException], bool]) -> Event:
     """Return the event of a program that has ended with *error*.
 
     :param is_foreign: whether an error comes from another cluster than the queue's.
     """
+    if isinstance(error, ChildError):
+        return error.event
     events = {_event_of_leaf(each, is_foreign) for each in leaves(error)}
     if events == {Event.OUTAGE}:
         return Event.OUTAGE
@@ -68,6 +87,8 @@ def _event_of_leaf(error: BaseException, is_foreign: Callable[[BaseException], b
 
 def error_text(error: BaseException) -> str:
     """Return the type and message of *error*, and its last line outside of `_LIBRARIES`."""
+    if isinstance(error, ChildError):
+        return str(error)
     text = _summary(error)
     if isinstance(error, BaseExceptionGroup):
         text += ": " + "; ".join(map(_summary, islice(leaves(error), LEAVES_MAX)))
@@ -86,6 +107,8 @@ def traceback_text(error: BaseException) -> str:
 
     One that is too long loses its causes, and then its middle. So the handler's own frame stays.
     """
+    if isinstance(error, ChildError):
+        return error.traceback
     if isinstance(error, FirstError):
         error = next(leaves(error))
     if error.__traceback__ is None and error.__cause__ is None:

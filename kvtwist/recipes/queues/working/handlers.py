@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import copy_context
 from inspect import isasyncgen, isawaitable, isgenerator
 from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -13,7 +14,7 @@ from twisted.python.failure import Failure
 from kvtwist.api.operations import Operation
 from kvtwist.recipes.queues.claiming.attempt import Attempt
 from kvtwist.recipes.queues.jobs import Job
-from kvtwist.recipes.queues.model.failures import is_exit
+from kvtwist.recipes.queues.model.failures import as_failure
 from kvtwist.recipes.queues.model.lifecycle import Event
 
 LIMIT_REPEAT_SECONDS: Final = 1.0
@@ -90,9 +91,7 @@ def _ending_of(attempt: Attempt, result: object) -> Ending:
     error = result.value if isinstance(result, Failure) else attempt.ignored_error()
     if error is None:
         return Ending(Event.RETURN)
-    if is_exit(error):  # only the worker decides on a stop
-        cause, error = error, RuntimeError(f"the handler has raised {error!r}")
-        error.__cause__ = cause
+    error = as_failure(error)
     return Ending(attempt.event_of(error), error)
 
 
@@ -108,5 +107,6 @@ def check_result(result: object) -> Operation | None:
 
 
 def twisted_start(handle: Callable[[Job], object], job: Job) -> Running:
-    result: Deferred[Any] = maybeDeferred(handle, job).addCallback(check_result)
+    result: Deferred[Any] = copy_context().run(lambda: maybeDeferred(handle, job))
+    result.addCallback(check_result)
     return Running(result, result.cancel)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import IntEnum, auto
 from itertools import count
 from math import inf
 from typing import Any, Final, Protocol, TypeVar
@@ -22,12 +23,13 @@ from kvtwist.recipes.outages import (
     pause_up_to,
 )
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS, Attempt, wait_at_most
-from kvtwist.recipes.queues.claiming.isolation import running_jobs
 from kvtwist.recipes.queues.finding.finder import PATIENT_SECONDS, Where
 from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.model.failures import ChildError
 from kvtwist.recipes.queues.model.lifecycle import Event, State
 from kvtwist.recipes.queues.source import Source
-from kvtwist.recipes.queues.working.handlers import WORKER_STOPS, Ending, Running, Start, supervise
+from kvtwist.recipes.queues.working.handlers import WORKER_STOPS, Ending, Start, supervise
+from kvtwist.recipes.queues.working.pools import LocalPool, Pool, Slot
 from kvtwist.recipes.queues.working.taking import next_job, next_job_after
 
 CONCURRENCY_MAX: Final = 10_000
@@ -78,8 +80,12 @@ def checked_options(
     )
 
 
-class HandlersHang(TimeoutError):
-    """Handlers that have exceeded their time limit have blocked all slots for ``hang_seconds``."""
+class Phase(IntEnum):
+    """How far a worker is on its way to its end. It only goes forward."""
+
+    WORKING = auto()
+    GRACE = auto()  # it takes no more jobs, and those that run may finish
+    INTERRUPTING = auto()  # it ends the handlers, and releases their jobs
 
 
 class Stoppable(Protocol):
@@ -96,35 +102,54 @@ class Worker:
     one finds a job. The last slot decides that the queue is empty, when no claim is in flight.
     """
 
-    def __init__(self, source: Source, options: Options, start: Start) -> None:
+    def __init__(self, source: Source, options: Options, pool: Pool) -> None:
         self._source = source._replace(policy=source.policy.for_work())
         self._kv = source.kv
         self._options = options
-        self._start = start
+        self._pool = pool
         self._report = source.kv.links.log.report
-        self._stops = 0
-        self._idle: dict[Deferred[Any], None] = {}
-        self._busy: dict[Deferred[Any], None] = {}
-        self._sleeping: Waiters[None] = Waiters()
-        self._seeking = self._handling = self._started = self._left_running = 0
-        self._blocked: dict[Deferred[None], None] = {}
-        """The slots that wait for a hanging handler."""
-        self._hang_timer: Any = None
+        self._phase = Phase.WORKING
+        self._waits: dict[Deferred[Any], Phase] = {}
+        """What the slots wait for, each with the phase that cancels it."""
+        self._grace_timer: Any = None
         self._is_cut_off = False
-        self._grace: Any = None
+        # For ``until_empty``: the slots that sleep, look and have a job, and all jobs so far.
+        self._sleeping: Waiters[None] = Waiters()
+        self._seeking = self._handling = self._started = 0
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._phase is not Phase.WORKING
 
     def run(self) -> Deferred[None]:
         """Ends after `stop`, or after an error that no waiting mends. A cancellation is a stop."""
-        slots = [self._slot() for _ in range(self._options.concurrency)]
+        slots = [self._serve(self._pool.slot()) for _ in range(self._options.concurrency)]
         return Deferred.fromCoroutine(self._until_stopped([*map(Deferred.fromCoroutine, slots)]))
 
     def stop(self) -> None:
         """Take no more jobs. A second call ends the grace time."""
-        self._stops += 1
-        if self._stops == 1 and self._options.grace_seconds < inf:
-            self._grace = self._kv.reactor.callLater(self._options.grace_seconds, self.stop)
-        for each in [*(self._idle if self._stops == 1 else self._busy)]:
+        self._enter(Phase.INTERRUPTING if self._is_stopping else Phase.GRACE)
+
+    def _enter(self, phase: Phase) -> None:
+        if phase <= self._phase:
+            return
+        self._phase = phase
+        if phase is Phase.GRACE and self._options.grace_seconds < inf:
+            self._grace_timer = self._kv.reactor.callLater(self._options.grace_seconds, self.stop)
+        elif self._grace_timer is not None and self._grace_timer.active():
+            self._grace_timer.cancel()
+        for each in [each for each, last in self._waits.items() if last is phase]:
             each.cancel()
+
+    async def _until(self, phase: Phase, work: Deferred[_Result]) -> _Result:
+        """Wait for *work*, which is cancelled when the worker enters *phase*."""
+        if self._phase >= phase:
+            work.cancel()
+        self._waits[work] = phase
+        try:
+            return await work
+        finally:
+            self._waits.pop(work, None)
 
     async def _until_stopped(self, slots: list[Deferred[None]]) -> None:
         ended, waiting = list[Any](), Deferred[None]()
@@ -140,29 +165,28 @@ class Worker:
             except CancelledError:
                 waiting = Deferred()
                 self.stop()
-        self._stops = 2
-        if self._grace is not None and self._grace.active():
-            self._grace.cancel()
+        self._enter(Phase.INTERRUPTING)
         for is_well, result in ended[0]:
             if not is_well:
                 result.raiseException()
 
-    async def _slot(self) -> None:
+    async def _serve(self, slot: Slot) -> None:
         try:
             with suppress(CancelledError):
-                while not self._stops:
-                    attempt = await _within(self._idle, Deferred.fromCoroutine(self._take()))
+                while not self._is_stopping:
+                    if not slot.is_ready:
+                        await self._until(Phase.GRACE, Deferred.fromCoroutine(slot.prepare()))
+                        continue
+                    attempt = await self._until(Phase.GRACE, Deferred.fromCoroutine(self._take()))
                     if attempt is None:
-                        self._stop_once()
+                        self._enter(Phase.GRACE)
                     while attempt is not None:
-                        attempt = await self._handle(attempt)
+                        attempt = await self._handle(attempt, slot)
         except Exception:
-            self._stop_once()
+            self._enter(Phase.GRACE)
+            await slot.close()
             raise
-
-    def _stop_once(self) -> None:
-        if not self._stops:
-            self.stop()
+        await slot.close()
 
     async def _take(self) -> Attempt | None:
         """Return the next job, or ``None`` if the queue is empty and that ends the work."""
@@ -220,9 +244,9 @@ class Worker:
             return attempt
         raise AssertionError("unreachable: counting never ends")
 
-    async def _handle(self, attempt: Attempt) -> Attempt | None:
+    async def _handle(self, attempt: Attempt, slot: Slot) -> Attempt | None:
         """Run one job. Return the next, if that was claimed when this one was removed."""
-        if self._stops:
+        if self._is_stopping or not slot.is_ready:  # its process may have died meanwhile
             await self._interrupted(attempt, Ending(Event.STOP))
             return None
         self._handling += 1
@@ -230,60 +254,57 @@ class Worker:
         self._sleeping.wake(None)
         try:
             began_seconds = self._kv.seconds()
-            ending, returned = await self._run(attempt)
+            ending = await self._run(attempt, slot)
+            if attempt.is_dead:
+                self._report(_subject(attempt), "has become a dead letter by its handler's call")
             if ending.event is Event.RETURN:
                 if self._options.logs_jobs:
                     seconds = self._kv.seconds() - began_seconds
                     self._kv.links.log.info(_subject(attempt), f"has ended after {seconds:.3f} s")
-                return await self._finish(attempt)
+                return await self._finish(attempt, slot)
             self._log(attempt, ending)
             if ending.event in (Event.STOP, Event.LOSS):
                 await self._interrupted(attempt, ending)
             else:
-                await self._within_grace(attempt.end(*ending))
+                await self._until(Phase.INTERRUPTING, attempt.end(*ending))
         finally:
             self._handling -= 1
-        await self._let_go(returned)
         return None
 
-    async def _run(self, attempt: Attempt) -> tuple[Ending, Deferred[None]]:
+    async def _run(self, attempt: Attempt, slot: Slot) -> Ending:
         attempt.fire(Event.BEGIN)
-        attempt.is_worker_stopping = lambda: self._stops > 0
+        attempt.is_worker_stopping = lambda: self._is_stopping
+        limit_at_seconds = self._kv.seconds() + self._options.timeout_seconds
         try:
-            running: Running = self._start(Job(attempt))
+            running = slot.start(Job(attempt))
         except Exception as error:
             await self._interrupted(attempt, Ending(Event.STOP, error))
             raise
         ended, returned = supervise(attempt, running, self._options.timeout_seconds)
-        ending = await self._within_grace(ended)
+        ending = await self._until(Phase.INTERRUPTING, ended)
         if not returned.called:
             running.interrupt()
-        elif self._stops and ending.event is not Event.RETURN:
+            await slot.abandon(returned, limit_at_seconds)
+        elif self._is_stopping and ending.event is not Event.RETURN:
             # The signal or the cancellation may have reached the handler, or its subprocess.
             text = f"{WORKER_STOPS}, and the handler has raised {ending.cause!r}"
             ending = Ending(Event.STOP, text)
-        return ending, returned
+        return ending
 
-    async def _finish(self, attempt: Attempt) -> Attempt | None:
+    async def _finish(self, attempt: Attempt, slot: Slot) -> Attempt | None:
         following = None
-        if not self._stops:
+        if not self._is_stopping and slot.is_ready:
             claiming = Deferred.fromCoroutine(next_job_after(attempt, self._options.ttl_seconds))
             with suppress(CancelledError):
-                following = await _within(self._idle, claiming)
+                following = await self._until(Phase.GRACE, claiming)
         try:
-            await self._within_grace(attempt.end(Event.RETURN))
+            await self._until(Phase.INTERRUPTING, attempt.end(Event.RETURN))
         except KvtwistError as error:
             self._report(_subject(attempt), f"has run, but {error}")
         return following
 
     def _interrupted(self, attempt: Attempt, ending: Ending) -> Deferred[None]:
         return wait_at_most(self._kv, STOP_SECONDS, attempt.end(*ending))
-
-    async def _within_grace(self, work: Deferred[_Result]) -> _Result:
-        """Wait for *work*, which is cancelled when the grace time is over."""
-        if self._stops > 1:
-            work.cancel()
-        return await _within(self._busy, work)
 
     def _log(self, attempt: Attempt, ending: Ending) -> None:
         move = attempt.foreseen_move(ending.event)
@@ -294,7 +315,9 @@ class Worker:
             fate = "becomes a dead letter"
         else:
             fate = f"comes back in {move.pause_seconds:g} s"
-        if not isinstance(ending.cause, str):
+        if isinstance(ending.cause, ChildError):  # the child has logged the traceback
+            self._report(_subject(attempt), f"{fate}: {ending.cause}")
+        elif not isinstance(ending.cause, str):
             self._report(_subject(attempt), f"has failed, and {fate}", ending.cause)
         elif ending.event is Event.STOP and move is not None and move.is_dead:
             self._report(_subject(attempt), f"is interrupted, and {fate}: {ending.cause}")
@@ -304,58 +327,13 @@ class Worker:
         else:
             self._report(_subject(attempt), f"is interrupted: {ending.cause}")
 
-    async def _let_go(self, returned: Deferred[None]) -> None:
-        """A thread cannot be ended. So its slot goes on without it, unless as many such calls are
-        left as there are slots."""
 
-        def has_returned(_: object) -> None:
-            if waiting in self._blocked:
-                waiting.callback(None)
-            elif self._blocked and self._options.hang_seconds is not None:
-                next(iter(self._blocked)).callback(None)  # its call is left running instead
-            else:
-                self._left_running -= 1
-
-        if returned.called or self._stops:
-            return
-        running_jobs(self._kv).is_shared = True
-        waiting = Deferred[None]()
-        returned.addCallback(has_returned)
-        if self._left_running < self._options.concurrency:
-            self._left_running += 1
-            return
-        self._report(
-            f"handlers of {self._source.what}",
-            "hang: it runs one job fewer until this one ends",
-        )
-        if len(self._blocked) + 1 == self._options.concurrency:
-            self._all_hang(waiting)
-        try:
-            await _within(self._idle, Deferred.fromCoroutine(_within(self._blocked, waiting)))
-        finally:
-            if self._hang_timer is not None and self._hang_timer.active():
-                self._hang_timer.cancel()
-
-    def _all_hang(self, last_slot: Deferred[None]) -> None:
-        subject, seconds = f"all handlers of {self._source.what}", self._options.hang_seconds
-        if seconds is None:
-            self._kv.links.log.error(
-                subject,
-                "hang, so this worker runs no jobs. Pass hang_seconds to work: it then raises "
-                "TimeoutError, so that a supervisor can restart the process",
-            )
-        elif seconds < inf:
-            error = HandlersHang(f"{subject} hang, and none has returned within {seconds:g} s")
-            self._hang_timer = self._kv.reactor.callLater(seconds, last_slot.errback, error)
+def local_worker(source: Source, options: Options, start: Start) -> Worker:
+    """Return a worker whose handlers run in this process."""
+    return Worker(
+        source, options, LocalPool(source, start, options.concurrency, options.hang_seconds)
+    )
 
 
 def _subject(attempt: Attempt) -> str:
     return f"{attempt.source.name_job(attempt.place)}, attempt {attempt.note.attempt},"
-
-
-async def _within(waits: dict[Deferred[Any], None], work: Deferred[_Result]) -> _Result:
-    waits[work] = None
-    try:
-        return await work
-    finally:
-        waits.pop(work, None)

@@ -1,4 +1,4 @@
-"""The guard of a ``kvcli lock`` job: a process that ends the job before its lease does.
+"""A process that ends a command with all its descendants, for ``kvcli lock`` and the process pool.
 
 ::
 
@@ -14,6 +14,8 @@ An order is a line: ``lease TERM_AT KILL_AT``, ``signal NUMBER`` or ``interrupte
 pipe means that the lock is lost. The report is a JSON object, written when the job has ended.
 
 The lease of a ``kvcli register`` job is infinite, so it is ended only if ``kvcli`` dies.
+
+The process pool sends only `slot_order`. Its child has no lease, and a session of its own.
 
 This file is run by its path, and imports only the standard library, so that it starts fast.
 """
@@ -35,7 +37,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 GRACE_SECONDS: Final = 5.0
 """From SIGTERM to SIGKILL, if the lease lasts that long."""
@@ -50,6 +52,24 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 def seconds() -> float:
     """A clock that all processes share, and that goes on while the machine sleeps."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def launch(orders: int, report: int, *command: str, **options: Any) -> subprocess.Popen[bytes]:
+    """Start a guard that inherits these two pipes. *options* are those of `subprocess.Popen`."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    arguments = (str(orders), str(report), json.dumps([*mask]), *command)
+    try:
+        return subprocess.Popen((sys.executable, "-I", "-S", __file__, *arguments), **options)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def slot_order(command: Sequence[str], grace_seconds: float) -> bytes:
+    """Return the order to run a child of the pool, which must be in the pipe before `launch`.
+
+    The command is not among the guard's arguments, so that ``pkill -f`` spares the guard.
+    """
+    return f"slot {grace_seconds} {json.dumps(command).encode().hex()}\n".encode()
 
 
 def adopt_orphans(is_on: bool) -> None:
@@ -152,7 +172,9 @@ class _Guard:
     """
 
     def __init__(self, orders: int) -> None:
-        self._pipes = [orders]
+        self._pipes = [os.dup(orders)]  # a low number, which `select` accepts
+        self._slot_command: list[str] = []
+        self._grace_seconds = GRACE_SECONDS
         self._unread = b""
         self._family = Family()
         self._session = os.getsid(0)
@@ -180,13 +202,15 @@ class _Guard:
 
         def prepare() -> None:
             _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+            if self._slot_command:
+                os.setsid()  # Ctrl-C must reach only the worker
             signal.signal(signal.SIGINT, on_ctrl_c)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
         is_ignored = signal.getsignal(signal.SIGINT) is signal.SIG_IGN
         on_ctrl_c = signal.SIG_IGN if is_ignored else signal.SIG_DFL
         try:
-            process = _start(command, prepare)
+            process = _start(self._slot_command or command, prepare)
         except OSError as error:
             return {"error": error.strerror}
         os.setsid()
@@ -212,7 +236,7 @@ class _Guard:
                 return
             if self._is_lost or (status is not None and (status < 0 or self._is_interrupted)):
                 if self._grace_end == inf:
-                    self._grace_end = now + GRACE_SECONDS
+                    self._grace_end = now + self._grace_seconds
                     family.send(signal.SIGTERM)
             elif status is not None and self._has_only_daemons():
                 return
@@ -246,13 +270,17 @@ class _Guard:
             if self._is_lost or term_at <= seconds():
                 kill_at = min(kill_at, self._kill_at)  # late news of a loss must not delay the kill
             self._term_at, self._kill_at = term_at, kill_at
+        elif order == "slot":
+            self._grace_seconds = float(arguments[0])
+            self._slot_command = json.loads(bytes.fromhex(arguments[1]))
+            self._is_interrupted = True  # nothing outlives the child, however it ends
         else:
             self._is_interrupted = True
             self._signals += map(int, arguments)
 
 
 def main(orders: str, report: str, mask: str, *command: str) -> None:
-    """``kvcli`` starts this process with all signals blocked, and they stay so."""
+    """`launch` starts this process with all signals blocked, and they stay so."""
     for pipe in (orders, report):
         os.set_inheritable(int(pipe), False)
     result = _Guard(int(orders)).run(command, json.loads(mask))

@@ -1,0 +1,79 @@
+"""Makes the workers and schedulers of a plan, each worker with its pool."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from functools import partial
+from math import inf
+
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from kvtwist import aio, blocking
+from kvtwist.aio import work as aio_work
+from kvtwist.blocking.work import Threads
+from kvtwist.client import django_connections
+from kvtwist.core.text import quoted
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.scheduling.scheduler import Scheduler
+from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.working.handlers import Running, Start
+from kvtwist.recipes.queues.working.worker import Worker, local_worker
+from kvtwist.workers.group import Group
+from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
+from kvtwist.workers.pool.parent import ProcessPool
+from kvtwist.workers.watchdog import Watchdog
+
+
+def assemble(
+    consumers: Sequence[Consumer], schedules: Sequence[QueueSchedule], threads: Threads | None
+) -> Group:
+    """Call this on the clients' event loop. Without *threads*, local handlers run as tasks."""
+    variables, watchdog = copy_context(), Watchdog()
+    # With the threads of schedules, handlers would have more database connections than slots.
+    schedule_threads = None if threads is None else Threads()
+
+    def end() -> None:
+        watchdog.stop()
+        if schedule_threads is not None:
+            schedule_threads.close()
+
+    def start(handle: Handler, job: Job) -> Running:
+        if threads is None:
+            return aio_work.start(partial(handle, aio.Job(job)), variables)
+        return threads.start(partial(handle, blocking.Job(job)))
+
+    log, workers, repeats = consumers[0].queue._twisted()._source.kv.links.log, [], []
+    for each in consumers:
+        source = each.queue._twisted()._source
+        source = source._replace(policy=source.policy._replace(**each.policy))
+        what, most = f"the queue {quoted(source.whole.name)}", source.policy.attempts_max
+        slots, attempts = each.options.concurrency, "unlimited" if most == inf else most
+        log.info(f"working on {what}:", f"concurrency {slots}, attempts {attempts}")
+        workers.append((what, _worker(source, each, partial(start, each.handle), watchdog)))
+    call = maybeDeferred if schedule_threads is None else partial(_step, schedule_threads)
+    for queue, series in schedules:
+        what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
+        log.info("running", what)
+        repeats.append((what, Scheduler(queue._twisted()._source, series, call)))
+    return Group(workers, repeats, log, end)
+
+
+def _step(threads: Threads, step: Callable[[], None]) -> Deferred[object]:
+    def run() -> None:
+        try:
+            step()
+        finally:
+            django_connections.close_all()
+
+    return threads.start(run).result
+
+
+def _worker(source: Source, consumer: Consumer, start: Start, watchdog: Watchdog) -> Worker:
+    options, pool = consumer.options, consumer.pool
+    if pool.jobs_per_process:
+        children = ProcessPool(source, options.ttl_seconds, pool.jobs_per_process)
+        return Worker(source, options, children)
+    if pool.owns_process:  # after both times, the job has failed, and all claims are lost
+        start = partial(watchdog.watch, start, max(options.timeout_seconds, options.ttl_seconds))
+    return local_worker(source, options, start)

@@ -1,0 +1,113 @@
+"""A child of the process pool, which has run the worker's command line up to ``serve``."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import os
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import succeed
+from twisted.python.failure import Failure
+
+from kvtwist import __version__, aio, blocking
+from kvtwist.aio import work as aio_work
+from kvtwist.blocking import calls
+from kvtwist.blocking.work import handling_signals, outcome_of
+from kvtwist.errors import ConfigurationError, LockLost
+from kvtwist.kv.log import write_record
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.model.failures import error_text
+from kvtwist.workers import command_line
+from kvtwist.workers.plan import Consumer
+from kvtwist.workers.pool.remote import RemoteAttempt, WorkerConnection
+
+
+class Child:
+    """Runs the jobs of one slot on the main thread, until the worker closes its socket."""
+
+    def __init__(self, consumers: Sequence[Consumer]) -> None:
+        descriptor, orders, queue = command_line.CHILD.split()
+        own = [each for each in consumers if each.queue._whole.places.hex() == queue]
+        if not own:
+            raise ConfigurationError("the application no longer has this queue: restart the worker")
+        self._consumer = own[0]
+        self._worker = WorkerConnection(int(descriptor), int(orders))
+        self._is_handling = False
+        self._task: asyncio.Task[Any] | None = None
+
+    def serve(self) -> None:
+        faulthandler.enable(2)
+        with handling_signals(self._signalled):
+            if isinstance(self._consumer.queue, aio.Queue):
+                asyncio.run(self._serve_tasks())
+            else:
+                self._serve_plain()
+
+    def _signalled(self, *_: object) -> None:
+        """Obey only the guard's SIGTERM: a supervisor may signal all processes of the worker."""
+        if self._is_handling and self._worker.is_killed:
+            self._is_handling = False
+            if self._task is None:
+                raise SystemExit("the worker has ended the job")
+            if asyncio.current_task() is self._task:  # it blocks the event loop
+                raise asyncio.CancelledError
+            self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+
+    def _serve_plain(self) -> None:
+        def handle(job: blocking.Job) -> object:
+            try:
+                self._is_handling = True
+                return self._consumer.handle(job)
+            finally:
+                self._is_handling = False
+
+        loop = calls.worker.loop
+        source = calls.worker.call(lambda: succeed(self._consumer.queue._twisted()._source))
+        self._worker.send("ready", __version__, os.getpid())
+        while not self._worker.is_killed and (job := self._worker.jobs.get()):
+            attempt: Any = RemoteAttempt(self._worker, loop, source, job)
+            self._report(outcome_of(partial(handle, blocking.Job(Job(attempt)))), attempt, loop)
+
+    async def _serve_tasks(self) -> None:
+        async def handle(job: aio.Job) -> object:
+            try:
+                self._task, self._is_handling = asyncio.current_task(), True
+                handling: Any = self._consumer.handle(job)
+                return await handling
+            finally:
+                self._is_handling = False
+
+        loop, variables, worker = asyncio.get_running_loop(), copy_context(), self._worker
+        source, waiter = self._consumer.queue._twisted()._source, ThreadPoolExecutor(1)
+        worker.send("ready", __version__, os.getpid())
+        while not worker.is_killed and (job := await loop.run_in_executor(waiter, worker.jobs.get)):
+            attempt: Any = RemoteAttempt(worker, loop, source, job)
+            running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables)
+            await running.result.addBoth(self._report, attempt, loop).asFuture(loop)
+
+    def _report(
+        self, outcome: Any, attempt: RemoteAttempt, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        """Tell the worker how the handler has ended. Only this process has the traceback."""
+        error = outcome.value if isinstance(outcome, Failure) else None
+        if self._worker.is_inherited:  # the handler has forked, and its copy has come back
+            code = error.code or 0 if isinstance(error, SystemExit) else error is not None
+            os._exit(code if isinstance(code, int) else 1)
+        with suppress(LockLost):  # the worker has given the job up meanwhile
+            if error is not None:
+                subject = (
+                    f"{attempt.source.name_job(attempt.place)}, attempt {attempt.note.attempt},"
+                )
+                if self._worker.is_killed:
+                    write_record(f"{subject} has ended with {error_text(error)}", None)
+                    return
+                write_record(f"{subject} has failed", error)
+                outcome = attempt.described(error)
+            # Through the loop, or it could overtake the `Event.CALL` of a ``done`` that has raised.
+            loop.call_soon_threadsafe(self._worker.send, "end", outcome)

@@ -1,0 +1,270 @@
+"""The worker's side of the process pool. It runs on the event loop of the worker's clients."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import Any, Final
+
+from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, maybeDeferred
+from twisted.python.failure import Failure
+
+from kvtwist import __version__
+from kvtwist.concurrency.waiting import shielded
+from kvtwist.errors import LockLost
+from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
+from kvtwist.recipes.queues.jobs import Job
+from kvtwist.recipes.queues.source import Source
+from kvtwist.recipes.queues.working.handlers import Running
+from kvtwist.recipes.queues.working.pools import Slot
+from kvtwist.workers import command_line, job_guard
+from kvtwist.workers.pool.messages import decode, encode
+
+TERM_SECONDS: Final = 1.0
+"""From SIGTERM to SIGKILL, unless the claims of a dead worker would expire meanwhile."""
+KILL_SECONDS: Final = 5.0
+"""How long the worker waits for a kill. A process that waits for a dead disk does not die."""
+EXIT_SECONDS: Final = 6.0
+"""A child without a job gets so long to exit. Its own limit, which it logs, is shorter."""
+STARTS_MAX: Final = 3
+"""A slot tries so often to start a child that a signal kills during its import."""
+STARTING_MAX: Final = 8
+"""So many children of a queue import at once, so that the worker gets to renew its claims."""
+
+
+def _check(attempt: Attempt) -> float:
+    attempt.claim.check()
+    return job_guard.seconds() + attempt.claim.seconds_left
+
+
+_CALLS: Final[dict[str, Callable[..., object]]] = {
+    "fire": Attempt.fire,
+    "done": Attempt.done,
+    "put_back": Attempt.put_back,
+    "end": Attempt.end,
+    "is_last_failure": Attempt.is_last_failure,
+    "is_foreign": lambda attempt, error: attempt.source.kv.links.is_foreign(error),
+    "overtaken": lambda attempt, error: attempt.claim.overtaken(error),
+    "when_lost": lambda attempt: attempt.claim.when_lost(),
+    "check": _check,
+}
+
+
+class ProcessPool:
+    """The children of one queue. Each is replaced when it ends, or has had *jobs_max* jobs."""
+
+    def __init__(self, source: Source, ttl_seconds: float, jobs_max: float) -> None:
+        self.source = source
+        self.jobs_max = jobs_max
+        self.term_seconds = min(TERM_SECONDS, ttl_seconds / 3)
+        self.starting = DeferredSemaphore(STARTING_MAX)
+
+    def slot(self) -> Slot:
+        return _ProcessSlot(self)
+
+
+class _ProcessSlot:
+    def __init__(self, pool: ProcessPool) -> None:
+        self._pool = pool
+        self._child: _Child | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        child = self._child
+        return child is not None and child.is_usable and child.jobs < self._pool.jobs_max
+
+    async def prepare(self) -> None:
+        if self._child is not None:
+            await self._child.close()
+        async with self._pool.starting:
+            for _ in range(STARTS_MAX):
+                try:
+                    child = self._child = _Child(self._pool)
+                except OSError as error:
+                    raise ChildProcessError(f"cannot start a child process: {error}") from None
+                if await child.started:
+                    return
+                if child.status >= 0:
+                    break
+        raise ChildProcessError(f"a new child process {_fate(child.status)} before it was ready")
+
+    def start(self, job: Job) -> Running:
+        assert self._child is not None
+        return self._child.start(job._attempt)
+
+    async def abandon(self, returned: Deferred[None], limit_at_seconds: float) -> None:
+        await self._wait_for_end(KILL_SECONDS)
+
+    async def close(self) -> None:
+        await self._wait_for_end(EXIT_SECONDS + KILL_SECONDS)
+
+    async def _wait_for_end(self, seconds: float) -> None:
+        child, kv = self._child, self._pool.source.kv
+        if child is not None:
+            await wait_at_most(kv, seconds, child.close())
+            if not child.ended.called:
+                kv.links.log.error(child.name, "or one of its subprocesses runs on after SIGKILL")
+
+
+class _Child(asyncio.Protocol):
+    """One child and its guard.
+
+    :ivar started: fires with whether the child has become ready.
+    :ivar ended: fires when the child and all its descendants are gone.
+    """
+
+    def __init__(self, pool: ProcessPool) -> None:
+        self.jobs = self.status = self._pid = 0
+        self.is_usable = False
+        self.started: Deferred[bool] = Deferred()
+        self.ended: Deferred[None] = Deferred()
+        self._source, self._loop = pool.source, asyncio.get_running_loop()
+        self._unread, self._report = bytearray(), b""
+        self._attempt: Attempt | None = None
+        self._result: Deferred[Any] = Deferred()
+        self._calls: dict[int, tuple[str, Deferred[Any]]] = {}
+        self._transport: Any = None
+        self._exit_timer: asyncio.TimerHandle | None = None
+        self._launch(pool.term_seconds)
+
+    @property
+    def name(self) -> str:
+        return f"the child process {self._pid} of {self._source.what}"
+
+    def start(self, attempt: Attempt) -> Running:
+        self.jobs += 1
+        self._attempt, self._result, claim = attempt, Deferred(), attempt.claim
+        job = self.jobs, attempt.place, attempt.note.attempt, attempt.value
+        lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
+        self._transport.write(encode("job", *job, *lease))
+        return Running(self._result, self.kill)
+
+    def kill(self) -> None:
+        self.is_usable = False
+        self._orders.close()
+
+    def close(self) -> Deferred[None]:
+        """Let a child without a job exit, and kill any other."""
+        if self.is_usable:
+            self.is_usable = False
+            self._transport.write_eof()
+            self._exit_timer = self._loop.call_later(EXIT_SECONDS, self.kill)
+        elif self._exit_timer is None:
+            self.kill()
+        return shielded(self.ended)
+
+    def _launch(self, term_seconds: float) -> None:
+        with ExitStack() as theirs, ExitStack() as ours:
+            own, jobs = socket.socketpair()
+            ours.enter_context(own)
+            theirs.enter_context(jobs)
+            orders, writing = os.pipe()
+            theirs.callback(os.close, orders)
+            self._orders = ours.enter_context(open(writing, "wb", buffering=0))
+            theirs.callback(os.close, watched := os.dup(orders))
+            reading, report = os.pipe()
+            ours.callback(os.close, reading)
+            theirs.callback(os.close, report)
+            self._orders.write(job_guard.slot_order(command_line.COMMAND, term_seconds))
+            about = f"{jobs.fileno()} {watched} {self._source.whole.places.hex()}"
+            self._guard = job_guard.launch(
+                orders,
+                report,
+                stdin=subprocess.DEVNULL,
+                pass_fds=(orders, report, watched, jobs.fileno()),
+                cwd=command_line.directory,
+                env=command_line.ENVIRONMENT | {command_line.CHILD_VARIABLE: about},
+            )
+            ours.pop_all()
+        self._loop.add_reader(reading, self._read_report, reading)
+        self._opening = asyncio.create_task(self._loop.connect_accepted_socket(lambda: self, own))
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        self._unread += data
+        if b"\n" in data:
+            *lines, self._unread = self._unread.split(b"\n")
+            for line in lines:
+                self._receive(decode(line))
+
+    def _receive(self, message: Any) -> None:
+        match message:
+            case ("call", *call):
+                self._call(*call)
+            case _ if self._orders.closed:
+                pass  # a killed child's job ends only with its last process
+            case ("end", outcome):
+                self._end_job(outcome)
+            case ("cancel", number) if number in self._calls:
+                self._calls[number][1].cancel()
+            case ("ready", version, _) if version != __version__:
+                self.started.errback(ChildProcessError(f"kvtwist {version} is installed now"))
+            case ("ready", _, pid):
+                self._pid, self.is_usable = pid, True
+                self.started.callback(True)
+
+    def _call(self, job: int, number: int, name: str, *arguments: object) -> None:
+        def call() -> object:
+            if job != self.jobs or self._attempt is None or self._orders.closed:
+                raise LockLost("the job is lost: its attempt has ended")
+            return _CALLS[name](self._attempt, *arguments)
+
+        def answer(result: Any) -> None:
+            self._calls.pop(number, None)
+            error = result.value if isinstance(result, Failure) else None
+            if number and self._exit_timer is None and not self._transport.is_closing():
+                raised = None if isinstance(error, CancelledError) else error
+                self._transport.write(encode("answer", number, None if error else result, raised))
+
+        calling: Deferred[Any] = maybeDeferred(call)
+        self._calls[number] = name, calling
+        calling.addBoth(answer)
+
+    def _end_job(self, outcome: object) -> None:
+        self._attempt = None
+        for name, calling in [*self._calls.values()]:
+            if name == "when_lost":
+                calling.cancel()
+        self._result.callback(Failure(outcome) if isinstance(outcome, Exception) else outcome)
+
+    def _read_report(self, pipe: int) -> None:
+        if data := os.read(pipe, 4096):
+            self._report += data
+            return
+        self._loop.remove_reader(pipe)
+        os.close(pipe)
+        self._guard.wait()  # its exit has closed the pipe
+        self.status = json.loads(self._report).get("status", 1) if self._report else -signal.SIGKILL
+        if not self._report and self._pid:  # somebody has killed the guard
+            with suppress(OSError):
+                os.killpg(self._pid, signal.SIGKILL)
+        self._has_ended()
+
+    def _has_ended(self) -> None:
+        if self.is_usable and self._attempt is None:
+            self._source.kv.links.log.report(self.name, f"{_fate(self.status)} without a job")
+        self.kill()
+        if self._transport is not None:
+            self._transport.abort()
+        if self._exit_timer is not None:
+            self._exit_timer.cancel()
+        if self._attempt is not None:
+            self._end_job(ChildProcessError(f"the job's process {_fate(self.status)}"))
+        self.ended.callback(None)
+        if not self.started.called:
+            self.started.callback(False)
+
+
+def _fate(status: int) -> str:
+    if status >= 0:
+        return f"has exited with {status}"
+    names = {each.value: each.name for each in signal.Signals}
+    return f"was killed by {names.get(-status, f'signal {-status}')}"

@@ -1,0 +1,35 @@
+"""Each job has its own context variables, and can have a context manager around it."""
+
+import contextlib
+from contextvars import ContextVar
+
+from kvtwist.recipes.queues.working.scopes import scoped
+from tests.recipes.queues.case import QueueCase
+
+
+class ScopeTests(QueueCase):
+    def test_a_variable_does_not_reach_the_next_job(self):
+        variable, seen = ContextVar("variable", default=None), []
+        for value in "ab":
+            self.result(self.jobs.put(value))
+
+        def handle(job):
+            seen.append(variable.get())
+            variable.set(job.value)
+
+        self.result(self.jobs.work(handle, until_empty=True))
+        self.assertEqual(seen, [None, None])
+
+    def test_a_scope_cannot_hide_a_failure(self):
+        def scope(job):
+            return contextlib.suppress(Exception)
+
+        job = self.result(self.jobs.put(""))
+        self.result(self.jobs.work(lambda job: 1 / 0, job_scope=scope, until_empty=True))
+        self.assertIn("ZeroDivisionError", self.result(self.jobs.show(job)).error)
+        self.flushLoggedErrors(ZeroDivisionError)
+        self.assertRaises(ZeroDivisionError, scoped(lambda _: 1 / 0, scope, is_async=False), None)
+
+    def test_a_wrong_scope_is_refused_at_once(self):
+        for scope in ("name", lambda job: (yield)):
+            self.assertRaises(TypeError, self.jobs.work, print, job_scope=scope)
