@@ -30,7 +30,7 @@ BENCHMARKS := $(wildcard benchmarks/*.py)
 COMPILED := .venv-compiled
 
 # What docs/start/install.md says does not run on Windows: data directories, jobs of `kvcli lock`, the process pool, and Lua.
-UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pool/.*)|redis/lua/(process|worker)
+UNIX_ONLY := storage/(live_files|lock|new_file|offline/migrate|offline/restore|rocks)|cli/data/job|workers/(job_guard|pid_1|pool/.*)|redis/lua/(process|worker)
 
 .PHONY: help run test test-all test-processes test-isolated test-interop test-newest-python test-django test-vm test-slow slow-list check references docs bench wheel compiled test-compiled fuzz campaign mutant-seeds chaos lessons clean
 

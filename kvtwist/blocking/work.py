@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import queue
-import signal
-import sys
 import threading
-from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
@@ -18,13 +16,31 @@ from twisted.python.failure import Failure
 from kvtwist.blocking import calls
 from kvtwist.blocking.django_caches import call_with_caches
 from kvtwist.blocking.log import thread_log
+from kvtwist.blocking.signals import STOP_SIGNALS, handling_signals
 from kvtwist.client import django_connections
 from kvtwist.errors import Unavailable
-from kvtwist.forks import after_fork, notice_fork
+from kvtwist.forks import notice_fork
 from kvtwist.recipes.queues.working.handlers import Running, check_result
 from kvtwist.recipes.queues.working.worker import Stoppable
 
 LOOK_SECONDS: Final = 0.05
+_THREAD_NAME: Final = "kvtwist-work"
+
+
+class _Inherited(int):
+    """The daemon flag of the handlers' threads. It marks the threads that inherit it."""
+
+
+_DAEMON: Final[Any] = _Inherited(True)
+
+
+def threads_left_by_handlers() -> list[threading.Thread]:
+    """Return the running threads that are daemons only because a handler has started them."""
+    return [
+        each
+        for each in threading.enumerate()
+        if each.daemon is _DAEMON and each.name != _THREAD_NAME and each.is_alive()
+    ]
 
 
 class Threads:
@@ -36,16 +52,17 @@ class Threads:
         self._calls: queue.SimpleQueue[tuple[Callable[[], object], Deferred[Any]] | None]
         self._calls = queue.SimpleQueue()  # looked up only now, because gevent replaces it
         self._count = self._idle = 0
+        self._abandoned: set[Deferred[object]] = set()
 
     def start(self, call: Callable[[], object]) -> Running:
         result: Deferred[object] = Deferred()
         if self._idle:
             self._idle -= 1
         else:
-            threading.Thread(target=self._run, name="kvtwist-work", daemon=True).start()
+            threading.Thread(target=self._run, name=_THREAD_NAME, daemon=_DAEMON).start()
             self._count += 1
         self._calls.put((call, result))
-        return Running(result, lambda: None)
+        return Running(result, partial(self._abandoned.add, result), is_thread=True)
 
     def close(self) -> None:
         for _ in range(self._count):
@@ -57,7 +74,12 @@ class Threads:
         django_connections.close_all()
 
     def _returned(self, result: Deferred[object], outcome: object) -> None:
-        self._idle += 1
+        if result in self._abandoned:  # its slot has gone on with another thread
+            self._abandoned.remove(result)
+            self._count -= 1
+            self._calls.put(None)
+        else:
+            self._idle += 1
         result.callback(outcome)  # of a failure, its errback
 
 
@@ -107,11 +129,15 @@ class _Working:
         self.has_ended.set()
 
 
-def work_until_stopped(make: Callable[[Threads], Stoppable], stop: threading.Event | None) -> None:
-    """A first signal is a stop, and a second one ends the grace time."""
+def work_until_stopped(
+    make: Callable[[Threads], Stoppable],
+    stop: threading.Event | None,
+    signals: Iterable[int] = STOP_SIGNALS,
+) -> None:
+    """The first of these *signals* is a stop, and a second one ends the grace time."""
     notice_fork()
     own, threads, working, stopping = calls.worker, Threads(), _Working(), stop or threading.Event()
-    with handling_signals(working.signalled):
+    with handling_signals(working.signalled, signals):
         try:
             own.call(lambda: working.begin(make(threads)))
             has_ended = False
@@ -133,53 +159,3 @@ def work_until_stopped(make: Callable[[Threads], Stoppable], stop: threading.Eve
             thread_log.flush()
     if working.failure is not None:
         working.failure.raiseException()
-
-
-_replaced: dict[int, Any] = {}
-"""The program's own handlers of signals, while ``work`` runs on the main thread."""
-
-
-@contextmanager
-def handling_signals(handle: Callable[..., None]) -> Generator[None]:
-    """On the main thread, call *handle* at SIGTERM and Ctrl-C, but not in forked children."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    try:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            if signal.getsignal(number) not in (None, signal.SIG_IGN):
-                _replaced[number] = signal.signal(number, handle)
-        yield
-    finally:
-        _restore_handlers()
-
-
-def _restore_handlers() -> None:
-    while _replaced:
-        signal.signal(*_replaced.popitem())
-
-
-def _forked() -> None:
-    """Give a handler's child the program's signal handlers, so that `terminate` ends it."""
-    with suppress(ValueError):  # after a fork in C, this may not count as the main thread
-        _restore_handlers()
-
-
-after_fork(_forked)
-
-if sys.platform != "win32":
-    _forking = threading.local()
-
-    def _hold_signals() -> None:
-        """A child must not get one before it has the program's handlers."""
-        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _replaced) if _replaced else None
-
-    def _release_signals() -> None:
-        if getattr(_forking, "mask", None) is not None:  # uWSGI may run only the child's hook
-            signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
-
-    os.register_at_fork(
-        before=_hold_signals,
-        after_in_parent=_release_signals,
-        after_in_child=_release_signals,  # after `_forked`, whose hook is older
-    )

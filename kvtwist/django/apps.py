@@ -1,7 +1,15 @@
 """The app ``kvtwist.django``, which provides ``manage.py kvworker``."""
 
+import sys
+
 import django
 from django.apps import AppConfig
+
+if sys.argv[1:2] == ["kvworker"] and "kvworker" in sys.orig_argv:
+    # This is the first code of ours that Django runs, before it loads any models.
+    from kvtwist.workers import command_line
+
+    command_line.leave_pid_1()
 
 
 class KvtwistConfig(AppConfig):  # type: ignore[misc]

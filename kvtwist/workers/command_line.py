@@ -10,11 +10,30 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+from kvtwist.workers.pid_1 import become_init
+
 CHILD_VARIABLE: Final = "_KVWORKER_CHILD"
 CHILD: Final = os.environ.pop(CHILD_VARIABLE, "")
 """In a child: its socket, its guard's pipe, and its queue. Its subprocesses do not inherit that."""
 COMMAND: Final = (sys.executable, *sys.orig_argv[1:])
 ENVIRONMENT: Final = dict(os.environ)
-directory = None
-with suppress(OSError):  # it was deleted
-    directory = os.getcwd()
+
+
+def _first_directory() -> str | None:
+    """Return where Python started. Django's settings run first, and may have left it."""
+    script, whole = "".join(sys.argv[:1]), getattr(sys.modules.get("__main__"), "__file__", "")
+    if script and whole and whole.endswith(os.sep + script):
+        return whole.removesuffix(script)
+    with suppress(OSError):  # it was deleted
+        return os.getcwd()
+    return None
+
+
+directory: Final = _first_directory()
+
+
+def leave_pid_1() -> None:
+    """If this is the first process of a container, start again below an init process."""
+    if os.getpid() == 1:
+        os.chdir(directory or ".")
+        become_init(COMMAND, ENVIRONMENT)

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.kv.log import Log
-from kvtwist.recipes.queues.working.worker import Stoppable
+from kvtwist.recipes.queues.working.worker import Stoppable, Worker
 
 
 class WorkerFailed(Exception):
@@ -20,7 +20,7 @@ class Group:
 
     def __init__(
         self,
-        workers: Sequence[tuple[str, Stoppable]],
+        workers: Sequence[tuple[str, Worker]],
         schedules: Sequence[tuple[str, Stoppable]],
         log: Log,
         on_end: Callable[[], None] = lambda: None,
@@ -43,6 +43,15 @@ class Group:
         self._log.info("stopping:", first if is_first else "giving jobs back")
         for _, member in (*self._schedules, *self._workers):
             member.stop()
+
+    def drain(self) -> None:
+        """Take and add no more jobs, and let those that run finish."""
+        if not self._is_stopping:
+            self._log.info("stopping:", "running jobs may finish, however long they take")
+        for _, schedule in self._schedules:
+            schedule.stop()
+        for _, worker in self._workers:
+            worker.drain()
 
     async def _run(self) -> None:
         # All run before a failure can stop any.

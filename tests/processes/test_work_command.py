@@ -1,17 +1,19 @@
 """``kvcli queue work`` as a process, with real signals."""
 
 import signal
+import subprocess
+import sys
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from twisted.trial.unittest import SynchronousTestCase
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from kvtwist.blocking import Client
 from tests.processes.nodes import KVCLI, Processes
 
 APPLICATION = """
-import asyncio, threading
+import asyncio, atexit, os, subprocess, threading, time
 from kvtwist import aio, blocking
 from kvtwist.workers import plan, process
 
@@ -41,6 +43,32 @@ def outlive_the_worker():
     print("the exit waits", flush=True)
     threading.Event().wait()
 
+def leave_daemons(job):
+    process.EXIT_SECONDS = 2
+    atexit.register(print, "the hook runs")
+    late = lambda: (threading.main_thread().join(), time.sleep(0.2), print("mail sent"))
+    threading.Thread(target=late).start()
+    threading.Thread(target=threading.Event().wait, name="endless").start()
+    threading.Thread(target=threading.Event().wait, name="declared", daemon=True).start()
+
+async def rows():
+    try:
+        yield
+    finally:
+        await asyncio.sleep(0)
+        print("generator closed")
+
+async def leave_tasks(job, kept=[]):
+    kept += rows(), asyncio.create_task(asyncio.sleep(600))
+    await anext(kept[0])
+
+def leave_an_orphan(job):
+    shell = subprocess.run("sleep 0.1 & echo $!; exit 7", shell=True, capture_output=True)
+    while os.path.exists(f"/proc/{int(shell.stdout)}"):
+        time.sleep(0.01)
+    print("reaped, and the code is", shell.returncode)
+    os.kill(1, 15)
+
 def time_out(_):
     raise TimeoutError
 
@@ -60,8 +88,8 @@ class WorkCommandTests(SynchronousTestCase):
         self.processes.found()
         self.kv = self.enterContext(Client(self.processes.peers, timeout_seconds=60))
 
-    def work(self, line):
-        in_directory = ("sh", "-c", 'cd "$0" && exec "$@"', str(self.directory))
+    def work(self, line, wrapper=()):
+        in_directory = ("sh", "-c", 'cd "$0" && exec "$@"', str(self.directory), *wrapper)
         words = (f"--peers={self.processes.peers}", "queue", "work", *line.split())
         return self.processes.run((*in_directory, *KVCLI, *words), f"work-{next(self.numbers)}")
 
@@ -118,6 +146,63 @@ class WorkCommandTests(SynchronousTestCase):
         self.kv.queue("q").put("")
         worker = self.work("app:hang q idle --job-timeout 0.1 --backoff 0")
         self.assert_ends(worker, 1, "all handlers of the queue 'q' hang")
+        self.assertIn("attempt 1, whose thread runs on, has failed", worker.output)
+        self.assertIn("the exit cuts off threads or atexit hooks", worker.output)
+
+    def test_sighup_waits_for_jobs_beyond_the_grace_time(self):
+        gates = self.kv.queue("gates")
+        for handler in ("plain", "task"):
+            jobs = self.kv.queue(handler)
+            for name in "abc":
+                gates.put("", id=name)
+                jobs.put(name, id=name)
+            worker = self.work(f"app:{handler} {handler} --grace 0 --concurrency 2")
+            worker.wait_for("began a")
+            worker.wait_for("began b")
+            worker.signal(signal.SIGHUP)
+            worker.wait_for("stopping")
+            gates.cancel("a")
+            worker.wait_for("the job 'a' .* attempt 1, has ended")
+            self.assertEqual(jobs.show("b").state, "running")
+            worker.signal(signal.SIGTERM)
+            self.assert_ends(worker, 0, "is interrupted: the worker stops")
+            self.assertNotIn("began c", worker.output)
+
+    def test_the_exit_waits_for_work_and_names_what_it_cuts_off(self):
+        for handler, ending in (
+            ("leave_daemons", "mail sent\n.*cuts off the thread 'endless'.*\nthe hook runs\n"),
+            ("leave_tasks", "the exit cancels the task sleep\n(.*\n)*generator closed\n"),
+        ):
+            self.kv.queue("q").put("")
+            worker = self.work(f"app:{handler} q --until-empty")
+            self.assertEqual(worker.wait(), 0, worker.output)
+            self.assertRegex(worker.output, ending)
+            self.assertEqual(worker.output.count("the exit "), 1, worker.output)
+
+    def test_a_program_that_goes_on_after_a_worker_is_not_ended(self):
+        code = "import app, time; app.process.limit_exit(9); time.sleep(1)"
+        command = ("env", f"KVTWIST_PEERS={self.processes.peers}", sys.executable, "-c", code)
+        self.assertEqual(subprocess.call(command, cwd=self.directory), 0)
+
+    def test_as_pid_1(self):
+        unshare = ("env", "unshare", "-Urpf", "--mount-proc", "--kill-child")
+        if subprocess.run((*unshare, "true"), capture_output=True, check=False).returncode:
+            raise SkipTest("this system gives users no PID namespaces")
+        self.kv.queue("q").put("")
+        worker = self.work("app:leave_an_orphan q", unshare)
+        self.assert_ends(worker, 0, "reaped, and the code is 7")
+        # Django's settings change the directory, and SIGTERM comes while it loads another app.
+        home = self.processes.directory
+        (home / "slow.py").write_text("import os, time; os.kill(1, 15); time.sleep(600)")
+        (home / "conf.py").write_text(
+            "import os; os.chdir('/'); INSTALLED_APPS = ['kvtwist.django', 'slow']"
+        )
+        (home / "manage.py").write_text(
+            "from django.core import management; management.execute_from_command_line()"
+        )
+        command = (*unshare, sys.executable, "manage.py", "kvworker", "--settings=conf")
+        worker = self.processes.run(command, "django")
+        self.assertEqual((worker.wait(), worker.output), (128 + signal.SIGTERM, ""))
 
     def test_a_queue_object_brings_its_types_and_attempts(self):
         jobs = self.kv.queue("q")

@@ -6,7 +6,7 @@ from collections import UserDict
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from threading import Event, get_ident
+from threading import Event, current_thread, get_ident
 from unittest import mock
 
 from kvtwist import aio, blocking
@@ -37,6 +37,18 @@ class BlockingTests(NodeCase):
             self.assertEqual((job.value, job.done(Increment("n"))), (b"job", (1,)))
             job.give_back()  # as in a ``finally``
         self.assertEqual(kv.count(), 1)
+
+    def test_a_slot_has_one_thread_again_when_its_abandoned_handler_returns(self):
+        jobs, over, threads = self.kv.queue("q", attempts_max=1), Event(), []
+
+        def handle(job):
+            threads.append(current_thread())
+            over.wait() if len(threads) == 1 else over.set()
+
+        self.kv.batch(*(jobs.enqueue("") for _ in range(12)))
+        with self.assertLogs("kvtwist"):
+            jobs.work(handle, timeout_seconds=1, until_empty=True)
+        self.assertEqual((len({*threads}), len({*threads[-3:]})), (2, 1))
 
     def test_work(self):
         """A thread that hangs costs its job an attempt, and not the worker its slot."""

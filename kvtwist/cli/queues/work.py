@@ -107,13 +107,19 @@ def work(
     FUNCTION can also be a dict from queues to functions, and then QUEUE defaults to all of them.
     A key is a name, or a queue object, which brings its own types, prefix and retry settings.
 
-    SIGTERM or Ctrl-C stops the worker, which exits with 0. A second signal ends the grace time. It
-    exits with 1 if a schedule's function fails, or if handlers that have exceeded --job-timeout
-    block all slots of a queue for 30 seconds.
+    SIGTERM or Ctrl-C stops the worker, which exits with 0. A second signal ends the grace time.
+    After SIGHUP, it waits for its jobs however long they take. It exits with 1 if a schedule's
+    function fails, or if handlers that have exceeded --job-timeout block all slots of a queue for
+    30 seconds.
     """
+    from kvtwist.workers import command_line
+
+    if owns_process := {"queue", "work"} <= {*command_line.COMMAND}:
+        command_line.leave_pid_1()
+
     from kvtwist.cli.queues.application import Application, load
     from kvtwist.cli.run import report
-    from kvtwist.workers import command_line, options, plan, process
+    from kvtwist.workers import options, plan, process
     from kvtwist.workers.group import WorkerFailed
 
     end_imports()
@@ -123,7 +129,6 @@ def work(
         with process.starting():
             try:
                 given["policy"] = options.parse_policy(attempts, backoff, strict_attempts)
-                owns_process = {"queue", "work"} <= {*command_line.COMMAND}
                 given["pool"] = options.parse_pool(pool, jobs_per_process, owns_process)
                 application = Application(invocation, handler, names, prefix)
                 slots = options.parse_concurrency(concurrency, application.handlers)

@@ -16,7 +16,7 @@ from kvtwist import aio, blocking
 from kvtwist.cli.program import cli
 from kvtwist.cli.queues.application import Application
 from kvtwist.recipes.queues.claiming.attempt import STOP_SECONDS
-from kvtwist.workers import process
+from kvtwist.workers import command_line, process
 from tests.manual import block
 
 
@@ -124,7 +124,13 @@ class ArgumentTests(SynchronousTestCase):
         self.assertIn(unit["EnvironmentFile"], script)
         self.app.HANDLERS, self.app.SCHEDULES = {"q": print}, []
         line = unit["ExecStart"].partition("kvcli queue work")[2].replace("$WORK", unit["WORK"])
+        self.patch(command_line, "COMMAND", unit["ExecStart"].split())
+        self.patch(command_line, "leave_pid_1", mock.Mock())
         (consumer,), _ = self.plan(line)
-        seconds = STOP_SECONDS + process.CANCEL_SECONDS + process.EXIT_SECONDS
+        seconds = STOP_SECONDS + 2 * (process.CANCEL_SECONDS + process.EXIT_SECONDS)
         self.assertGreater(int(unit["TimeoutStopSec"]), consumer.options.grace_seconds + seconds)
         self.assertEqual((unit["Restart"], unit["KillMode"]), ("always", "mixed"))
+        self.assertEqual(int(unit["RestartPreventExitStatus"]), self.invoke("absent:f q").exit_code)
+        for_django = path.with_name("kvworker-django@.service").read_text()
+        service = path.read_text().partition("[Service]")[2]
+        self.assertIn(service.replace("kvcli queue work", "python manage.py kvworker"), for_django)

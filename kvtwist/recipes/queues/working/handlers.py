@@ -23,10 +23,11 @@ WORKER_STOPS: Final = "the worker stops"
 
 
 class Running(NamedTuple):
-    """One call of a handler. *interrupt* asks it to end, which it may not do."""
+    """One call of a handler. *interrupt* asks it to end, which a thread never does."""
 
     result: Deferred[Any]
     interrupt: Callable[[], object]
+    is_thread: bool = False
 
 
 Start: TypeAlias = Callable[[Job], Running]

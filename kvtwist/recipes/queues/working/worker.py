@@ -84,7 +84,8 @@ class Phase(IntEnum):
     """How far a worker is on its way to its end. It only goes forward."""
 
     WORKING = auto()
-    GRACE = auto()  # it takes no more jobs, and those that run may finish
+    DRAINING = auto()  # it takes no more jobs, and those that run may finish
+    GRACE = auto()  # the same, but only until the grace time is over
     INTERRUPTING = auto()  # it ends the handlers, and releases their jobs
 
 
@@ -128,17 +129,21 @@ class Worker:
 
     def stop(self) -> None:
         """Take no more jobs. A second call ends the grace time."""
-        self._enter(Phase.INTERRUPTING if self._is_stopping else Phase.GRACE)
+        self._enter(Phase.INTERRUPTING if self._phase >= Phase.GRACE else Phase.GRACE)
+
+    def drain(self) -> None:
+        """Take no more jobs, and let those that run finish without a grace time's limit."""
+        self._enter(Phase.DRAINING)
 
     def _enter(self, phase: Phase) -> None:
         if phase <= self._phase:
             return
-        self._phase = phase
+        before, self._phase = self._phase, phase
         if phase is Phase.GRACE and self._options.grace_seconds < inf:
             self._grace_timer = self._kv.reactor.callLater(self._options.grace_seconds, self.stop)
         elif self._grace_timer is not None and self._grace_timer.active():
             self._grace_timer.cancel()
-        for each in [each for each, last in self._waits.items() if last is phase]:
+        for each in [each for each, last in self._waits.items() if before < last <= phase]:
             each.cancel()
 
     async def _until(self, phase: Phase, work: Deferred[_Result]) -> _Result:
@@ -175,9 +180,11 @@ class Worker:
             with suppress(CancelledError):
                 while not self._is_stopping:
                     if not slot.is_ready:
-                        await self._until(Phase.GRACE, Deferred.fromCoroutine(slot.prepare()))
+                        await self._until(Phase.DRAINING, Deferred.fromCoroutine(slot.prepare()))
                         continue
-                    attempt = await self._until(Phase.GRACE, Deferred.fromCoroutine(self._take()))
+                    attempt = await self._until(
+                        Phase.DRAINING, Deferred.fromCoroutine(self._take())
+                    )
                     if attempt is None:
                         self._enter(Phase.GRACE)
                     while attempt is not None:
@@ -254,7 +261,7 @@ class Worker:
         self._sleeping.wake(None)
         try:
             began_seconds = self._kv.seconds()
-            ending = await self._run(attempt, slot)
+            ending, runs_on = await self._run(attempt, slot)
             if attempt.is_dead:
                 self._report(_subject(attempt), "has become a dead letter by its handler's call")
             if ending.event is Event.RETURN:
@@ -262,7 +269,7 @@ class Worker:
                     seconds = self._kv.seconds() - began_seconds
                     self._kv.links.log.info(_subject(attempt), f"has ended after {seconds:.3f} s")
                 return await self._finish(attempt, slot)
-            self._log(attempt, ending)
+            self._log(attempt, ending, runs_on)
             if ending.event in (Event.STOP, Event.LOSS):
                 await self._interrupted(attempt, ending)
             else:
@@ -271,7 +278,8 @@ class Worker:
             self._handling -= 1
         return None
 
-    async def _run(self, attempt: Attempt, slot: Slot) -> Ending:
+    async def _run(self, attempt: Attempt, slot: Slot) -> tuple[Ending, bool]:
+        """Return how the attempt ends, and whether its handler's thread runs on."""
         attempt.fire(Event.BEGIN)
         attempt.is_worker_stopping = lambda: self._is_stopping
         limit_at_seconds = self._kv.seconds() + self._options.timeout_seconds
@@ -289,14 +297,14 @@ class Worker:
             # The signal or the cancellation may have reached the handler, or its subprocess.
             text = f"{WORKER_STOPS}, and the handler has raised {ending.cause!r}"
             ending = Ending(Event.STOP, text)
-        return ending
+        return ending, running.is_thread and not returned.called
 
     async def _finish(self, attempt: Attempt, slot: Slot) -> Attempt | None:
         following = None
         if not self._is_stopping and slot.is_ready:
             claiming = Deferred.fromCoroutine(next_job_after(attempt, self._options.ttl_seconds))
             with suppress(CancelledError):
-                following = await self._until(Phase.GRACE, claiming)
+                following = await self._until(Phase.DRAINING, claiming)
         try:
             await self._until(Phase.INTERRUPTING, attempt.end(Event.RETURN))
         except KvtwistError as error:
@@ -306,7 +314,8 @@ class Worker:
     def _interrupted(self, attempt: Attempt, ending: Ending) -> Deferred[None]:
         return wait_at_most(self._kv, STOP_SECONDS, attempt.end(*ending))
 
-    def _log(self, attempt: Attempt, ending: Ending) -> None:
+    def _log(self, attempt: Attempt, ending: Ending, runs_on: bool) -> None:
+        subject = _subject(attempt) + (" whose thread runs on," if runs_on else "")
         move = attempt.foreseen_move(ending.event)
         if move is None:
             has_left = attempt.state is State.LEFT
@@ -316,16 +325,16 @@ class Worker:
         else:
             fate = f"comes back in {move.pause_seconds:g} s"
         if isinstance(ending.cause, ChildError):  # the child has logged the traceback
-            self._report(_subject(attempt), f"{fate}: {ending.cause}")
+            self._report(subject, f"{fate}: {ending.cause}")
         elif not isinstance(ending.cause, str):
-            self._report(_subject(attempt), f"has failed, and {fate}", ending.cause)
+            self._report(subject, f"has failed, and {fate}", ending.cause)
         elif ending.event is Event.STOP and move is not None and move.is_dead:
-            self._report(_subject(attempt), f"is interrupted, and {fate}: {ending.cause}")
+            self._report(subject, f"is interrupted, and {fate}: {ending.cause}")
         elif move is not None and move.is_dead:
             fate += " unless another worker has it"
-            self._report(_subject(attempt), f"is interrupted: {ending.cause}; it {fate}")
+            self._report(subject, f"is interrupted: {ending.cause}; it {fate}")
         else:
-            self._report(_subject(attempt), f"is interrupted: {ending.cause}")
+            self._report(subject, f"is interrupted: {ending.cause}")
 
 
 def local_worker(source: Source, options: Options, start: Start) -> Worker:
