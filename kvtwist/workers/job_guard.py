@@ -83,12 +83,13 @@ def _prctl(option: int, value: int) -> None:
 
 
 class Family:
-    """The descendants of this process.
+    """The descendants of this process, or of *ancestor*, which only that one can reap.
 
     :ivar statuses: of the children that have ended, as in `subprocess`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, ancestor: int = 0) -> None:
+        self._ancestor = ancestor
         self.statuses: dict[int, int] = {}
         self._known: set[int] = set()
 
@@ -99,7 +100,7 @@ class Family:
         for pid, parent in parents.items():
             children[parent].append(pid)
         found: set[int] = set()
-        todo = [*children[os.getpid()], *self._known.intersection(parents)]
+        todo = [*children[self._ancestor or os.getpid()], *self._known.intersection(parents)]
         while todo:
             if (pid := todo.pop()) not in found:
                 found.add(pid)
@@ -124,9 +125,25 @@ class Family:
 
     def kill(self) -> None:
         """Return only when all have ended, also those that were forked meanwhile."""
+        slow_at = seconds() + GRACE_SECONDS
         while self.reap():
             self.send(signal.SIGKILL)
-            time.sleep(_KILL_POLL_SECONDS)
+            time.sleep(_KILL_POLL_SECONDS if seconds() < slow_at else _POLL_SECONDS)
+
+
+def kill_session(session: int) -> bool:
+    """Send SIGKILL to a session whose guard is dead. Returns whether a process still ran.
+
+    Zombies do not count, because a container may have nobody who reaps them.
+    """
+    is_running = False
+    _send(-session, signal.SIGKILL)  # no fork escapes a signal to its group
+    for pid in _parents_from_proc() if _IS_LINUX else _parents_from_ps():
+        with suppress(OSError, IndexError):  # it has just ended
+            if os.getsid(pid) == session:
+                is_running |= not _IS_LINUX or _stat(pid)[0] != b"Z"
+                _send(pid, signal.SIGKILL)
+    return is_running
 
 
 def _send(pid: int, number: int) -> None:
@@ -139,9 +156,13 @@ def _parents_from_proc() -> dict[int, int]:
     for path in Path("/proc").iterdir():
         if path.name.isdigit():
             with suppress(OSError, IndexError):  # it has just ended
-                after_name = (path / "stat").read_bytes().rpartition(b")")[2]
-                parents[int(path.name)] = int(after_name.split()[1])
+                parents[int(path.name)] = int(_stat(int(path.name))[1])
     return parents
+
+
+def _stat(pid: int) -> list[bytes]:
+    """The fields after the name of a process: its state, its parent, and so on."""
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
 
 
 def _parents_from_ps() -> dict[int, int]:

@@ -1,6 +1,7 @@
 """``--pool process``, job scopes and the watchdog, with real processes."""
 
 import os
+import re
 import signal
 from contextlib import closing
 from itertools import count
@@ -58,6 +59,15 @@ def ignore_an_error(job):
 def divide(job):
     1 / 0
 
+def leave(job):
+    kv.put("orphan", subprocess.check_output("sleep 99 >&- & echo $!", shell=True))
+    1 / 0
+
+def hang_up(job):
+    os.kill(os.getpid(), 1)
+    os.kill(os.getpid(), 15)
+    job.done(result=str(subprocess.call("kill -HUP $$", shell=True)))
+
 def crash(job):
     os.kill(os.getpid(), 9)
 
@@ -74,6 +84,26 @@ def spawn(job):
     daemon = subprocess.Popen("trap '' TERM; exec sleep 99", shell=True, start_new_session=True)
     print(f"pids {os.getpid()} {daemon.pid} .")
     freeze(job)
+"""
+TYPED = """
+import os, time
+from kvtwist.blocking import Client
+
+def add(job):
+    os.write(1, f"<job {job.value[0]} in {os.getpid()}>\\n".encode())
+    while not os.path.exists("go"):
+        time.sleep(0.05)
+    job.done(result=sum(job.value))
+
+queues = {Client(timeout_seconds=60).queue("q").typed(list[int], int): add}
+"""
+SECOND_IMPORT_IS_TERMINATED = """
+import signal
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+with open("imports", "ab", buffering=0) as imports:
+    imports.write(b".")
+    if imports.tell() == 2:
+        os.kill(os.getpid(), 15)
 """
 CACHING = """
 from django.conf import settings
@@ -115,8 +145,8 @@ class PoolTests(SynchronousTestCase):
         self.kv = self.enterContext(Client(self.processes.peers, timeout_seconds=60))
         self.jobs = self.kv.queue("q")
 
-    def work(self, options, handler="plain"):
-        line = f"queue work app:{handler} q --pool process --attempts 1 {options}"
+    def work(self, options, handler="plain", queue="q"):
+        line = f"queue work app:{handler} {queue} --pool process --attempts 1 {options}"
         command = (*KVCLI, f"--peers={self.processes.peers}", *line.split())
         return self.processes.run(command, f"work-{next(self.numbers)}")
 
@@ -178,6 +208,35 @@ class PoolTests(SynchronousTestCase):
         output, job = self.drain("pid", code=1)
         self.assertIn("before it was ready", output)
         self.assertEqual(self.jobs.show(job).attempts, 0)
+
+    def test_foreign_signals_kill_no_job(self):
+        self.module.write_text(APPLICATION + SECOND_IMPORT_IS_TERMINATED)
+        _, job = self.drain("hang_up")
+        self.assertEqual(int(self.jobs.result(job)), -signal.SIGHUP)
+        self.assertEqual((self.processes.directory / "imports").read_text(), "...")
+
+    def test_a_failure_replaces_the_child_only_if_it_leaves_a_subprocess(self):
+        self.module.write_text(APPLICATION + "helper = subprocess.Popen('cat', stdin=-1)")
+        before, _, after, job = map(self.jobs.put, ("pid", "divide", "pid", "leave"))
+        self.work("")
+        eventually("its failure", lambda: self.jobs.show(job).error)
+        self.assertFalse(exists(int(self.kv.get("orphan").value)))
+        self.assertIn("ZeroDivisionError", self.jobs.show(job).error)
+        self.assertEqual(self.jobs.result(before), self.jobs.result(after))
+
+    def test_eight_slots_run_each_typed_job_once_through_an_outage(self):
+        self.module.write_text(TYPED)
+        jobs = self.jobs.typed(list[int], int)
+        ids = [jobs.put([number, 1]) for number in range(40)]
+        worker = self.work("--until-empty --concurrency 8 --claim-ttl 120", "queues", "")
+        eventually("eight jobs at once", lambda: worker.output.count("<job") == 8)
+        self.processes.nodes[1].kill()
+        (self.processes.directory / "go").touch()
+        self.processes.start(1)
+        self.assertEqual(worker.wait(), 0, worker.output)
+        numbers, pids = zip(*re.findall(r"<job (\d+) in (\d+)>", worker.output), strict=True)
+        self.assertEqual((sorted(map(int, numbers)), len({*pids})), ([*range(40)], 8))
+        self.assertEqual([*map(jobs.result, ids)], [*range(1, 41)])
 
     def test_a_frozen_worker_with_threads_names_the_line(self):
         output, job = self.drain("freeze", "--pool thread --job-timeout 1 --claim-ttl 2", code=1)

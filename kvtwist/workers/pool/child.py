@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import faulthandler
 import os
+import signal
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -18,12 +19,14 @@ from twisted.python.failure import Failure
 from kvtwist import __version__, aio, blocking
 from kvtwist.aio import work as aio_work
 from kvtwist.blocking import calls
-from kvtwist.blocking.work import handling_signals, outcome_of
+from kvtwist.blocking.signals import handling_signals, unhandled_hangup
+from kvtwist.blocking.work import outcome_of
 from kvtwist.errors import ConfigurationError, LockLost
 from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
+from kvtwist.workers.job_guard import Family
 from kvtwist.workers.plan import Consumer
 from kvtwist.workers.pool.remote import RemoteAttempt, WorkerConnection
 
@@ -40,9 +43,14 @@ class Child:
         self._worker = WorkerConnection(int(descriptor), int(orders))
         self._is_handling = False
         self._task: asyncio.Task[Any] | None = None
+        self._family = Family(os.getppid())  # the guard's, which adopts the orphans
+        self._lasting = self._family.members()
+        """This process, and the helpers that the application has started during its import."""
 
     def serve(self) -> None:
         faulthandler.enable(2)
+        for number in unhandled_hangup():
+            signal.signal(number, lambda *_: None)  # subprocesses would inherit SIG_IGN
         with handling_signals(self._signalled):
             if isinstance(self._consumer.queue, aio.Queue):
                 asyncio.run(self._serve_tasks())
@@ -99,6 +107,7 @@ class Child:
         if self._worker.is_inherited:  # the handler has forked, and its copy has come back
             code = error.code or 0 if isinstance(error, SystemExit) else error is not None
             os._exit(code if isinstance(code, int) else 1)
+        kind = "end"
         with suppress(LockLost):  # the worker has given the job up meanwhile
             if error is not None:
                 subject = (
@@ -109,5 +118,7 @@ class Child:
                     return
                 write_record(f"{subject} has failed", error)
                 outcome = attempt.described(error)
+                if self._family.members() - self._lasting:  # they must not run beside the retry
+                    kind = "end_with_subprocesses"
             # Through the loop, or it could overtake the `Event.CALL` of a ``done`` that has raised.
-            loop.call_soon_threadsafe(self._worker.send, "end", outcome)
+            loop.call_soon_threadsafe(self._worker.send, kind, outcome)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import os
 import signal
 import socket
 import subprocess
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, maybeDeferred
@@ -29,13 +30,16 @@ from kvtwist.workers.pool.messages import decode, encode
 TERM_SECONDS: Final = 1.0
 """From SIGTERM to SIGKILL, unless the claims of a dead worker would expire meanwhile."""
 KILL_SECONDS: Final = 5.0
-"""How long the worker waits for a kill. A process that waits for a dead disk does not die."""
+"""A kill that takes longer is logged. A process may wait for a dead disk, or be another user's."""
+KILL_POLL_SECONDS: Final = 0.2
 EXIT_SECONDS: Final = 6.0
 """A child without a job gets so long to exit. Its own limit, which it logs, is shorter."""
 STARTS_MAX: Final = 3
 """A slot tries so often to start a child that a signal kills during its import."""
 STARTING_MAX: Final = 8
 """So many children of a queue import at once, so that the worker gets to renew its claims."""
+SLOW_START_SECONDS: Final = 30.0
+"""A longer import is logged, and no longer counts towards `STARTING_MAX`."""
 
 
 def _check(attempt: Attempt) -> float:
@@ -81,53 +85,78 @@ class _ProcessSlot:
 
     async def prepare(self) -> None:
         if self._child is not None:
+            await self._wait_for_end(EXIT_SECONDS + KILL_SECONDS, "its slot waits")
             await self._child.close()
-        async with self._pool.starting:
-            for _ in range(STARTS_MAX):
-                try:
-                    child = self._child = _Child(self._pool)
-                except OSError as error:
-                    raise ChildProcessError(f"cannot start a child process: {error}") from None
-                if await child.started:
-                    return
-                if child.status >= 0:
-                    break
+        for _ in range(STARTS_MAX):
+            child = await self._new_child()
+            if child.start_error:
+                raise ChildProcessError(f"cannot start a child process: {child.start_error}")
+            if child.pid:
+                return
+            if 0 < child.status < 128:  # a signal's handler exits with 0, or with 128 and more
+                break
         raise ChildProcessError(f"a new child process {_fate(child.status)} before it was ready")
+
+    async def _new_child(self) -> _Child:
+        """Return a child that has become ready, or has failed to."""
+        kv = self._pool.source.kv
+        async with self._pool.starting:
+            try:
+                child = self._child = _Child(self._pool)
+            except OSError as error:
+                text = f"cannot start a child process: {error}"
+                if error.errno == errno.EMFILE:
+                    text += ". Each slot needs three: raise ulimit -n, or lower --concurrency"
+                raise ChildProcessError(text) from None
+            await wait_at_most(kv, SLOW_START_SECONDS, shielded(child.started))
+        if not child.started.called:
+            news = f"still imports the application after {SLOW_START_SECONDS:g} s: its slot waits"
+            kv.links.log.report(child.name, news)
+            await shielded(child.started)
+        return child
 
     def start(self, job: Job) -> Running:
         assert self._child is not None
         return self._child.start(job._attempt)
 
     async def abandon(self, returned: Deferred[None], limit_at_seconds: float) -> None:
-        await self._wait_for_end(KILL_SECONDS)
+        """Keep the claim while a process of the job exists. Only the worker's stop ends that."""
+        child = self._child
+        assert child is not None
+        await self._wait_for_end(KILL_SECONDS, "its job waits until it ends, or the worker stops")
+        while child.attempt is not None and not child.attempt.is_worker_stopping():
+            await wait_at_most(self._pool.source.kv, KILL_SECONDS, child.close())
 
     async def close(self) -> None:
-        await self._wait_for_end(EXIT_SECONDS + KILL_SECONDS)
+        await self._wait_for_end(EXIT_SECONDS + KILL_SECONDS, "the worker leaves it behind")
 
-    async def _wait_for_end(self, seconds: float) -> None:
+    async def _wait_for_end(self, seconds: float, otherwise: str) -> None:
         child, kv = self._child, self._pool.source.kv
         if child is not None:
             await wait_at_most(kv, seconds, child.close())
             if not child.ended.called:
-                kv.links.log.error(child.name, "or one of its subprocesses runs on after SIGKILL")
+                news = f"or one of its subprocesses runs on after SIGKILL: {otherwise}"
+                kv.links.log.error(child.name, news)
 
 
 class _Child(asyncio.Protocol):
     """One child and its guard.
 
-    :ivar started: fires with whether the child has become ready.
+    :ivar started: fires when the child has become ready, and so has a `pid`, or has failed to.
     :ivar ended: fires when the child and all its descendants are gone.
     """
 
     def __init__(self, pool: ProcessPool) -> None:
-        self.jobs = self.status = self._pid = 0
+        self.jobs = self.status = self.pid = 0
         self.is_usable = False
-        self.started: Deferred[bool] = Deferred()
+        self.start_error = ""
+        self.started: Deferred[None] = Deferred()
         self.ended: Deferred[None] = Deferred()
         self._source, self._loop = pool.source, asyncio.get_running_loop()
         self._unread, self._report = bytearray(), b""
-        self._attempt: Attempt | None = None
+        self.attempt: Attempt | None = None
         self._result: Deferred[Any] = Deferred()
+        self._failure: Exception | None = None
         self._calls: dict[int, tuple[str, Deferred[Any]]] = {}
         self._transport: Any = None
         self._exit_timer: asyncio.TimerHandle | None = None
@@ -135,11 +164,12 @@ class _Child(asyncio.Protocol):
 
     @property
     def name(self) -> str:
-        return f"the child process {self._pid} of {self._source.what}"
+        which = self.pid or f"under the guard {self._guard.pid}"
+        return f"the child process {which} of {self._source.what}"
 
     def start(self, attempt: Attempt) -> Running:
         self.jobs += 1
-        self._attempt, self._result, claim = attempt, Deferred(), attempt.claim
+        self.attempt, self._result, claim = attempt, Deferred(), attempt.claim
         job = self.jobs, attempt.place, attempt.note.attempt, attempt.value
         lease = claim.fence, claim.token, job_guard.seconds() + claim.seconds_left
         self._transport.write(encode("job", *job, *lease))
@@ -150,7 +180,7 @@ class _Child(asyncio.Protocol):
         self._orders.close()
 
     def close(self) -> Deferred[None]:
-        """Let a child without a job exit, and kill any other."""
+        """Let a child whose handler has ended exit, and kill any other."""
         if self.is_usable:
             self.is_usable = False
             self._transport.write_eof()
@@ -203,19 +233,25 @@ class _Child(asyncio.Protocol):
                 pass  # a killed child's job ends only with its last process
             case ("end", outcome):
                 self._end_job(outcome)
+            case ("end_with_subprocesses", failure):
+                news = "is replaced, because its job has failed and subprocesses remain"
+                self._source.kv.links.log.report(self.name, news)
+                self._failure = failure
+                self.close()
             case ("cancel", number) if number in self._calls:
                 self._calls[number][1].cancel()
             case ("ready", version, _) if version != __version__:
-                self.started.errback(ChildProcessError(f"kvtwist {version} is installed now"))
+                self.start_error = f"kvtwist {version} is installed now"
+                self.kill()
             case ("ready", _, pid):
-                self._pid, self.is_usable = pid, True
-                self.started.callback(True)
+                self.pid, self.is_usable = pid, True
+                self.started.callback(None)
 
     def _call(self, job: int, number: int, name: str, *arguments: object) -> None:
         def call() -> object:
-            if job != self.jobs or self._attempt is None or self._orders.closed:
+            if job != self.jobs or self.attempt is None or not self.is_usable:
                 raise LockLost("the job is lost: its attempt has ended")
-            return _CALLS[name](self._attempt, *arguments)
+            return _CALLS[name](self.attempt, *arguments)
 
         def answer(result: Any) -> None:
             self._calls.pop(number, None)
@@ -229,7 +265,7 @@ class _Child(asyncio.Protocol):
         calling.addBoth(answer)
 
     def _end_job(self, outcome: object) -> None:
-        self._attempt = None
+        self.attempt = None
         for name, calling in [*self._calls.values()]:
             if name == "when_lost":
                 calling.cancel()
@@ -242,25 +278,30 @@ class _Child(asyncio.Protocol):
         self._loop.remove_reader(pipe)
         os.close(pipe)
         self._guard.wait()  # its exit has closed the pipe
-        self.status = json.loads(self._report).get("status", 1) if self._report else -signal.SIGKILL
-        if not self._report and self._pid:  # somebody has killed the guard
-            with suppress(OSError):
-                os.killpg(self._pid, signal.SIGKILL)
-        self._has_ended()
-
-    def _has_ended(self) -> None:
-        if self.is_usable and self._attempt is None:
+        report = json.loads(self._report) if self._report else {"status": -signal.SIGKILL}
+        self.status = report.get("status", 1)
+        if "error" in report:
+            self.start_error = f"{command_line.COMMAND[0]}: {report['error']}"
+        if self.is_usable and self.attempt is None:
             self._source.kv.links.log.report(self.name, f"{_fate(self.status)} without a job")
         self.kill()
+        self._end_when_gone()
+
+    def _end_when_gone(self) -> None:
+        """Without a report, somebody has killed the guard, and the worker must do its work."""
+        if not self._report and self.pid and job_guard.kill_session(self.pid):
+            self._loop.call_later(KILL_POLL_SECONDS, self._end_when_gone)
+            return
         if self._transport is not None:
             self._transport.abort()
         if self._exit_timer is not None:
             self._exit_timer.cancel()
-        if self._attempt is not None:
-            self._end_job(ChildProcessError(f"the job's process {_fate(self.status)}"))
+        if self.attempt is not None:
+            crash = ChildProcessError(f"the job's process {_fate(self.status)}")
+            self._end_job(self._failure or crash)
         self.ended.callback(None)
         if not self.started.called:
-            self.started.callback(False)
+            self.started.callback(None)
 
 
 def _fate(status: int) -> str:

@@ -18,8 +18,9 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
-from kvtwist.api.operations import Condition, Fence
+from kvtwist.api.operations import Condition
 from kvtwist.errors import ConditionsFailed, LockLost, Unavailable
+from kvtwist.recipes.queues.claiming.claims import send_fenced, why_overtaken
 from kvtwist.recipes.queues.model import failures
 from kvtwist.recipes.queues.model.layout import id_of, shown
 from kvtwist.recipes.queues.model.lifecycle import Event
@@ -49,6 +50,7 @@ class WorkerConnection:
         self._socket, self._sending = socket.socket(fileno=descriptor), threading.Lock()
         self._socket.setblocking(True)
         self._numbers, self._calls = count(1), dict[int, Future[Any]]()
+        self._is_closed = False
         threading.Thread(target=self._read, name="kvtwist-pool", daemon=True).start()
 
     @property
@@ -73,7 +75,10 @@ class WorkerConnection:
             raise Unavailable("the job belongs to the parent process: write with held=")
         number = next(self._numbers)
         answer = self._calls[number] = Future()
-        self.send("call", job, number, name, *arguments)
+        if self._is_closed:  # tested after the entry is made, so that `_read` cannot miss it
+            self._fail_calls()
+        else:
+            self.send("call", job, number, name, *arguments)
         return number, answer
 
     def _read(self) -> None:
@@ -86,7 +91,15 @@ class WorkerConnection:
                         self._calls.pop(number).set_result(result)
                     case ("answer", number, _, error):
                         self._calls.pop(number).set_exception(error)
+        self._is_closed = True
+        self._fail_calls()
         self.jobs.put(None)
+
+    def _fail_calls(self) -> None:
+        with suppress(KeyError):  # none is left. Several threads may be here at once
+            while True:
+                _, answer = self._calls.popitem()
+                answer.set_exception(LockLost("the job is lost: its worker no longer answers"))
 
 
 class RemoteAttempt:
@@ -163,20 +176,14 @@ class RemoteAttempt:
 
     def guard(self, send: Callable[[Condition], Deferred[Any]]) -> Deferred[Any]:
         """Send a fenced write straight to the cluster, which judges the fence."""
-        key = self.kv.prefix + self._fence.key
-
-        def failed(failure: Failure) -> Failure:
-            error = failure.value
-            if not isinstance(error, ConditionsFailed) or error._first_key != key:
-                return failure
-            self._ask_at_seconds = 0.0
-            self._worker.send("call", self._number, 0, "overtaken", error)
-            reason = "another worker has claimed it" if error.version else "it has left the queue"
-            return Failure(self._loss(reason))
-
         if self._worker.is_killed:
             return fail(self._loss("its attempt has ended"))
-        return send(Fence(key, self._fence.version)).addErrback(failed)
+        return send_fenced(self.kv, self._fence, send, self._overtaken)
+
+    def _overtaken(self, error: ConditionsFailed) -> LockLost:
+        self._ask_at_seconds = 0.0
+        self._worker.send("call", self._number, 0, "overtaken", error)
+        return self._loss(why_overtaken(error))
 
     def _ask(self, name: str, *arguments: object) -> Any:
         return self._worker.call(self._number, name, *arguments)[1].result()

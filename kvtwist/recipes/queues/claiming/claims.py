@@ -33,6 +33,29 @@ LATE_PART: Final = 0.01
 _Result = TypeVar("_Result")
 
 
+def send_fenced(
+    kv: KV,
+    fence: Condition,
+    send: Callable[[Condition], Deferred[_Result]],
+    overtaken: Callable[[ConditionsFailed], LockLost],
+) -> Deferred[_Result]:
+    """Send a write with a job's *fence*. If the fence fails, *overtaken* makes the error."""
+    assert isinstance(fence.key, bytes)
+    key = kv.prefix + fence.key
+
+    def failed(failure: Failure) -> Failure:
+        error = failure.value
+        if isinstance(error, ConditionsFailed) and error._first_key == key:
+            return Failure(overtaken(error))
+        return failure
+
+    return send(Fence(key, fence.version)).addErrback(failed)
+
+
+def why_overtaken(error: ConditionsFailed) -> str:
+    return "another worker has claimed it" if error.version else "it has left the queue"
+
+
 class Holder(Protocol):
     """`kvtwist.recipes.queues.claiming.attempt.Attempt`."""
 
@@ -68,18 +91,9 @@ class Claim(Renewal):
         self._keeping: Deferred[None] | None = None
 
     def guard(self, send: Callable[[Condition], Deferred[_Result]]) -> Deferred[_Result]:
-        assert isinstance(self.fence.key, bytes)
-        key = self.kv.prefix + self.fence.key
-
-        def failed(failure: Failure) -> Failure:
-            error = failure.value
-            if isinstance(error, ConditionsFailed) and error._first_key == key:
-                return Failure(self.overtaken(error))
-            return failure
-
         if self._holder.state in ENDED:
             return fail(self.loss())
-        return send(Fence(key, self.fence.version)).addErrback(failed)
+        return send_fenced(self.kv, self.fence, send, self.overtaken)
 
     def loss(self) -> LockLost:
         """The error that says why the claim has ended."""
@@ -87,7 +101,7 @@ class Claim(Renewal):
 
     def overtaken(self, error: ConditionsFailed) -> LockLost:
         """Note that the fence has failed."""
-        reason = "another worker has claimed it" if error.version else "it has left the queue"
+        reason = why_overtaken(error)
         before = self.tell()
         super()._lose(reason)
         self._holder.fire(Event.CLAIM_GONE)
