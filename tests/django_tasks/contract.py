@@ -6,6 +6,7 @@
 import asyncio
 import os
 import pickle
+import re
 import signal
 import subprocess
 import sys
@@ -44,6 +45,12 @@ def drain(*arguments):
 def outcome(result):
     result.refresh()
     return result.status, result.attempts, [each.exception_class for each in result.errors]
+
+
+def returned(result):
+    result.refresh()
+    assert not result.errors, result.errors[0].traceback
+    return result.return_value
 
 
 def job_id(result):
@@ -180,6 +187,55 @@ def test_the_process_pool(start_worker):
         drain("--pool=process")
 
 
+@pytest.mark.parametrize("option", ["--backend=keeping", "--pool=process"])
+def test_async_tasks_share_a_connection_but_no_context(option, start_worker):
+    results = [shop.share_a_connection.enqueue(name) for name in "abc"]
+    slot = shop.slot.enqueue()
+    assert start_worker("default", "--until-empty", option).wait() == 0
+    assert [*map(returned, results)] == [[name, None, returned(slot)] for name in "abc"]
+
+
+def test_an_async_task_that_blocks_holds_up_no_other_slot():
+    results = [shop.block_the_loop.enqueue() for _ in range(4)]
+    drain("--backend=keeping", "--concurrency=2")
+    assert [*map(returned, results)] == [None] * 4
+
+
+def test_what_an_async_task_leaves_behind_ends_with_it(capsys):
+    shop.leave_work_behind.enqueue()
+    plain = shop.has_a_private_loop.enqueue()
+    drain("--backend=keeping")
+    lines = capsys.readouterr().out.splitlines()
+    assert sorted(lines) == ["the task has cleaned up", "the thread has finished"]
+    assert returned(plain)
+
+
+def test_an_exit_on_the_event_loop_fails_only_its_task():
+    results = shop.exit_in_a_callback.enqueue(), shop.async_echo.enqueue()
+    drain("--backend=keeping", "--job-timeout=30")
+    assert [*map(outcome, results)] == [("FAILED", 1, [SystemExit]), ("SUCCESSFUL", 1, [])]
+
+
+def test_a_kill_cancels_an_async_task(start_worker):
+    result = shop.async_hang.enqueue()
+    worker = start_worker("default", "--pool=process", "--job-timeout=2", "--until-empty")
+    assert worker.wait() == 0
+    assert outcome(result) == ("FAILED", 1, [TimeoutError])
+    assert "the task has cleaned up" in worker.output
+
+
+def test_threads_close_each_event_loop_by_default():
+    shop.keep_the_loop.enqueue()
+    drain()
+    assert shop.kept.pop("loop").is_closed()
+
+
+def test_one_slot_keeps_its_thread_beside_many_schedules(start_worker):
+    worker = start_worker("--backend=busy")
+    worker.wait_for(r"(?s:on thread \d+\..*?){5}")
+    assert len({*re.findall(r"on thread \d+\.", worker.output)}) == 1
+
+
 def test_sigterm_gives_a_task_back(start_worker):
     result = shop.act.enqueue("hang")
     worker = start_worker("--grace=0")
@@ -285,6 +341,7 @@ def test_the_fixtures_redirect_the_peers_of_the_settings(jobs):
     ("params", "message"),
     [
         ({"QUEUES": "mail"}, "list of names"),
+        ({"OPTIONS": {"keep_event_loops": "no"}}, "True or False"),
         ({"OPTIONS": []}, "expected a dictionary"),
         ({"OPTIONS": {"retries": 1}}, "no key 'retries', only attempts_max"),
         ({"OPTIONS": {"attempts_max": 0}}, "attempts_max"),

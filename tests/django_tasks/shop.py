@@ -1,15 +1,24 @@
 """The tasks of `contract`."""
 
+import asyncio
 import os
 import signal
+import socket
+import sys
 import threading
+from contextvars import ContextVar
 
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connections
 from django.tasks import task
 from django.utils.module_loading import import_string
 
 from kvtwist.django.clients import shared_client
 
 calls = []
+kept = {}
+user = ContextVar("user", default=None)
+both = threading.Barrier(2, timeout=30)
 
 
 class SoldOut(Exception):
@@ -61,3 +70,62 @@ def tick(context, prefix):
     due_at = context.task_result.task.run_after.isoformat()
     shared_client().queue("ticks").put(context.task_result.id)
     return prefix + due_at
+
+
+@task
+def slot():
+    print(f"on thread {threading.get_native_id()}.")
+    return threading.get_native_id(), id(connections["default"])
+
+
+@task
+async def share_a_connection(name):
+    if not kept:
+        kept["streams"] = [await asyncio.open_connection(sock=end) for end in socket.socketpair()]
+    (reader, _), (_, writer) = kept["streams"]
+    writer.write(name.encode())
+    earlier = user.get()
+    user.set(name)
+    return await reader.read(1), earlier, await sync_to_async(slot.call)()
+
+
+@task
+async def block_the_loop():
+    both.wait()
+
+
+@task
+async def keep_the_loop():
+    kept["loop"] = asyncio.get_running_loop()
+
+
+@task
+def has_a_private_loop():
+    async def running_loop():
+        return asyncio.get_running_loop()
+
+    return async_to_sync(running_loop)().is_closed()
+
+
+@task
+async def async_hang():
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await sync_to_async(print)("the task has cleaned up")
+
+
+@task
+async def leave_work_behind():
+    def finish():
+        threading.Event().wait(0.3)
+        print("the thread has finished")
+
+    kept["task"] = asyncio.create_task(async_hang.acall())
+    asyncio.get_running_loop().run_in_executor(None, finish)
+
+
+@task
+async def exit_in_a_callback():
+    asyncio.get_running_loop().call_soon(sys.exit)
+    await asyncio.Event().wait()

@@ -27,6 +27,7 @@ class Options(NamedTuple):
     result_ttl_seconds: Duration = RESULT_TTL_SECONDS
     prefix: str = "django:"
     schedules: Mapping[str, Any] = {}
+    keep_event_loops: bool = False
 
 
 class ScheduledTask(NamedTuple):
@@ -46,6 +47,7 @@ def checked_options(alias: str, params: Mapping[str, Any]) -> Options:
     with _setting(alias, "OPTIONS"):
         options = Options(**_checked_keys(params.get("OPTIONS", {}), Options._fields))
         _check_type("prefix", options.prefix, str, "a string")
+        _check_type("keep_event_loops", options.keep_event_loops, bool, "True or False")
         _check_type("schedules", options.schedules, Mapping, "a dictionary")
         _, policy = checked_queue(
             f"{options.prefix}default",

@@ -21,6 +21,7 @@ from kvtwist.api.operations import Delete
 from kvtwist.blocking import Job
 from kvtwist.django.clients import shared_client
 from kvtwist.django.tasks.framework import find_task_for, normalize_json, tasks
+from kvtwist.django.tasks.loops import call_task
 from kvtwist.django.tasks.options import Options
 from kvtwist.django.tasks.records import Call, History, Run, encoded, read_call, read_history
 from kvtwist.errors import DiskFull, KvtwistError, LockLost
@@ -28,6 +29,7 @@ from kvtwist.recipes.arguments import helper_prefix
 from kvtwist.recipes.queues.model.failures import traceback_text
 from kvtwist.recipes.queues.model.layout import stored
 from kvtwist.recipes.queues.scheduling.times import time_of_job
+from kvtwist.workers import command_line
 
 HISTORY_TTL_SECONDS: Final = 30 * 86_400.0
 """``kvcli queue cancel`` does not know the history's key, so the key must expire."""
@@ -99,7 +101,7 @@ class TaskQueue:
             result = self.task_result(job.id, call, history, "RUNNING")
             self._send(tasks.signals.task_started, result)
             context = [tasks.TaskContext(task_result=result)] if result.task.takes_context else []
-            value = normalize_json(result.task.call(*context, *result.args, **result.kwargs))
+            value = normalize_json(self._call(result.task, *context, *result.args, **result.kwargs))
             self._succeed(job, call, history, value)
         except BaseException as error:
             if self._fail(job, history, error) and result is not None:
@@ -133,6 +135,12 @@ class TaskQueue:
         )
         object.__setattr__(result, "_return_value", history.return_value)  # Django has no setter
         return result
+
+    def _call(self, task: Any, /, *args: Any, **kwargs: Any) -> object:
+        """On threads, a program may rely on a client that reconnects once its loop is closed."""
+        if self._options.keep_event_loops or command_line.CHILD:
+            return call_task(task, *args, **kwargs)
+        return task.call(*args, **kwargs)
 
     def _begin(self, job: Job) -> History:
         history = self._history(job.id)
