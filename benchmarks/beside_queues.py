@@ -19,8 +19,16 @@ from importlib.util import find_spec
 from statistics import median, quantiles
 from typing import NamedTuple
 
-from harness.job_starts import GO, JOBS_MAX, READY, holds_within, open_starts, value_of
-from harness.machine import facts, family_cpu_seconds
+from harness.job_starts import (
+    COMPUTE_SECONDS,
+    GO,
+    JOBS_MAX,
+    READY,
+    holds_within,
+    open_starts,
+    value_of,
+)
+from harness.machine import descendants, facts, family_cpu_seconds, private_bytes
 from harness.nodes import Nodes
 from harness.script import Failed, progress, script, seconds, span
 from kvtwist import blocking
@@ -34,6 +42,14 @@ WARM_UP_JOBS = 3
 SAMPLES_MIN = 5
 CONNECT_SECONDS = 1.0
 PAUSE_SECONDS = 0.02
+COLUMNS = {
+    "jobs/s": ",.0f",
+    "CPU ms": ".2f",
+    "work ms": ".2f",
+    "p50 ms": ".1f",
+    "p90 ms": ".1f",
+    "MB": ".0f",
+}
 DURABILITY = {
     "kvtwist": "three nodes; each write is synced on two, and survives the loss of a node",
     "postgresql": "one PostgreSQL server with fsync and synchronous_commit; not replicated",
@@ -51,12 +67,15 @@ class Servers(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """Of one queue in one round."""
+    """Of one queue in one round. The fields begin with those of `COLUMNS`."""
 
     jobs_per_second: float
     cpu_ms: float
+    workers_cpu_ms: float
     p50_ms: float
     p90_ms: float
+    workers_mb: float
+    slot_mb: float
 
 
 @contextmanager
@@ -84,17 +103,22 @@ class Round:
     ) -> None:
         self._name, self._queue, self._servers, self._options = name, queue, servers, options
         self._starts = open_starts(servers.processes.directory)
+        self._starts[COMPUTE_SECONDS] = options.compute
         self._last_job = 0
 
     def measure(self) -> Figures:
         self._queue.prepare()
+        for value in self._new_values(self._queue.first_jobs):
+            self._queue.put(value)
         with self._workers():
             waits_ms = self._latencies_ms()
         backlog = self._fill()
         with self._workers() as pids:
-            rate, cpu_ms = self._drain(backlog, [*pids, *self._servers.pids])
+            drained = self._drain(backlog, pids)
+            own_mb, children_mb = private_bytes(pids) / 1e6, private_bytes(descendants(pids)) / 1e6
+        slot_mb = children_mb / (self._queue.first_jobs or 1)
         p90_ms = quantiles(waits_ms, n=10, method="inclusive")[-1]
-        return Figures(rate, cpu_ms, median(waits_ms), p90_ms)
+        return Figures(*drained, median(waits_ms), p90_ms, own_mb + children_mb, slot_mb)
 
     def _latencies_ms(self) -> list[float]:
         time.sleep(CONNECT_SECONDS)
@@ -116,18 +140,20 @@ class Round:
         self._servers.analyze()
         return self._starts[first : self._last_job + 1]
 
-    def _drain(self, backlog: memoryview[float], pids: list[int]) -> tuple[float, float]:
-        """Return the jobs a second, and the CPU time for each in ms."""
+    def _drain(self, backlog: memoryview[float], pids: list[int]) -> tuple[float, float, float]:
+        """Return the jobs a second, and the CPU time for each in ms: in all, and of the workers."""
         self._wait("started a job", lambda: any(backlog))
         holds_within(CONNECT_SECONDS, lambda: backlog[len(backlog) // 10])
+        servers_before = family_cpu_seconds(self._servers.pids)
         cpu_before, began = family_cpu_seconds(pids), time.monotonic()
         if holds_within(self._options.seconds, lambda: backlog[-1] and all(backlog)):
             self._wait("finished its jobs", lambda: not self._queue.unfinished())
         end, cpu = time.monotonic(), family_cpu_seconds(pids) - cpu_before
+        servers_cpu = family_cpu_seconds(self._servers.pids) - servers_before
         jobs = sum(began < each <= end for each in backlog)
         if not (jobs and cpu):
             raise Failed(f"{self._name} ran too few jobs to measure: raise --jobs and --seconds")
-        return jobs / (end - began), 1000 * cpu / jobs
+        return jobs / (end - began), 1000 * (cpu + servers_cpu) / jobs, 1000 * cpu / jobs
 
     @contextmanager
     def _workers(self) -> Iterator[list[int]]:
@@ -141,6 +167,8 @@ class Round:
         ]
         for worker in workers:
             worker.wait_for(READY, TIMEOUT_SECONDS)
+        first_jobs = self._queue.first_jobs
+        self._wait("filled its slots", lambda: workers[0].output.count(READY) >= first_jobs)
         self._starts[GO] = 1
         try:
             yield [worker.pid for worker in workers]
@@ -173,16 +201,19 @@ def report(results: dict[str, list[Figures]]) -> Iterator[str]:
         name: Figures(*map(median, zip(*rounds, strict=True))) for name, rounds in results.items()
     }
     first = next(iter(results))
-    titles = "".join(
-        f"{title:>9}{'ratio':>7}" for title in ("jobs/s", "CPU ms", "p50 ms", "p90 ms")
-    )
+    titles = "".join(f"{title:>9}{'ratio':>7}" for title in COLUMNS)
     yield f"{'':<17}{titles}  range of jobs/s"
     for name, figures in medians.items():
-        columns = zip(figures, medians[first], (",.0f", ".2f", ".1f", ".1f"), strict=True)
+        columns = zip(figures, medians[first], COLUMNS.values(), strict=False)
         cells = "".join(f"{own:>9{spec}}{base / own:>7.2f}" for own, base, spec in columns)
         yield f"{name:<17}{cells}  {span([each.jobs_per_second for each in results[name]])}"
     yield f"\nratio: the median of {first}, divided by that of the row"
     yield "CPU ms: of the servers and the workers, for each drained job"
+    yield "work ms: the workers' part of that, with their child processes"
+    yield "MB: the private memory of the workers and their child processes, after the drain"
+    for name, figures in medians.items():
+        if figures.slot_mb:
+            yield f"  a slot of {name}, with its guard: {figures.slot_mb:.1f} MB"
     yield "p50, p90: from before a put to the start of its handler, with idle workers\n"
     for name in results:
         queue = QUEUES[name]
@@ -198,6 +229,7 @@ def parse_options() -> argparse.Namespace:
     add("--jobs", type=int, default=5000, metavar="N", help="in the backlog (5000)")
     add("--processes", type=int, default=2, choices=counts, metavar="N", help="of workers (2)")
     add("--slots", type=int, default=16, choices=counts, metavar="N", help="in each process (16)")
+    add("--compute", type=seconds, default=0.0, metavar="SECONDS", help="CPU time of a job (none)")
     add("--work", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not JOBS_PER_PUT <= options.jobs <= JOBS_MAX // 2:
@@ -228,7 +260,8 @@ def main() -> None:
                 results[name].append(Round(name, queue, servers, options).measure())
     progress("")
     print(*report(results), sep="\n")
-    print(f"\nworkers: {options.processes} processes with {options.slots} slots each{about}")
+    workers = f"{options.processes} processes with {options.slots} slots each"
+    print(f"\nworkers, unless stated above: {workers}{about}")
 
 
 if __name__ == "__main__":

@@ -12,6 +12,8 @@ JOBS_MAX = 200_000
 VALUE_BYTES = 100
 GO = 0
 """Workers begin when this element is set. The numbers of jobs count from 1."""
+COMPUTE_SECONDS = -1
+"""This element has the CPU time that each handler spends in Python code."""
 READY = "the worker is ready"
 
 
@@ -34,12 +36,17 @@ def value_of(number: int) -> str:
 def note_start(value: str | bytes) -> None:
     """The handler of all jobs."""
     _starts()[int(value)] = time.monotonic()
+    if seconds := _starts()[COMPUTE_SECONDS]:
+        end_seconds = time.thread_time() + seconds
+        while time.thread_time() < end_seconds:
+            sum(range(1000))
 
 
 def wait_for_go() -> None:
     """Keep a worker's imports out of the measurement."""
-    print(READY, flush=True)
-    holds_within(120, lambda: _starts()[GO])
+    if not _starts()[GO]:
+        print(READY, flush=True)
+        holds_within(120, lambda: _starts()[GO])
 
 
 def holds_within(seconds: float, holds: Callable[[], object], pause_seconds: float = 0.01) -> bool:

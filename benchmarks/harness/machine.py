@@ -92,15 +92,32 @@ def cpu_seconds(pids: Iterable[int]) -> float:
 
 
 def family_cpu_seconds(pids: Iterable[int]) -> float:
-    """Return the processor time of these processes and their children, also of those that have
+    """Return the processor time of these processes and their descendants, also of those that have
     ended. PostgreSQL has a child for each connection."""
-    total = 0.0
+    total, fields = 0.0, slice(11, 15)  # with cutime and cstime
     for pid in pids:
-        total += _seconds(pid, slice(11, 15))  # with cutime and cstime
-        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+        total += _seconds(pid, fields)
+        for each in descendants([pid]):
             with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
-                total += cpu_seconds([int(child)])
+                total += _seconds(each, fields)
     return total
+
+
+def descendants(pids: Iterable[int]) -> list[int]:
+    """Return the children of all threads of these processes, their children, and so on."""
+    children: list[int] = []
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):  # the process has just ended
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with suppress(FileNotFoundError, ProcessLookupError):  # the thread has
+                    children += map(int, (thread / "children").read_text().split())
+    return children and children + descendants(children)
+
+
+def private_bytes(pids: Iterable[int]) -> int:
+    """Return the total resident memory that each of these processes shares with no other (USS)."""
+    counters = "".join(Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids)
+    return 1024 * sum(map(int, re.findall(r"^Private_\w+: +(\d+)", counters, re.MULTILINE)))
 
 
 def _seconds(pid: int, fields: slice) -> float:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import signal
+import sys
 from abc import ABC, abstractmethod
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
+from pathlib import Path
 from typing import Any, ClassVar, Literal
 
 from harness.job_starts import note_start, wait_for_go
@@ -17,6 +20,7 @@ INSTALL = "pip install procrastinate 'psycopg[binary]' 'pgqueuer[asyncpg]' rq 'd
 QUEUE = "bench"
 TIMEOUT_SECONDS = 30
 RQ_PROCESSES_MAX = 8
+KVCLI_SLOTS = RQ_PROCESSES_MAX
 DRAMATIQ_PRODUCERS = 8
 
 
@@ -24,11 +28,13 @@ class JobQueue(ABC):
     """The producer or a worker of one queue.
 
     :cvar remark: what a reader must know to compare its figures.
+    :cvar first_jobs: if not 0, a worker calls `wait_for_go` in so many jobs, one for each slot.
     """
 
     package: ClassVar[str]
     server: ClassVar[Literal["kvtwist", "postgresql", "redis"]]
     remark: ClassVar[str]
+    first_jobs: ClassVar[int] = 0
 
     @abstractmethod
     def __init__(self, address: str) -> None: ...
@@ -96,6 +102,29 @@ class KvtwistAsyncio(KvtwistBlocking):
 
         wait_for_go()
         asyncio.run(run())
+
+
+class KvcliThreads(KvtwistBlocking):
+    remark = f"is one `kvcli queue work --concurrency {KVCLI_SLOTS}`, and logs only errors"
+    first_jobs = KVCLI_SLOTS
+    pool = "thread"
+
+    def work(self, slots: int) -> None:
+        """Replace this process, so that the worker and its children have only their own imports."""
+        kvcli = sys.executable, "-c", "from kvtwist.cli.main import main; main()"
+        work = "queue", "work", "harness.job_handler:handle", QUEUE
+        options = f"--pool={self.pool}", f"--concurrency={KVCLI_SLOTS}"
+        os.environ["PYTHONPATH"] += f":{Path(__file__).parents[1]}"
+        os.environ["KVTWIST_PEERS"] = self._address
+        os.execv(sys.executable, (*kvcli, *work, *options))
+
+    def process_count(self, processes: int, slots: int) -> int:
+        return 1
+
+
+class KvcliProcesses(KvcliThreads):
+    remark = f"{KvcliThreads.remark}; it has `--pool process`"
+    pool = "process"
 
 
 class Procrastinate(JobQueue):
@@ -234,6 +263,8 @@ class Dramatiq(JobQueue):
 QUEUES: dict[str, type[JobQueue]] = {
     "kvtwist-asyncio": KvtwistAsyncio,
     "kvtwist-blocking": KvtwistBlocking,
+    "kvcli-processes": KvcliProcesses,
+    "kvcli-threads": KvcliThreads,
     "procrastinate": Procrastinate,
     "pgqueuer": Pgqueuer,
     "rq": Rq,

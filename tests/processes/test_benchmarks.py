@@ -45,3 +45,11 @@ class BenchmarkTests(SynchronousTestCase):
         output = self.output_of(command, PostgresqlServer.missing())
         self.assertRegex(output, r"scans/s.*\n.*\n.*CPU of database, µs +[1-9]")
         self.assertRegex(output, r"seen to end, s +\d")
+
+    def test_the_process_pool_counts_the_cpu_of_grandchildren(self) -> None:
+        """A job computes for 200 ms, and only the child of a guard does that."""
+        output = self.output_of(
+            "beside_queues.py --only kvcli-processes --rounds 1 --jobs 100 --compute 0.2"
+        )
+        self.assertRegex(output, r"\nkvcli-processes( +\S+){4} +\d{3,}\.")
+        self.assertRegex(output, r"with its guard: [1-9]")
