@@ -25,6 +25,7 @@ PATTERNS = (
     r"processes\.test_backup\.BackupTests\.test_there_and_back",
     r"processes\.test_chaos\.(?!.*interrupted)",
     r"processes\.test_lost_directory\.OwnLogsTests",
+    r"processes\.test_pool_slots\.",
     r"processes\.test_process_pool\.",
     r"processes\.test_rollback\.",
     r"processes\.test_work_command\.",

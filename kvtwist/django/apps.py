@@ -5,11 +5,12 @@ import sys
 import django
 from django.apps import AppConfig
 
-if sys.argv[1:2] == ["kvworker"] and "kvworker" in sys.orig_argv:
+if sys.argv[1:2] == ["kvworker"]:
     # This is the first code of ours that Django runs, before it loads any models.
     from kvtwist.workers import command_line
 
-    command_line.leave_pid_1()
+    if command_line.has("kvworker"):
+        command_line.leave_pid_1()
 
 
 class KvtwistConfig(AppConfig):  # type: ignore[misc]

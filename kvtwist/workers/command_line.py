@@ -32,6 +32,11 @@ def _first_directory() -> str | None:
 directory: Final = _first_directory()
 
 
+def has(*words: str) -> bool:
+    """Whether Python was started with these arguments, so that their command owns the process."""
+    return {*words} <= {*COMMAND}
+
+
 def leave_pid_1() -> None:
     """If this is the first process of a container, start again below an init process."""
     if os.getpid() == 1:

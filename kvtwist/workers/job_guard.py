@@ -43,6 +43,8 @@ GRACE_SECONDS: Final = 5.0
 """From SIGTERM to SIGKILL, if the lease lasts that long."""
 _POLL_SECONDS: Final = 0.2
 """Timeouts stand still while the machine sleeps, and the lease does not."""
+_SLOT_POLL_SECONDS: Final = 2.0
+"""A child of the pool has no lease. Outside of Linux, each look runs ``ps``."""
 _KILL_POLL_SECONDS: Final = 0.01
 _IS_LINUX: Final = sys.platform == "linux"
 _PR_SET_PDEATHSIG: Final = 1
@@ -262,7 +264,8 @@ class _Guard:
             elif status is not None and self._has_only_daemons():
                 return
             next_at = min(self._kill_at, self._grace_end, inf if self._is_lost else self._term_at)
-            self._wait(woken, min(_POLL_SECONDS, max(0.0, next_at - seconds())))
+            poll_seconds = _SLOT_POLL_SECONDS if self._slot_command else _POLL_SECONDS
+            self._wait(woken, min(poll_seconds, max(0.0, next_at - seconds())))
 
     def _has_only_daemons(self) -> bool:
         """A command that ends by itself may leave processes in other sessions, as ``ssh`` does."""

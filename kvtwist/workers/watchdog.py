@@ -34,6 +34,8 @@ class Watchdog:
             self._count(seconds, -1)
             return result
 
+        if seconds >= SECONDS_MAX:
+            return start(job)
         self._count(seconds, 1)
         running = start(job)
         running.result.addBoth(returned)
@@ -54,7 +56,7 @@ class Watchdog:
             self._tick = None
             faulthandler.cancel_dump_traceback_later()
         self._limit_seconds = max(self._running, default=0.0)
-        if 0 < self._limit_seconds < SECONDS_MAX:
+        if self._limit_seconds:
             seconds = self._limit_seconds + TICK_SECONDS
             faulthandler.dump_traceback_later(seconds, exit=True, file=_STANDARD_ERROR)
             self._tick = asyncio.get_running_loop().call_later(TICK_SECONDS, self._postpone)

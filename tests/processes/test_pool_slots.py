@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import multiprocessing
 import os
 import signal
 import socket
@@ -104,6 +105,15 @@ class SlotTests(SynchronousTestCase):
         self.assertEqual([*map(runs, pids)], [True, True])
         guard.kill()
         self.assertEqual(self.wait(running.result.addErrback(lambda _: [*filter(runs, pids)])), [])
+
+    def test_a_fork_of_the_worker_does_not_prevent_a_kill(self):
+        _, running, _ = self.start_job()
+        fork = multiprocessing.get_context("fork").Process(target=signal.pause)
+        fork.start()
+        self.addCleanup(fork.join)
+        self.addCleanup(fork.kill)
+        running.interrupt()
+        self.assertRaises(ChildProcessError, self.wait, running.result)
 
     def test_a_slow_import_is_logged_and_lets_others_start(self):
         _, slow = self.prepare(("sleep", "99"))

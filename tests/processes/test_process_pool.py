@@ -15,7 +15,7 @@ from tests.manual import block
 from tests.processes.nodes import KVCLI, Processes
 
 APPLICATION = """
-import asyncio, contextlib, contextvars, ctypes, datetime, os, subprocess, time
+import asyncio, contextlib, contextvars, ctypes, datetime, os, subprocess, threading, time
 from kvtwist import errors
 from kvtwist.blocking import Client, Condition, Get, Increment, Put
 
@@ -61,6 +61,21 @@ def divide(job):
 
 def leave(job):
     kv.put("orphan", subprocess.check_output("sleep 99 >&- & echo $!", shell=True))
+    1 / 0
+
+async def leave_work(job):
+    await asyncio.to_thread(print, f"<in {os.getpid()}>")
+    if job.value == b"task":
+        asyncio.create_task(asyncio.sleep(99))
+    elif job.value == b"call":
+        asyncio.get_running_loop().run_in_executor(None, time.sleep, 1)
+    else:
+        threading.Thread(target=time.sleep, args=[1], daemon=job.value == b"daemon").start()
+    1 / 0
+
+def fail_after_sighup(job):
+    os.kill(os.getpid(), 1)
+    kv.wait("draining", 0)
     1 / 0
 
 def hang_up(job):
@@ -224,6 +239,18 @@ class PoolTests(SynchronousTestCase):
         self.assertIn("ZeroDivisionError", self.jobs.show(job).error)
         self.assertEqual(self.jobs.result(before), self.jobs.result(after))
 
+    def test_leftover_tasks_and_threads_replace_the_child(self):
+        output, *_ = self.drain("daemon task call thread daemon", handler="leave_work")
+        pids = re.findall(r"<in (\d+)>", output)
+        self.assertEqual([*map(pids.index, pids)], [0, 0, 2, 3, 4])
+
+    def test_a_failure_after_sighup_counts(self):
+        self.module.write_text(APPLICATION + "import signal; signal.signal(1, signal.SIG_DFL)")
+        job, worker = self.jobs.put("fail_after_sighup"), self.work("--pool thread")
+        worker.wait_for("stopping")
+        self.kv.put("draining", "")
+        self.assertEqual((worker.wait(), self.jobs.show(job).state), (0, "dead"))
+
     def test_eight_slots_run_each_typed_job_once_through_an_outage(self):
         self.module.write_text(TYPED)
         jobs = self.jobs.typed(list[int], int)
@@ -239,8 +266,15 @@ class PoolTests(SynchronousTestCase):
         self.assertEqual([*map(jobs.result, ids)], [*range(1, 41)])
 
     def test_a_frozen_worker_with_threads_names_the_line(self):
-        output, job = self.drain("freeze", "--pool thread --job-timeout 1 --claim-ttl 2", code=1)
-        self.assertRegex(output, r'app.py", line \d+ in freeze')
+        unlimited = self.kv.queue("unlimited")
+        unlimited.put("sleep")
+        worker = self.work(
+            "unlimited --pool thread --job-timeout q=1 --claim-ttl 2 --strict-attempts"
+        )
+        eventually("the other job", lambda: unlimited.stats().running)
+        job = self.jobs.put("freeze")
+        self.assertEqual(worker.wait(), 1)
+        self.assertRegex(worker.output, r'app.py", line \d+ in freeze')
         self.work("--pool thread").wait_for(f"{job}.* becomes a dead letter: the claim has expired")
 
     def test_jobs_share_the_cache_backends_of_django(self):

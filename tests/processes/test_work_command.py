@@ -13,11 +13,12 @@ from kvtwist.blocking import Client
 from tests.processes.nodes import KVCLI, Processes
 
 APPLICATION = """
-import asyncio, atexit, os, subprocess, threading, time
+import asyncio, atexit, os, signal, subprocess, threading, time
 from kvtwist import aio, blocking
 from kvtwist.workers import plan, process
 
 plan.HANG_SECONDS = process.EXIT_SECONDS = 0.5
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 kv, async_kv = blocking.Client(), aio.Client()
 
 def plain(job):

@@ -114,7 +114,7 @@ def work(
     """
     from kvtwist.workers import command_line
 
-    if owns_process := {"queue", "work"} <= {*command_line.COMMAND}:
+    if owns_process := command_line.has("queue", "work"):
         command_line.leave_pid_1()
 
     from kvtwist.cli.queues.application import Application, load

@@ -26,8 +26,8 @@ from kvtwist.kv.log import write_record
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.model.failures import error_text
 from kvtwist.workers import command_line
-from kvtwist.workers.job_guard import Family
 from kvtwist.workers.plan import Consumer
+from kvtwist.workers.pool.leftovers import Leftovers
 from kvtwist.workers.pool.remote import RemoteAttempt, WorkerConnection
 
 
@@ -43,9 +43,7 @@ class Child:
         self._worker = WorkerConnection(int(descriptor), int(orders))
         self._is_handling = False
         self._task: asyncio.Task[Any] | None = None
-        self._family = Family(os.getppid())  # the guard's, which adopts the orphans
-        self._lasting = self._family.members()
-        """This process, and the helpers that the application has started during its import."""
+        self._leftovers = Leftovers()
 
     def serve(self) -> None:
         faulthandler.enable(2)
@@ -80,6 +78,7 @@ class Child:
         self._worker.send("ready", __version__, os.getpid())
         while not self._worker.is_killed and (job := self._worker.jobs.get()):
             attempt: Any = RemoteAttempt(self._worker, loop, source, job)
+            self._leftovers.begin_job()
             self._report(outcome_of(partial(handle, blocking.Job(Job(attempt)))), attempt, loop)
 
     async def _serve_tasks(self) -> None:
@@ -93,9 +92,11 @@ class Child:
 
         loop, variables, worker = asyncio.get_running_loop(), copy_context(), self._worker
         source, waiter = self._consumer.queue._twisted()._source, ThreadPoolExecutor(1)
+        self._leftovers.watch_loop()
         worker.send("ready", __version__, os.getpid())
         while not worker.is_killed and (job := await loop.run_in_executor(waiter, worker.jobs.get)):
             attempt: Any = RemoteAttempt(worker, loop, source, job)
+            self._leftovers.begin_job()
             running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables)
             await running.result.addBoth(self._report, attempt, loop).asFuture(loop)
 
@@ -118,7 +119,7 @@ class Child:
                     return
                 write_record(f"{subject} has failed", error)
                 outcome = attempt.described(error)
-                if self._family.members() - self._lasting:  # they must not run beside the retry
-                    kind = "end_with_subprocesses"
+                if self._leftovers.exist():
+                    kind = "end_with_leftovers"
             # Through the loop, or it could overtake the `Event.CALL` of a ``done`` that has raised.
             loop.call_soon_threadsafe(self._worker.send, kind, outcome)

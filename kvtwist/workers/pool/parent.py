@@ -11,7 +11,9 @@ import socket
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
+from io import FileIO
 from typing import Any, Final
+from weakref import WeakSet
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore, maybeDeferred
 from twisted.python.failure import Failure
@@ -19,6 +21,7 @@ from twisted.python.failure import Failure
 from kvtwist import __version__
 from kvtwist.concurrency.waiting import shielded
 from kvtwist.errors import LockLost
+from kvtwist.forks import after_fork
 from kvtwist.recipes.queues.claiming.attempt import Attempt, wait_at_most
 from kvtwist.recipes.queues.jobs import Job
 from kvtwist.recipes.queues.source import Source
@@ -33,13 +36,24 @@ KILL_SECONDS: Final = 5.0
 """A kill that takes longer is logged. A process may wait for a dead disk, or be another user's."""
 KILL_POLL_SECONDS: Final = 0.2
 EXIT_SECONDS: Final = 6.0
-"""A child without a job gets so long to exit. Its own limit, which it logs, is shorter."""
+"""A child without a job gets this long to exit. Its own limit, which it logs, is shorter."""
 STARTS_MAX: Final = 3
-"""A slot tries so often to start a child that a signal kills during its import."""
+"""A slot tries this often to start a child that a signal kills during its import."""
 STARTING_MAX: Final = 8
-"""So many children of a queue import at once, so that the worker gets to renew its claims."""
+"""This many children of a queue import at once, so that the worker gets to renew its claims."""
 SLOW_START_SECONDS: Final = 30.0
 """A longer import is logged, and no longer counts towards `STARTING_MAX`."""
+
+_guard_pipes: WeakSet[FileIO] = WeakSet()
+
+
+def _close_guard_pipes() -> None:
+    """A guard kills when its pipe ends, so no fork of the worker may keep that open."""
+    for each in [*_guard_pipes]:
+        each.close()
+
+
+after_fork(_close_guard_pipes)
 
 
 def _check(attempt: Attempt) -> float:
@@ -106,7 +120,7 @@ class _ProcessSlot:
             except OSError as error:
                 text = f"cannot start a child process: {error}"
                 if error.errno == errno.EMFILE:
-                    text += ". Each slot needs three: raise ulimit -n, or lower --concurrency"
+                    text += ". Each slot needs three file descriptors: raise ulimit -n"
                 raise ChildProcessError(text) from None
             await wait_at_most(kv, SLOW_START_SECONDS, shielded(child.started))
         if not child.started.called:
@@ -197,6 +211,7 @@ class _Child(asyncio.Protocol):
             orders, writing = os.pipe()
             theirs.callback(os.close, orders)
             self._orders = ours.enter_context(open(writing, "wb", buffering=0))
+            _guard_pipes.add(self._orders)
             theirs.callback(os.close, watched := os.dup(orders))
             reading, report = os.pipe()
             ours.callback(os.close, reading)
@@ -233,15 +248,15 @@ class _Child(asyncio.Protocol):
                 pass  # a killed child's job ends only with its last process
             case ("end", outcome):
                 self._end_job(outcome)
-            case ("end_with_subprocesses", failure):
-                news = "is replaced, because its job has failed and subprocesses remain"
+            case ("end_with_leftovers", failure):
+                news = "is replaced, because its failed job has left processes, threads or tasks"
                 self._source.kv.links.log.report(self.name, news)
                 self._failure = failure
                 self.close()
             case ("cancel", number) if number in self._calls:
                 self._calls[number][1].cancel()
             case ("ready", version, _) if version != __version__:
-                self.start_error = f"kvtwist {version} is installed now"
+                self.start_error = f"kvtwist {version} is installed now: restart the worker"
                 self.kill()
             case ("ready", _, pid):
                 self.pid, self.is_usable = pid, True

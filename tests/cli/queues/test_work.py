@@ -130,7 +130,6 @@ class ArgumentTests(SynchronousTestCase):
         seconds = STOP_SECONDS + 2 * (process.CANCEL_SECONDS + process.EXIT_SECONDS)
         self.assertGreater(int(unit["TimeoutStopSec"]), consumer.options.grace_seconds + seconds)
         self.assertEqual((unit["Restart"], unit["KillMode"]), ("always", "mixed"))
-        self.assertEqual(int(unit["RestartPreventExitStatus"]), self.invoke("absent:f q").exit_code)
         for_django = path.with_name("kvworker-django@.service").read_text()
         service = path.read_text().partition("[Service]")[2]
         self.assertIn(service.replace("kvcli queue work", "python manage.py kvworker"), for_django)

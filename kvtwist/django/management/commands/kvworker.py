@@ -99,7 +99,7 @@ class Command(BaseCommand):  # type: ignore[misc]
             raise CommandError(str(error)) from error
 
     def handle(self, *args: Any, **options: Any) -> None:
-        owns_process = self._called_from_command_line and "kvworker" in command_line.COMMAND
+        owns_process = self._called_from_command_line and command_line.has("kvworker")
         try:
             pool = parse_pool(options["pool"], options["jobs_per_process"], owns_process)
             consumers, schedules = _plan(options, pool)

@@ -68,7 +68,7 @@ class LocalPool:
         if len(self._abandoned) <= self._slots:
             return
         state = "hang" if limit_at_seconds <= kv.seconds() else "outlast their lost jobs"
-        news = f"{state}: it runs one job fewer until one of them ends"
+        news = f"{state}: the worker runs one job fewer until one of them ends"
         kv.links.log.report(f"handlers of {self._source.what}", news)
         waiting = Deferred[None](self._blocked.remove)
         self._blocked.append(waiting)

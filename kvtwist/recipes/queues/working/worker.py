@@ -281,7 +281,7 @@ class Worker:
     async def _run(self, attempt: Attempt, slot: Slot) -> tuple[Ending, bool]:
         """Return how the attempt ends, and whether its handler's thread runs on."""
         attempt.fire(Event.BEGIN)
-        attempt.is_worker_stopping = lambda: self._is_stopping
+        attempt.is_worker_stopping = lambda: self._phase >= Phase.GRACE
         limit_at_seconds = self._kv.seconds() + self._options.timeout_seconds
         try:
             running = slot.start(Job(attempt))
@@ -293,10 +293,15 @@ class Worker:
         if not returned.called:
             running.interrupt()
             await slot.abandon(returned, limit_at_seconds)
-        elif self._is_stopping and ending.event is not Event.RETURN:
+        elif attempt.is_worker_stopping() and ending.event is not Event.RETURN:
             # The signal or the cancellation may have reached the handler, or its subprocess.
-            text = f"{WORKER_STOPS}, and the handler has raised {ending.cause!r}"
-            ending = Ending(Event.STOP, text)
+            cause = ending.cause
+            how = (
+                f"failed: {cause}"
+                if isinstance(cause, ChildError | ChildProcessError)
+                else f"raised {cause!r}"
+            )
+            ending = Ending(Event.STOP, f"{WORKER_STOPS}, and the handler has {how}")
         return ending, running.is_thread and not returned.called
 
     async def _finish(self, attempt: Attempt, slot: Slot) -> Attempt | None:
