@@ -133,16 +133,20 @@ class Family:
             time.sleep(_KILL_POLL_SECONDS if seconds() < slow_at else _POLL_SECONDS)
 
 
-def kill_session(session: int) -> bool:
-    """Send SIGKILL to a session whose guard is dead. Returns whether a process still ran.
+def kill_unguarded(session: int, mark: str) -> bool:
+    """Send SIGKILL to the processes of a dead guard. Returns whether one still ran.
 
+    They are in *session*, or have inherited *mark* in their environment.
     Zombies do not count, because a container may have nobody who reaps them.
     """
     is_running = False
     _send(-session, signal.SIGKILL)  # no fork escapes a signal to its group
     for pid in _parents_from_proc() if _IS_LINUX else _parents_from_ps():
         with suppress(OSError, IndexError):  # it has just ended
-            if os.getsid(pid) == session:
+            if (
+                os.getsid(pid) == session
+                or mark.encode() in Path(f"/proc/{pid}/environ").read_bytes()
+            ):
                 is_running |= not _IS_LINUX or _stat(pid)[0] != b"Z"
                 _send(pid, signal.SIGKILL)
     return is_running

@@ -32,7 +32,10 @@ def main() -> int:
     command, mask = json.loads(os.environ.pop(_VARIABLE))
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, it never comes
     # In a session of its own, the worker gets Ctrl-C only once, from here.
-    worker = os.posix_spawn(command[0], command, os.environ, setsigmask=mask, setsid=True)
+    if not (worker := os.fork()):
+        os.setsid()
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        os.execv(command[0], command)
     while True:
         if (number := signal.sigwait(signal.valid_signals())) != signal.SIGCHLD:
             os.kill(worker, number)

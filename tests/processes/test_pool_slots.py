@@ -25,7 +25,8 @@ from tests.processes.nodes import SECONDS_MAX
 CHILD = f"""
 import os, subprocess
 worker = int(os.environ["{command_line.CHILD_VARIABLE}"].split()[0])
-subprocess.Popen(("sleep", "99"), process_group=0)
+subprocess.Popen(("sleep", "99"), process_group=0, env={{}})
+subprocess.Popen(("sleep", "99"), start_new_session=True)
 os.write(worker, b'["tuple", "ready", "{__version__}", %d]\\n' % os.getpid())
 while os.read(worker, 999):
     pass
@@ -102,7 +103,7 @@ class SlotTests(SynchronousTestCase):
         _, running, guard = self.start_job()
         (child,) = children(guard.pid)
         pids = [child, *children(child)]
-        self.assertEqual([*map(runs, pids)], [True, True])
+        self.assertEqual([*map(runs, pids)], [True, True, True])
         guard.kill()
         self.assertEqual(self.wait(running.result.addErrback(lambda _: [*filter(runs, pids)])), [])
 

@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
 from io import FileIO
+from secrets import token_hex
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -43,6 +44,7 @@ STARTING_MAX: Final = 8
 """This many children of a queue import at once, so that the worker gets to renew its claims."""
 SLOW_START_SECONDS: Final = 30.0
 """A longer import is logged, and no longer counts towards `STARTING_MAX`."""
+_MARK_VARIABLE: Final = "_KVWORKER_SLOT"
 
 _guard_pipes: WeakSet[FileIO] = WeakSet()
 
@@ -174,6 +176,7 @@ class _Child(asyncio.Protocol):
         self._calls: dict[int, tuple[str, Deferred[Any]]] = {}
         self._transport: Any = None
         self._exit_timer: asyncio.TimerHandle | None = None
+        self._mark = token_hex(16)
         self._launch(pool.term_seconds)
 
     @property
@@ -224,7 +227,8 @@ class _Child(asyncio.Protocol):
                 stdin=subprocess.DEVNULL,
                 pass_fds=(orders, report, watched, jobs.fileno()),
                 cwd=command_line.directory,
-                env=command_line.ENVIRONMENT | {command_line.CHILD_VARIABLE: about},
+                env=command_line.ENVIRONMENT
+                | {command_line.CHILD_VARIABLE: about, _MARK_VARIABLE: self._mark},
             )
             ours.pop_all()
         self._loop.add_reader(reading, self._read_report, reading)
@@ -304,7 +308,7 @@ class _Child(asyncio.Protocol):
 
     def _end_when_gone(self) -> None:
         """Without a report, somebody has killed the guard, and the worker must do its work."""
-        if not self._report and self.pid and job_guard.kill_session(self.pid):
+        if not self._report and self.pid and job_guard.kill_unguarded(self.pid, self._mark):
             self._loop.call_later(KILL_POLL_SECONDS, self._end_when_gone)
             return
         if self._transport is not None:

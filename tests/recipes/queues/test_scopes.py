@@ -31,5 +31,13 @@ class ScopeTests(QueueCase):
         self.assertRaises(ZeroDivisionError, scoped(lambda _: 1 / 0, scope, is_async=False), None)
 
     def test_a_wrong_scope_is_refused_at_once(self):
-        for scope in ("name", lambda job: (yield)):
+        for scope in ("name", lambda job: (yield), lambda: None):
             self.assertRaises(TypeError, self.jobs.work, print, job_scope=scope)
+
+    def test_an_async_scope_needs_an_async_handler(self):
+        @contextlib.asynccontextmanager
+        async def scope(job):
+            yield
+
+        self.assertRaises(TypeError, scoped, print, scope, is_async=False)
+        self.assertEqual(self.successResultOf(scoped(str, scope, is_async=True)(7)), "7")

@@ -7,9 +7,9 @@ failed, only because the code that reports errors lacks a ``raise``.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, suppress
 from functools import partial
-from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction
+from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature, unwrap
 from typing import Any
 
 from kvtwist.api.operations import checked_function
@@ -24,6 +24,18 @@ def scoped(handle: _Function, scope: _Function | None, *, is_async: bool) -> _Fu
     if isgeneratorfunction(scope) or isasyncgenfunction(scope):  # it would fail every job
         raise TypeError("the job scope is a generator: decorate it with contextlib.contextmanager")
     checked_function("job_scope", scope)
+    if not is_async and isasyncgenfunction(unwrap(scope)):
+        raise TypeError(
+            "the job scope is async, which plain handlers and Django's tasks cannot use"
+        )
+    # `contextmanager` passes its arguments on. Other decorators may add some.
+    inner = getattr(scope, "__wrapped__", None)
+    called = inner if isgeneratorfunction(inner) or isasyncgenfunction(inner) else scope
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            signature(called, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise TypeError("the job scope must take one argument, the job") from None
     return partial(_await_within if is_async else _call_within, scope, handle)
 
 
@@ -54,5 +66,7 @@ async def _await_within(scope: _Function, handle: _Function, job: object) -> obj
 
 def _checked(manager: object) -> AbstractContextManager[object, bool]:
     if not isinstance(manager, AbstractContextManager):
-        raise TypeError(f"the job scope returns a context manager, not {type(manager).__name__}")
+        raise TypeError(
+            f"the job scope must return a context manager, not {type(manager).__name__}"
+        )
     return manager
