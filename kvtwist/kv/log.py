@@ -53,7 +53,8 @@ class Log:
 
     def info(self, subject: str, news: str) -> None:
         """Write to ``logging``. Only the worker commands use this level."""
-        self._run_soon(partial(write_record, _line(subject, news), None, logging.INFO))
+        if logging.getLogger("kvtwist").isEnabledFor(logging.INFO):
+            self._run_soon(partial(write_record, _line(subject, news), None, logging.INFO))
 
     def error(self, subject: str, news: str) -> None:
         """Log an error that has no traceback."""

@@ -31,6 +31,12 @@ from kvtwist.workers.pool.leftovers import Leftovers
 from kvtwist.workers.pool.remote import RemoteAttempt, WorkerConnection
 
 
+class _PlainJob(blocking.Job):
+    def _called(self) -> None:
+        """Tell the worker at once, or the handler's ending could overtake this news."""
+        self._job._called()
+
+
 class Child:
     """Runs the jobs of one slot on the main thread, until the worker closes its socket."""
 
@@ -79,7 +85,7 @@ class Child:
         while not self._worker.is_killed and (job := self._worker.jobs.get()):
             attempt: Any = RemoteAttempt(self._worker, loop, source, job)
             self._leftovers.begin_job()
-            self._report(outcome_of(partial(handle, blocking.Job(Job(attempt)))), attempt, loop)
+            self._report(outcome_of(partial(handle, _PlainJob(Job(attempt)))), attempt)
 
     async def _serve_tasks(self) -> None:
         async def handle(job: aio.Job) -> object:
@@ -98,11 +104,9 @@ class Child:
             attempt: Any = RemoteAttempt(worker, loop, source, job)
             self._leftovers.begin_job()
             running = aio_work.start(partial(handle, aio.Job(Job(attempt))), variables)
-            await running.result.addBoth(self._report, attempt, loop).asFuture(loop)
+            await running.result.addBoth(self._report, attempt).asFuture(loop)
 
-    def _report(
-        self, outcome: Any, attempt: RemoteAttempt, loop: asyncio.AbstractEventLoop
-    ) -> None:
+    def _report(self, outcome: Any, attempt: RemoteAttempt) -> None:
         """Tell the worker how the handler has ended. Only this process has the traceback."""
         error = outcome.value if isinstance(outcome, Failure) else None
         if self._worker.is_inherited:  # the handler has forked, and its copy has come back
@@ -121,5 +125,4 @@ class Child:
                 outcome = attempt.described(error)
                 if self._leftovers.exist():
                     kind = "end_with_leftovers"
-            # Through the loop, or it could overtake the `Event.CALL` of a ``done`` that has raised.
-            loop.call_soon_threadsafe(self._worker.send, kind, outcome)
+            self._worker.send(kind, outcome)
