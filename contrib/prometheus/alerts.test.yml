@@ -358,6 +358,52 @@ tests:
               description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
               runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
+  - name: One backlog has no workers. Unlisted workers run a slow job, or quick jobs that no scrape sees.
+    interval: 1m
+    input_series:
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", queue="abandoned"}'
+        values: "0+60x10"
+      - series: 'kvtwist_queue_workers{job="queues", queue="abandoned"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_jobs{job="queues", queue="abandoned", state="running"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_oldest_due_timestamp_seconds{job="queues", queue="abandoned"}'
+        values: "1x10"
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", queue="listed"}'
+        values: "0+60x10"
+      - series: 'kvtwist_queue_workers{job="queues", queue="listed"}'
+        values: "1x10"
+      - series: 'kvtwist_queue_jobs{job="queues", queue="listed", state="running"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_oldest_due_timestamp_seconds{job="queues", queue="listed"}'
+        values: "1x10"
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", queue="slow"}'
+        values: "0+60x10"
+      - series: 'kvtwist_queue_workers{job="queues", queue="slow"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_jobs{job="queues", queue="slow", state="running"}'
+        values: "1x10"
+      - series: 'kvtwist_queue_oldest_due_timestamp_seconds{job="queues", queue="slow"}'
+        values: "1x10"
+      - series: 'kvtwist_queue_oldest_seconds{job="queues", queue="quick"}'
+        values: "0+59x10"
+      - series: 'kvtwist_queue_workers{job="queues", queue="quick"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_jobs{job="queues", queue="quick", state="running"}'
+        values: "0x10"
+      - series: 'kvtwist_queue_oldest_due_timestamp_seconds{job="queues", queue="quick"}'
+        values: "1+1x10"
+    alert_rule_test:
+      - {eval_time: 7m, alertname: QueueHasNoWorkers}
+      - eval_time: 9m
+        alertname: QueueHasNoWorkers
+        exp_alerts:
+          - exp_labels: {job: queues, queue: abandoned, severity: warning}
+            exp_annotations:
+              summary: "The queue abandoned has a backlog and no workers."
+              description: "No job has been taken for 5 minutes, and `kvcli queue workers` lists no worker."
+              runbook: "docs/operations/runbooks.md#a-queue-has-no-workers"
+
   - name: A job fails for ever, and two of three schedules are stuck.
     interval: 1m
     input_series:

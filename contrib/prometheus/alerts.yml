@@ -210,6 +210,17 @@ groups:
           description: "Its workers are down, or too few. `kvcli queue list` says how many jobs are running."
           runbook: "docs/operations/runbooks.md#a-queue-has-a-backlog"
 
+      # Not all workers list themselves. The others show in a running job, or in a change of the first waiting job.
+      - alert: QueueHasNoWorkers
+        expr: max by (job, queue, prefix) (kvtwist_queue_oldest_seconds) > 300 and max by (job, queue, prefix) (kvtwist_queue_workers) == 0 and max by (job, queue, prefix) (max_over_time(kvtwist_queue_jobs{state="running"}[5m])) == 0 and max by (job, queue, prefix) (changes(kvtwist_queue_oldest_due_timestamp_seconds[5m])) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The queue {{ $labels.queue }} has a backlog and no workers."
+          description: "No job has been taken for 5 minutes, and `kvcli queue workers` lists no worker."
+          runbook: "docs/operations/runbooks.md#a-queue-has-no-workers"
+
       - alert: JobKeepsFailing
         expr: max by (job, queue, prefix) (kvtwist_queue_job_failures_max) >= 3
         for: 5m
@@ -231,7 +242,7 @@ groups:
           description: "`kvcli queue schedules` has its last and its next time."
           runbook: "docs/operations/runbooks.md#a-schedule-is-stuck"
 
-      # Without its series, the four alerts above resolve. The second part covers other job names and dropped targets.
+      # Without its series, the five alerts above resolve. The second part covers other job names and dropped targets.
       - alert: QueueMetricsDown
         expr: max by (job) (up{job="kvtwist-queues"}) == 0 or (count by (job) (last_over_time(kvtwist_queue_metrics_age_seconds[1d])) unless on (job) kvtwist_queue_metrics_age_seconds < 600)
         for: 5m

@@ -22,6 +22,7 @@ from kvtwist.recipes.queues.working.worker import Worker, local_worker
 from kvtwist.workers.group import Group
 from kvtwist.workers.plan import Consumer, Handler, QueueSchedule
 from kvtwist.workers.pool.parent import ProcessPool
+from kvtwist.workers.reporter import reporters_of
 from kvtwist.workers.watchdog import Watchdog
 
 
@@ -44,19 +45,22 @@ def assemble(
         return threads.start(partial(handle, blocking.Job(job)))
 
     log, workers, repeats = consumers[0].queue._twisted()._source.kv.links.log, [], []
+    listed: dict[Worker, tuple[Source, int]] = {}
     for each in consumers:
         source = each.queue._twisted()._source
         source = source._replace(policy=source.policy._replace(**each.policy))
         what, most = f"the queue {quoted(source.whole.name)}", source.policy.attempts_max
         slots, attempts = each.options.concurrency, "unlimited" if most == inf else most
         log.info(f"working on {what}:", f"concurrency {slots}, attempts {attempts}")
-        workers.append((what, _worker(source, each, partial(start, each.handle), watchdog)))
+        worker = _worker(source, each, partial(start, each.handle), watchdog)
+        workers.append((what, worker))
+        listed[worker] = source, slots
     call = maybeDeferred if schedule_threads is None else partial(_step, schedule_threads)
     for queue, series in schedules:
         what = f"the schedule {series.name!r} of the queue {quoted(queue._whole.name)}"
         log.info("running", what)
         repeats.append((what, Scheduler(queue._twisted()._source, series, call)))
-    return Group(workers, repeats, log, end)
+    return Group(workers, repeats, reporters_of(listed), log, end)
 
 
 def _step(threads: Threads, step: Callable[[], None]) -> Deferred[object]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from kvtwist.kv.log import Log
 from kvtwist.recipes.queues.working.worker import Stoppable, Worker
+from kvtwist.workers.reporter import Reporter
 
 
 class WorkerFailed(Exception):
@@ -22,11 +23,13 @@ class Group:
         self,
         workers: Sequence[tuple[str, Worker]],
         schedules: Sequence[tuple[str, Stoppable]],
+        reporters: Mapping[Worker, Reporter],
         log: Log,
         on_end: Callable[[], None] = lambda: None,
     ) -> None:
         self._workers = workers
         self._schedules = schedules
+        self._reporters = reporters
         self._log = log
         self._on_end = on_end
         self._is_stopping = False
@@ -57,6 +60,10 @@ class Group:
         # All run before a failure can stop any.
         runs = [(what, member.run()) for what, member in (*self._workers, *self._schedules)]
         ends = [running.addErrback(self._failed, what) for what, running in runs]
+        for (_, worker), end in zip(self._workers, ends, strict=False):
+            if reporter := self._reporters.get(worker):
+                reporter.start()
+                end.addCallback(lambda _, ended: ended.stop(), reporter)
         await DeferredList(ends[: len(self._workers)])
         for _, schedule in self._schedules:
             schedule.stop()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -17,12 +18,13 @@ from kvtwist.cli.queues.output import (
     print_jobs,
     print_queues,
     print_schedules,
+    print_workers,
     queue_fields,
 )
 from kvtwist.cli.show import Printer, counted, field_of
 from kvtwist.core.address import parse_address
 from kvtwist.core.text import excerpt
-from kvtwist.errors import ConfigurationError
+from kvtwist.errors import ConfigurationError, KvtwistError
 
 if TYPE_CHECKING:
     from kvtwist.cli.queues.names import Named
@@ -65,7 +67,7 @@ _prefix_option = click.option(
 
 @cli.group("queue")
 def queue_group() -> None:
-    """List queues; show, put, retry and cancel jobs.
+    """List queues and workers; show, put, retry and cancel jobs.
 
     NAME is what "kvcli queue list" prints. The queue of with_prefix("app:").queue("mail") is
     app:mail there, with the PREFIX app:. That of queue("app:mail") is another one, without a
@@ -127,7 +129,8 @@ async def show(
 ) -> int:
     """Print the jobs of a queue, or all details of one job.
 
-    Jobs come in the order of their due times, and then the dead letters. Times are in UTC.
+    Jobs come in the order of their due times, and then the dead letters. Times are in UTC. With
+    --state=running, the table also has the start, the worker and the progress of each attempt.
     """
     if job_id is not None and (state or limit):
         raise ConfigurationError("--state and --limit choose among jobs: leave out them or ID")
@@ -135,12 +138,12 @@ async def show(
         return EXIT_NOT_FOUND
     if job_id is not None:
         if (job := await named.queue.show(job_id)) is None:
-            return _no_job(printer, name, job_id)
+            return await _no_job(printer, named, name, job_id)
         print_job(printer, job)
         return EXIT_OK
     limit = limit or LIMIT
     jobs = await named.queue.list(state, limit=limit + 1)
-    print_jobs(printer, jobs[:limit])
+    print_jobs(printer, jobs[:limit], state == "running")
     if len(jobs) > limit:
         printer.flush()
         printer.error(f"more jobs follow the first {limit:,}: raise --limit, or choose a --state")
@@ -230,7 +233,7 @@ async def retry(
     if job is not None:
         printer.error(f"the job {excerpt(job_id)} was not dead or delayed: it is {job.state}")
         return EXIT_NOT_FOUND
-    return EXIT_OK if is_retried else _no_job(printer, name, job_id)
+    return EXIT_OK if is_retried else await _no_job(printer, named, name, job_id)
 
 
 def _confirm_cancelling(
@@ -284,7 +287,29 @@ async def cancel(
     is_cancelled = await named.queue.cancel(job_id)
     if printer.as_json:
         printer.object({**fields, "id": job_id, "cancelled": is_cancelled})
-    return EXIT_OK if is_cancelled else _no_job(printer, name, job_id)
+    return EXIT_OK if is_cancelled else await _no_job(printer, named, name, job_id)
+
+
+@data_command(group=queue_group)
+@bytes_argument("prefix", default="")
+@json_too
+async def workers(client: Client, printer: Printer, prefix: bytes) -> int:
+    """List the workers of the queues whose names begin with PREFIX.
+
+    A process has one row for each of its queues. FINISHED and FAILED count attempts since its
+    start, and MEAN is their mean duration. OLDEST JOB has been running since SINCE. Times are in
+    UTC.
+
+    Only "kvcli queue work" and "manage.py kvworker" list themselves, in releases after 0.6.0.
+    The figures lag by up to 3 seconds. A killed worker stays for a minute after REPORTED.
+    """
+    from kvtwist.recipes.queues.managing.workers import all_workers
+
+    found = await all_workers(client._kv, prefix)
+    print_workers(printer, found)
+    if not found and not printer.as_json:
+        printer.error("no workers are listed; a plain work() and workers up to 0.6.0 never are")
+    return EXIT_OK
 
 
 @data_command(group=queue_group)
@@ -293,7 +318,8 @@ async def cancel(
 async def schedules(client: Client, printer: Printer, prefix: bytes) -> int:
     """List the schedules of the queues whose names begin with PREFIX.
 
-    Times are in UTC. If NEXT has passed, no process runs that schedule.
+    Times are in UTC. If NEXT has passed, no process runs that schedule. SKIPPED appears once a
+    schedule with overlap=False has left out a time.
     """
     from kvtwist.recipes.queues.scheduling.listing import all_schedules
 
@@ -338,7 +364,7 @@ async def unschedule(
     default=":8190",
     show_default=True,
     metavar="HOST:PORT",
-    help="Without HOST, only for this machine. Whoever reaches it sees the names of the queues.",
+    help="Without HOST, only for this machine. Whoever reaches it sees queue and host names.",
 )
 @click.option(
     "--count-max",
@@ -356,7 +382,7 @@ async def unschedule(
 async def metrics(
     client: Client, printer: Printer, prefix: bytes, listen: str, count_max: int, check_host: bool
 ) -> int:
-    """Serve the figures of "list" to Prometheus, until Ctrl-C.
+    """Serve the figures of queues and workers to Prometheus, until Ctrl-C.
 
     Each request for /metrics counts the jobs of the queues whose names begin with PREFIX. During an
     outage the answer is 503. After a restore of the cluster, it exits.
@@ -384,6 +410,13 @@ async def _existing(
     return named if named.exists else None
 
 
-def _no_job(printer: Printer, name: bytes, job_id: str) -> int:
-    printer.error(f"the queue {excerpt(name)} has no job {excerpt(job_id)}: it may be done")
+async def _no_job(printer: Printer, named: Named, name: bytes, job_id: str) -> int:
+    from kvtwist.recipes.queues.managing.results import read_result
+    from kvtwist.recipes.queues.model.layout import stored
+
+    why = "it may be done"
+    with suppress(KvtwistError):  # the answer stands without its explanation
+        if await read_result(named.queue._source, stored(job_id)) is not None:
+            why = "it is done, and its result is stored"
+    printer.error(f"the queue {excerpt(name)} has no job {excerpt(job_id)}: {why}")
     return EXIT_NOT_FOUND

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
@@ -13,11 +14,12 @@ from kvtwist.cli.show import Printer, field_of
 from kvtwist.client import Client
 from kvtwist.concurrency.waiting import SingleFlight
 from kvtwist.core.address import Address
-from kvtwist.core.status.metrics import GAUGE, Labels, Metric, gauge
+from kvtwist.core.status.metrics import COUNTER, GAUGE, Labels, Metric, gauge
 from kvtwist.core.text import printable
 from kvtwist.errors import KvtwistError
 from kvtwist.recipes.queues.inspection import STATES
 from kvtwist.recipes.queues.managing.stats import CappedStats
+from kvtwist.recipes.queues.managing.workers import WorkerInfo, all_workers
 from kvtwist.recipes.queues.model.layout import Layout
 from kvtwist.recipes.queues.scheduling.listing import ScheduleInfo, all_schedules
 from kvtwist.web.metrics import metrics_reply
@@ -26,11 +28,26 @@ from kvtwist.web.server import GetResource, HttpPort, Reply
 WAIT_SECONDS: Final = 5.0
 """How long a scrape waits for new figures: half of Prometheus' default timeout."""
 
+_WORKER_METRICS: Final = (
+    ("slots", "slots", "How many jobs of the queue the worker can run at once."),
+    ("busy", "busy_slots", "How many jobs of the queue the worker is running."),
+    (
+        "oldest_started_at",
+        "oldest_job_timestamp_seconds",
+        "When the worker's oldest running job started; absent without one.",
+    ),
+    ("finished", "finished_jobs_total", "The worker's attempts that have succeeded."),
+    ("failed", "failed_jobs_total", "The worker's attempts that have failed."),
+    ("job_seconds", "job_seconds_total", "The duration of the finished and failed attempts."),
+)
+"""Each has a field of `WorkerInfo`, the end of its name, and its meaning."""
+
 
 def queue_metrics(
     queues: Sequence[CappedStats],
     age_seconds: float = 0.0,
     schedules: Sequence[tuple[Layout, ScheduleInfo]] = (),
+    workers: Sequence[tuple[Layout, WorkerInfo]] = (),
 ) -> list[Metric]:
     """Labels must be UTF-8, and differ for different queues. So they have escapes."""
     named = {(field_of(each.stats.name), field_of(each.stats.prefix)): each for each in queues}
@@ -45,10 +62,8 @@ def queue_metrics(
     capped: dict[Labels, float] = {
         (*labels, state): 1 for labels, each in named.items() for state in sorted(each.capped)
     }
-    series: dict[Labels, ScheduleInfo] = {
-        tuple(map(field_of, (queue.name, queue.client_prefix, each.name.encode()))): each
-        for queue, each in schedules
-    }
+    series = {_labels(queue, each.name): each for queue, each in schedules}
+    listed = Counter(_labels(queue) for queue, _ in workers)
     return [
         Metric(
             "kvtwist_queue_jobs",
@@ -62,6 +77,13 @@ def queue_metrics(
             GAUGE,
             "How long the first waiting job has been due; 0 without one.",
             ages,
+            ("queue", "prefix"),
+        ),
+        Metric(
+            "kvtwist_queue_oldest_due_timestamp_seconds",
+            GAUGE,
+            "The due time of the first waiting job; absent without one.",
+            {labels: each.oldest_due_at for labels, each in named.items() if each.stats.waiting},
             ("queue", "prefix"),
         ),
         Metric(
@@ -99,12 +121,56 @@ def queue_metrics(
             {labels: each.next_at for labels, each in series.items()},
             ("queue", "prefix", "schedule"),
         ),
+        Metric(
+            "kvtwist_queue_schedule_skipped_total",
+            COUNTER,
+            "The times that got no job, because the previous job was waiting or running.",
+            {labels: each.skipped for labels, each in series.items()},
+            ("queue", "prefix", "schedule"),
+        ),
+        Metric(
+            "kvtwist_queue_schedule_skipped_timestamp_seconds",
+            GAUGE,
+            "The schedule's last skipped time; absent before the first.",
+            {labels: each.skipped_at for labels, each in series.items() if each.skipped_at},
+            ("queue", "prefix", "schedule"),
+        ),
+        Metric(
+            "kvtwist_queue_workers",
+            GAUGE,
+            "How many workers are listed. A plain work() and workers up to 0.6.0 are not.",
+            {labels: listed[labels] for labels in named},
+            ("queue", "prefix"),
+        ),
+        *_worker_metrics(workers),
         gauge(
             "kvtwist_queue_metrics_age_seconds",
             "How long ago the collection of these figures began.",
             age_seconds,
         ),
     ]
+
+
+def _worker_metrics(workers: Sequence[tuple[Layout, WorkerInfo]]) -> list[Metric]:
+    """Each worker has its own series, because a sum of counters would fall when one exits."""
+    reports = {
+        _labels(queue, each.name, each.host, str(each.pid)): each._asdict()
+        for queue, each in workers
+    }
+    return [
+        Metric(
+            f"kvtwist_queue_worker_{name}",
+            COUNTER if name.endswith("_total") else GAUGE,
+            meaning,
+            {labels: each[field] for labels, each in reports.items() if each[field] is not None},
+            ("queue", "prefix", "worker", "host", "pid"),
+        )
+        for field, name, meaning in _WORKER_METRICS
+    ]
+
+
+def _labels(queue: Layout, *more: str) -> Labels:
+    return tuple(map(field_of, (queue.name, queue.client_prefix, *map(str.encode, more))))
 
 
 class Exporter:
@@ -126,6 +192,7 @@ class Exporter:
         self._collecting: SingleFlight[Reply] = SingleFlight()
         self._queues: list[CappedStats] | None = None
         self._schedules: list[tuple[Layout, ScheduleInfo]] = []
+        self._workers: list[tuple[Layout, WorkerInfo]] = []
         self._began_seconds = 0.0
         self._has_failed = False
 
@@ -145,6 +212,7 @@ class Exporter:
         began_seconds = self._kv.seconds()
         try:
             self._schedules = await all_schedules(self._kv, self._prefix)
+            self._workers = await all_workers(self._kv, self._prefix)
             self._queues = await self._client._queue_stats(self._prefix, False, self._count_max)
         except KvtwistError as error:
             why = f"the queues cannot be read: {error}"
@@ -159,4 +227,4 @@ class Exporter:
 
     def _reply(self, queues: Sequence[CappedStats]) -> Reply:
         age_seconds = self._kv.seconds() - self._began_seconds
-        return metrics_reply(queue_metrics(queues, age_seconds, self._schedules))
+        return metrics_reply(queue_metrics(queues, age_seconds, self._schedules, self._workers))

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from kvtwist.cli.show import Printer, field_of, json_of, table
 
 if TYPE_CHECKING:
     from kvtwist.client import JobInfo, QueueStats, ScheduleInfo
+    from kvtwist.recipes.queues.managing.workers import WorkerInfo
     from kvtwist.recipes.queues.model.layout import Layout
 
 NAME_LETTERS_MAX: Final = 100
@@ -38,16 +40,16 @@ def print_queues(printer: Printer, queues: Sequence[QueueStats]) -> None:
         )
         for each in queues
     ]
-    end = None if any(each.prefix for each in queues) else -1
-    _print_table(printer, head[:end], [row[:end] for row in rows])
+    _print_table(printer, head, rows, optional=1)
 
 
 def print_schedules(printer: Printer, schedules: Sequence[tuple[Layout, ScheduleInfo]]) -> None:
     if printer.as_json:
         for queue, each in schedules:
-            printer.object({**queue_fields(queue.name, queue.client_prefix), **each._asdict()})
+            fields = {**each._asdict(), "skipped": each.skipped, "skipped_at": each.skipped_at}
+            printer.object({**queue_fields(queue.name, queue.client_prefix), **fields})
         return
-    head = ("QUEUE", "NAME", "LAST FIRED", "NEXT", "SCHEDULE", "PREFIX")
+    head = ("QUEUE", "NAME", "LAST FIRED", "NEXT", "SCHEDULE", "PREFIX", "SKIPPED", "LAST SKIPPED")
     rows = [
         (
             _cut(queue.name, NAME_LETTERS_MAX),
@@ -56,18 +58,45 @@ def print_schedules(printer: Printer, schedules: Sequence[tuple[Layout, Schedule
             _time(each.next_at),
             _cut(each.schedule.encode(), NAME_LETTERS_MAX),
             _cut(queue.client_prefix, NAME_LETTERS_MAX),
+            f"{each.skipped:,}" if each.skipped else "",
+            _time(each.skipped_at) if each.skipped else "",
         )
         for queue, each in schedules
     ]
-    end = None if any(row[-1] for row in rows) else -1
-    _print_table(printer, head[:end], [row[:end] for row in rows])
+    _print_table(printer, head, rows, optional=3)
 
 
-def print_jobs(printer: Printer, jobs: Sequence[JobInfo]) -> None:
+def print_workers(printer: Printer, workers: Sequence[tuple[Layout, WorkerInfo]]) -> None:
+    if printer.as_json:
+        for queue, each in workers:
+            fields = {**each._asdict(), "queues": [json_of("queue", name) for name in each.queues]}
+            printer.object({**queue_fields(queue.name, queue.client_prefix), **fields})
+        return
+    head = ("QUEUE", "HOST", "PID", "SLOTS", "BUSY", "FINISHED", "FAILED", "MEAN", "OLDEST JOB")
+    rows = [
+        (
+            _cut(queue.name, NAME_LETTERS_MAX),
+            _cut(each.host.encode(), NAME_LETTERS_MAX),
+            str(each.pid),
+            *(f"{number:,}" for number in (each.slots, each.busy, each.finished, each.failed)),
+            f"{each.job_seconds / ended:,.3f} s" if (ended := each.finished + each.failed) else "-",
+            _cut((each.oldest_job or "-").encode(), NAME_LETTERS_MAX),
+            _time(each.oldest_started_at),
+            _time(each.reported_at),
+            _cut(queue.client_prefix, NAME_LETTERS_MAX),
+        )
+        for queue, each in workers
+    ]
+    _print_table(printer, (*head, "SINCE", "REPORTED", "PREFIX"), rows, optional=1)
+
+
+def print_jobs(printer: Printer, jobs: Sequence[JobInfo], only_running: bool = False) -> None:
+    """A pipe gets the columns of running attempts only with *only_running*: scripts parse it."""
     if printer.as_json:
         for each in jobs:
             printer.object(_job_fields(each))
         return
+    is_wide = only_running or printer.columns_max is not None
     rows = [
         (
             _cut(each.id.encode(), NAME_LETTERS_MAX),
@@ -76,10 +105,17 @@ def print_jobs(printer: Printer, jobs: Sequence[JobInfo]) -> None:
             _time(each.due_at),
             _cut(each.value, TEXT_LETTERS_MAX),
             _cut((each.error or "").encode(), TEXT_LETTERS_MAX),
+            *(_attempt_cells(each) if is_wide and each.state == "running" else ("", "", "")),
         )
         for each in jobs
     ]
-    _print_table(printer, ("ID", "STATE", "ATTEMPTS", "DUE", "VALUE", "LAST ERROR"), rows)
+    head = ("ID", "STATE", "ATTEMPTS", "DUE", "VALUE", "LAST ERROR")
+    _print_table(printer, (*head, "STARTED", "WORKER", "PROGRESS"), rows, optional=3)
+
+
+def _attempt_cells(job: JobInfo) -> tuple[str, str, str]:
+    worker = _cut((job.worker or "-").encode(), NAME_LETTERS_MAX)
+    return _time(job.started_at), worker, _cut((job.progress or "").encode(), TEXT_LETTERS_MAX)
 
 
 def print_job(printer: Printer, job: JobInfo) -> None:
@@ -99,6 +135,8 @@ def print_job(printer: Printer, job: JobInfo) -> None:
         "last error": field_of((job.error or "-").encode()),
         "value": field_of(job.value),
     }
+    if job.progress:
+        fields["progress"] = field_of(job.progress.encode())
     for name, text in fields.items():
         printer.line(f"{name:<12}{text}")
     for number, line in enumerate((job.traceback or "").splitlines()):
@@ -108,10 +146,20 @@ def print_job(printer: Printer, job: JobInfo) -> None:
 def _job_fields(job: JobInfo) -> dict[str, Any]:
     fields = job._asdict()
     value = fields.pop("value")
-    return {**fields, **json_of("value", value), "traceback": job.traceback}
+    return {
+        **fields,
+        **json_of("value", value),
+        "traceback": job.traceback,
+        "progress": job.progress,
+    }
 
 
-def _print_table(printer: Printer, head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+def _print_table(
+    printer: Printer, head: Sequence[str], rows: Sequence[Sequence[str]], optional: int
+) -> None:
+    """Each of the last *optional* columns is left out if it is empty."""
+    shown = [at < len(head) - optional or any(row[at] for row in rows) for at in range(len(head))]
+    head, rows = [*compress(head, shown)], [[*compress(row, shown)] for row in rows]
     for line in table(head, rows, printer.columns_max) if rows else ():
         printer.line(line)
 

@@ -56,6 +56,25 @@ class CommandTests(QueueCommandCase):
         self.assertEqual((out.count("\n"), "more jobs follow the first 3" in err), (3, True))
         self.assertEqual(self.versions(), before)
 
+    def test_a_running_job(self):
+        self.result(self.jobs.put("v", id="a"))
+        self.result(self.result(self.jobs.take().take()).progress("3\nof 9"))
+        self.cluster.run(1)
+        self.assertRegex(
+            self.kvcli("show", "q", "--state=running")[1],
+            rf"ERROR  STARTED +WORKER +PROGRESS\na .* v +\S+Z  \S+ {os.getpid()} \w+  3\\nof 9\n",
+        )
+        self.assertIn("LAST ERROR\n", self.kvcli("show", "q")[1])
+        self.assertIn("\nprogress    3\\nof 9\n", self.kvcli("show", "q", "a")[1])
+        self.assertEqual(self.objects("show", "q", "a")[0]["progress"], "3\nof 9")
+
+    def test_a_job_with_a_result_is_known_to_be_done(self):
+        self.result(self.jobs.put("v", id="a"))
+        self.result(self.result(self.jobs.take().take()).done(result=""))
+        for command in ("show", "retry", "cancel"):
+            self.refuses(1, "it is done, and its result is stored", command, "q", "a")
+            self.refuses(1, "it may be done", command, "q", "b")
+
     def test_put(self):
         code, out, err = self.kvcli("put", "q", "-", stdin=b"\xff\n")
         self.assertEqual((code, "'q' is new" in err), (0, True))

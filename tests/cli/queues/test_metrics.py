@@ -33,7 +33,9 @@ class MetricsTests(QueueCommandCase):
         values, labels = read_metrics(self.scrape().body), 'queue="q",prefix=""'
         self.assertEqual(round(values.pop(f"kvtwist_queue_oldest_seconds{{{labels}}}")), 3)
         self.assertLess(values.pop(AGE), 1)
-        for name in ("retrying_jobs", "job_failures_max"):
+        due_at = values.pop(f"kvtwist_queue_oldest_due_timestamp_seconds{{{labels}}}")
+        self.assertEqual(round(due_at, 3), self.result(self.jobs.show("waiting")).due_at)
+        for name in ("retrying_jobs", "job_failures_max", "workers"):
             self.assertEqual(values.pop(f"kvtwist_queue_{name}{{{labels}}}"), 0)
         counts = {"waiting": 1, "delayed": 1, "running": 1, "dead": 2}
         self.assertEqual(
@@ -61,7 +63,7 @@ class MetricsTests(QueueCommandCase):
             self.result(self.client.queue(name).put(""))
         self.result(self.client.with_prefix("app:").queue("mail").put(""))
         text = self.scrape().body
-        self.assertEqual(len(read_metrics(text)), 6 * 7 + 1)
+        self.assertEqual(len(read_metrics(text)), 6 * 9 + 1)
         if shutil.which("promtool") is None:
             raise SkipTest("needs promtool, which comes with Prometheus")
         command = ["promtool", "check", "metrics"]

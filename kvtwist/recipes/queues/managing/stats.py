@@ -17,12 +17,14 @@ class CappedStats(NamedTuple):
 
     :ivar retrying: the jobs with a failed attempt that are not dead letters.
     :ivar failures_max: the most failed attempts of any of those.
+    :ivar oldest_due_at: the due time of the first waiting job; 0 without one.
     """
 
     stats: QueueStats
     capped: frozenset[JobState]
     retrying: int = 0
     failures_max: int = 0
+    oldest_due_at: float = 0.0
 
 
 async def stats(source: Source) -> QueueStats:
@@ -34,7 +36,7 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
 
     The age is always exact: the count goes on while the first waiting job may still follow.
     """
-    layout, oldest_seconds = source.layout, 0.0
+    layout, oldest_seconds, due_at = source.layout, 0.0, 0.0
     counts, capped = Counter[JobState](), set[JobState]()
     failures = Counter[int]()
     await source.read_clock(True)
@@ -43,7 +45,8 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
             async for entry in jobs:
                 state = state_of(source, Found(part, entry))
                 if state == "waiting" and not counts[state]:
-                    oldest_seconds = max(0.0, source.seconds() - due_seconds(entry.place))
+                    due_at = due_seconds(entry.place)
+                    oldest_seconds = max(0.0, source.seconds() - due_at)
                 if counts[state] >= count_max:
                     if state == "dead":
                         capped.add(state)
@@ -57,4 +60,4 @@ async def capped_stats(source: Source, count_max: float) -> CappedStats:
     waiting, delayed, running, dead = (counts[each] for each in STATES)
     figures = waiting, delayed, running, dead, round(oldest_seconds, 3)
     whole = QueueStats(layout.name, *figures, layout.client_prefix)
-    return CappedStats(whole, frozenset(capped), failures.total(), max(failures, default=0))
+    return CappedStats(whole, frozenset(capped), failures.total(), max(failures, default=0), due_at)
